@@ -143,6 +143,7 @@ class Device:
             folder=self.folder,
             view=self.view,
             disk=self.local.disk,
+            held=[version for version in self.held if version.file_id == self.copy.share_id],
             failures=self._failures,
             now=self.world.now,
             has_tried_adoption=self._has_tried_adoption,
@@ -150,6 +151,16 @@ class Device:
 
     def status(self) -> s.Status:
         return planner.status_of(self.situation(), self._step)
+
+    def can_fetch_manifest(self, version: t.FileView) -> bool:
+        return any(held.manifest_id == version.manifest_id for peer in self.peers() for held in peer.held)
+
+    def collect(self, contents: set[bytes]) -> bool:
+        """Store the files of a version, as `restore` does. Return False if some content is unavailable."""
+        if not all(any(peer.has_content(content) for peer in self.peers()) for content in contents):
+            return False
+        self.stored |= contents
+        return True
 
     # --- The reconciler ---
 
@@ -244,12 +255,12 @@ class Device:
         if self.journal:
             self._commit(recovered)
 
-    def _peers(self) -> list[Device]:
+    def peers(self) -> list[Device]:
         """Return the devices that this one can download from, including itself."""
         return [peer for peer in self.world.devices if peer is self or (self.is_online and peer.is_online)]
 
     def _fetch_manifest(self, version: t.FileView) -> Manifest:
-        if not any(held.manifest_id == version.manifest_id for peer in self._peers() for held in peer.held):
+        if not self.can_fetch_manifest(version):
             raise StepError("no-peers")
         self._hold(version)
         return self.world.manifests[version.manifest_id]
@@ -286,6 +297,8 @@ class Device:
             )
             if self.folder.publishes and copy.base != version and self.rows:
                 copy.base, copy.is_complete = version, False
+            if any(step.is_conflict for step in plan.puts):
+                copy.lost_base = None
             self._save()
             yield
             puts = [step for step in plan.puts if step.new and self._stage(step.new)]
@@ -318,7 +331,7 @@ class Device:
         if new.entry is None:
             return True
         self._require_space()
-        if self.world.is_unlucky() or not any(peer.has_content(new.content) for peer in self._peers()):
+        if self.world.is_unlucky() or not any(peer.has_content(new.content) for peer in self.peers()):
             return False
         self.stored.add(new.content)
         return True
@@ -435,10 +448,12 @@ class Device:
             manifest = merge.manifest_of("folder", after, busy)
             self.world.manifests[manifest.id] = manifest
             self._require_space()
+            is_held_back = bool(local.observation.changes.keys() - updates.keys())
             copy.pending = PendingPublish(
                 parent_id=head.version_id if head else 0,
                 manifest_id=manifest.id,
                 parent_manifest_id=parent.id if parent else "",
+                recovered=None if is_held_back else copy.lost_base,
             )
             self._save()
             yield
@@ -455,7 +470,9 @@ class Device:
     def _send(self, pending: PendingPublish) -> t.FileView | None:
         """Send a version, and return None if it is rejected. Raises StepError if the outcome is unknown."""
         world = self.world
-        request = Request(self.name, world.manifests[pending.manifest_id], pending.parent_id)
+        request = Request(
+            self.name, world.manifests[pending.manifest_id], pending.parent_id, pending.recovered
+        )
         # A restore revokes all tokens, and a device lists the group again before it uses a new token.
         if not self.is_online or self.view.era != world.trackers.era:
             raise StepError("cluster-unavailable")
@@ -516,18 +533,23 @@ class Device:
 
     def _rebase(self, situation: s.Situation) -> Running:
         self._recover()
-        copy, ancestor = self.copy, None
-        tree: merge.Tree = {}
-        if situation.head is not None and copy.base is not None and copy.is_complete:
-            held = [version for version in self.held if version.file_id == copy.share_id]
-            ancestor = planner.common_ancestor(situation.history or (), copy.base, held)
-        if ancestor is not None:
-            tree = wanted_of(self._fetch_manifest(ancestor), TOP, Selector(copy.selection))
+        copy, base, head = self.copy, self.copy.base, situation.head
+        ancestor = planner.merge_base(situation) if head is not None else None
+        old: merge.Tree | None = None
+        new: merge.Tree = {}
+        if base is not None and ancestor is not None:
+            old, new = self._tree(base.manifest_id), self._tree(self._fetch_manifest(ancestor).id)
         yield
+        if base is not None and not planner.descends_from(situation.history or (), base):
+            copy.lost_base = base if copy.is_whole and (ancestor is not None or head is None) else None
         self._has_tried_adoption = True
-        share_id = copy.share_id if situation.head is not None else 0
-        updates = merge.rebase(self.rows, None, tree)
-        self._commit(updates, base=ancestor, is_complete=ancestor is not None, share_id=share_id)
+        self.world.note_rebase(self)
+        self._commit(
+            merge.rebase(self.rows, old, new),
+            base=ancestor,
+            is_complete=copy.is_complete and ancestor is not None,
+            share_id=copy.share_id if head is not None else 0,
+        )
         self.scan()
 
     def _rebind(self, share_id: int) -> None:
@@ -538,7 +560,7 @@ class Device:
         )
         self._require_space()
         copy.share_id, copy.era, copy.is_removed = share_id, self.view.era, False
-        self._has_tried_adoption = False
+        copy.lost_base, self._has_tried_adoption = None, False
         if is_same:
             self._hold(head)
             copy.base = head

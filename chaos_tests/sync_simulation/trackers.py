@@ -17,6 +17,9 @@ class Request(NamedTuple):
     author: str
     manifest: Manifest
     parent_id: int
+    recovered: t.FileView | None = None
+    is_automatic: bool = True
+    skipped_after: int = 0
 
 
 class Trackers:
@@ -41,6 +44,11 @@ class Trackers:
             return None
         self.revision += 1
         self._number += 1
+        recovered = (request.recovered.era, request.recovered.version_id) if request.recovered else (0, 0)
+        last_skip_id = 0
+        if head is not None:
+            recovered = max(recovered, (head.recovered_era, head.recovered_id))
+            last_skip_id = self.revision if request.skipped_after else head.last_skip_id
         version = t.FileView(
             group="crew",
             name=TOP,
@@ -60,6 +68,11 @@ class Trackers:
             era=self.era,
             parent_era=head.era if head else 0,
             is_busy=bool(manifest.busy),
+            is_automatic=request.is_automatic,
+            skipped_after=request.skipped_after,
+            last_skip_id=last_skip_id,
+            recovered_era=recovered[0],
+            recovered_id=recovered[1],
             modified_revision=self.revision,
         )
         self.history += (version,)
@@ -69,7 +82,9 @@ class Trackers:
         return version_id == (self.head.version_id if self.head else 0)
 
     def prune(self, index: int) -> None:
-        """Drop a version other than the head from the history."""
+        """Drop a version other than the head from the history, if a synced folder has published it."""
+        if not self.history[index].is_automatic:
+            return
         self.pruned.append(self.history[index])
         self.history = self.history[:index] + self.history[index + 1 :]
 

@@ -7,12 +7,13 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Final
 
+from cluster.api import types as t
 from peer.manifest import Manifest
 from peer.paths import original_of
 from peer.storage.plan import Step, wanted_of
 from trimaran.reports import SyncMode, SyncState
 
-from .device import BUSY_TIMEOUT_SECONDS, Device
+from .device import BUSY_TIMEOUT_SECONDS, SETTLE_SECONDS, Device
 from .disk import DIRECTORY, TOP, Entry
 from .trackers import Request, Trackers
 
@@ -58,11 +59,11 @@ class World:
         self._private: dict[
             str, dict[str, Entry]
         ] = {}  # By directory: the files as their only writer left them.
-        self._deployed: dict[
-            str, int
-        ] = {}  # By device: the number of the last version for which its hook ran.
-        # After a tracker restore or an edit that follows an interrupted update, the true base of a path may be
-        # unknown. The engine then keeps both sides, so conflicts need no concurrent edits.
+        self._deployed: dict[str, t.FileView] = {}  # By device: the last version for which its hook ran.
+        self._was_reverted = False  # Whether a user has deliberately gone back to older content.
+        self._republishers: set[str] = set()  # The devices that have rebased a version that a revert skipped.
+        # After a tracker restore, a revert or a deletion that follows an interrupted update, the true base of a path may
+        # be unknown. The engine then keeps both sides, so conflicts need no concurrent edits.
         self._is_base_uncertain = False
 
         modes: list[SyncMode] = [
@@ -93,6 +94,10 @@ class World:
             self._toggle_disk_full: 3,
             self._prune: 2,
             self._restore: 2,
+            self._revert: 2,
+            self._strand_version: 2,
+            self._lose_versions: 1,
+            self._work: 8,
         }
         weights |= {fault: weight for fault, weight in faults.items() if self.random.random() < 0.5}
         weights |= {self._save_snapshot: 2, self._deliver_delayed: 3}
@@ -132,9 +137,7 @@ class World:
             path = choose([path for path in paths if path in disk] or paths)
         old = disk.get(path)
         if action == "save" and disk.make_parents(path):
-            self._delete(device, path)
-            disk[path] = self.restamp(old if old and old != DIRECTORY else Entry(b""), is_new_content=True)
-            self._live[disk[path].content] = device
+            self._save(device, path)
         elif action == "mkdir" and disk.make_parents(path):
             disk.setdefault(path, DIRECTORY)
         elif action == "delete":
@@ -148,6 +151,14 @@ class World:
             self._private[private] = {
                 path: disk[path] for path in disk.subtree(private) if disk[path] != DIRECTORY
             }
+        device.is_scanned = False
+        self._is_base_uncertain |= bool(device.journal)
+
+    def _save(self, device: Device, path: str) -> None:
+        disk, old = device.disk, device.disk.get(path)
+        self._delete(device, path)
+        disk[path] = self.restamp(old if old and old != DIRECTORY else Entry(b""), is_new_content=True)
+        self._live[disk[path].content] = device
         device.is_scanned = False
         self._is_base_uncertain |= bool(device.journal)
 
@@ -173,6 +184,60 @@ class World:
         for path in device.disk.rename(source, target):
             if device.disk[path] != DIRECTORY:
                 device.disk[path] = self.restamp(device.disk[path]._replace(stamp=0))
+
+    def _work(self, device: Device) -> None:
+        """Save one much-edited file, and give the device the time to publish it. This makes histories longer."""
+        self._catch_up(device)
+        if TOP in device.disk:
+            self._save(device, f"{TOP}/{_SHARED_PATHS[0]}")
+        device.scan()
+        self.now += SETTLE_SECONDS
+        self._catch_up(device)
+
+    def _lose_versions(self, device: Device) -> None:
+        """Restore the trackers after a few more versions, which the other devices have received in part."""
+        self._work(device)
+        self._save_snapshot(device)
+        for _ in range(2):
+            self._work(device)
+            for other in self.random.sample(self.devices, k=len(self.devices) - 1):
+                self._catch_up(other)
+        self._restore(device)
+
+    def _strand_version(self, device: Device) -> None:
+        """Publish and go offline, so that another user has to continue from an earlier version."""
+        self._edit(device)
+        self._work(device)
+        device.is_online = False
+        self._revert(self.random.choice(self.devices))
+
+    def _revert(self, device: Device) -> None:
+        """Run `restore @N`, usually with the newest version that the device can get, as its status suggests."""
+        history = self.trackers.history
+        reachable = [version for version in history if device.can_fetch_manifest(version)]
+        if not device.is_online or not reachable or reachable[0] is history[-1]:
+            return
+        seen = reachable[-1]
+        is_skip = seen is not history[-1]
+        restored = seen if is_skip and self.random.random() < 0.8 else self.random.choice(reachable)
+        contents = self._contents(restored)
+        if restored.manifest_id == history[-1].manifest_id or not device.collect(contents):
+            return
+        manifest, skipped_after = self.manifests[restored.manifest_id], seen.version_id if is_skip else 0
+        version = self.trackers.publish(
+            Request(device.name, manifest, history[-1].version_id, None, False, skipped_after)
+        )
+        assert version is not None
+        device.held.append(version)
+        self.log(device, "reverts to", restored.version, "as", version.version, "after", skipped_after)
+        self.counts["skips" if is_skip else "reverts"] += 1
+        if restored is not seen:
+            self._was_reverted = self._is_base_uncertain = True
+            for content in self._contents(seen) - contents:
+                self._live.pop(content, None)
+
+    def _contents(self, version: t.FileView) -> set[bytes]:
+        return {entry.file_hash for entry in self.manifests[version.manifest_id].files}
 
     def restamp(self, entry: Entry, *, is_new_content: bool = False) -> Entry:
         """Return a successor of a file, with a new stamp."""
@@ -264,16 +329,31 @@ class World:
             raise ViolationError("conflict without concurrent edits", f"{step.path} on {device.name}")
         self._move(device, step.path, free_path)
 
+    def note_rebase(self, device: Device) -> None:
+        """Allow conflicts if several devices republish skipped versions, because one may have an older one."""
+        self._republishers.add(device.name)
+        self._is_base_uncertain |= len(self._republishers) > 1
+
     def check_hook(self, device: Device) -> None:
         """Check that a hook runs on a consistent version, and never on an older one than before."""
         version = device.copy.base
         assert version is not None
-        is_rollback = version.version < self._deployed.get(device.name, 0)
+        previous = self._deployed.get(device.name, version)
+        is_rollback = version.version < previous.version or self._has_older_file(version, previous)
         is_untouched = device.is_scanned and not device.local.disk.changes
         is_partial = is_untouched and self._differences(device, version.manifest_id)
         if is_rollback or is_partial or self.manifests[version.manifest_id].busy:
             raise ViolationError("bad deployment", f"version {version.version} on {device.name}")
-        self._deployed[device.name] = version.version
+        self._deployed[device.name] = version
+
+    def _has_older_file(self, version: t.FileView, previous: t.FileView) -> bool:
+        """Whether a version has a file that a user had overwritten by the time of `previous`, and has not restored."""
+        before = {entry.path: entry for entry in self.manifests[previous.manifest_id].files}
+        return not self._was_reverted and any(
+            entry.file_hash != old.file_hash and entry.mtime_ns in self._ancestors[old.mtime_ns]
+            for entry in self.manifests[version.manifest_id].files
+            if (old := before.get(entry.path)) is not None
+        )
 
     def _check_status(self, device: Device) -> None:
         if device.is_scanned and device.status().state is SyncState.UP_TO_DATE:

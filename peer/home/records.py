@@ -148,6 +148,7 @@ class PendingPublish(Struct, frozen=True, kw_only=True):
     parent_manifest_id: str = ""
     message: str = ""
     is_automatic: bool = False
+    recovered: t.FileView | None = None  # The working copy's `lost_base`, if the version includes all of it.
 
 
 class WorkingCopy(Struct, kw_only=True, eq=False):
@@ -163,6 +164,8 @@ class WorkingCopy(Struct, kw_only=True, eq=False):
     # The share was deleted in that era, as opposed to lost in a restore of the trackers.
     is_removed: bool = False
     base: t.FileView | None = None  # The newest version that has been merged, completely or in part.
+    # The former base that was lost in a restore of the trackers. All of its changes are on disk, to be published again.
+    lost_base: t.FileView | None = None
     is_complete: bool = False  # Every selected path, except those in `issues`, has its row from `base`.
     selection: Selection = Selection()  # The part of `base` that was downloaded.
     issues: dict[str, PathIssue] = {}  # The paths that the last update skipped.

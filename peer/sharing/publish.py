@@ -26,11 +26,13 @@ async def publish_manifest(
     message: str = "",
     is_automatic: bool = False,
     editors: Literal["owner", "all"] = "owner",
+    recovered: t.FileView | None = None,
 ) -> t.FileView:
     """Save a manifest, publish it as the successor of the version `parent_id`, and return the new version.
 
     Parent 0 creates the share. If the head has this manifest already, it is returned. Raises `TrimaranError`, with
-    the code `conflict` if the head is another version, and `OSError` if the home's disk is full.
+    the code `conflict` if the head is another version, and `OSError` if the home's disk is full. `recovered` is a
+    version that was lost in a restore of the trackers, if the manifest includes all of its changes.
     """
     # If this content was withdrawn earlier, a check of the offers that is still running would withdraw it again.
     await context.offers.settled(group)
@@ -49,6 +51,8 @@ async def publish_manifest(
         is_watch=is_automatic,
         is_busy=bool(manifest.busy),
         editors=editors,
+        recovered_era=recovered.era if recovered else 0,
+        recovered_id=recovered.version_id if recovered else 0,
         machine=context.agent.announcer.machine,
     )
     with translated_errors():

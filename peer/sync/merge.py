@@ -157,19 +157,23 @@ def next_busy(
 def rebase(rows: Mapping[str, Row], old: Tree | None, new: Tree) -> RowUpdates:
     """Return the row updates that make `new` the merge base, without looking at the disk.
 
-    With `old`, only the paths at which the two trees differ are rebased. That confirms a publish whose response was
-    lost. Without it, every path is rebased, and a path of `new` that is not on disk then counts as a local deletion.
-    The caller must therefore leave out the paths that this device has never had.
+    `old` is the current base. Only the paths at which the two trees differ are rebased, and only if their rows come from
+    `old`. Any other such row is deleted, because the file's relation to `new` is unknown, so a merge keeps both.
+
+    Without `old`, every path is rebased, and a path of `new` that is not on disk then counts as a local deletion.
 
     An updated row matches no file's signature, so the next scan hashes the file.
     """
-    if old is None:
-        paths = rows.keys() | new.keys()
-    else:
-        paths = {path for path in old.keys() | new.keys() if not agrees(old.get(path), new.get(path))}
-    return {
-        path: _unverified_row(new.get(path)) for path in paths if not agrees(rows.get(path), new.get(path))
-    }
+    updates: RowUpdates = {}
+    for path in rows.keys() | new.keys():
+        row, item = rows.get(path), new.get(path)
+        if agrees(row, item):
+            continue
+        if old is None or agrees(row, old.get(path)):
+            updates[path] = _unverified_row(item)
+        elif row is not None and not agrees(old.get(path), item):
+            updates[path] = None
+    return updates
 
 
 def _unverified_row(item: Wanted | None) -> Row | None:

@@ -66,6 +66,19 @@ def next_step(situation: Situation) -> Step | Status:
 
 def status_of(situation: Situation, running: Step | None = None, transfer: Status | None = None) -> Status:
     """Return the sync status of a working copy. `transfer` is that of the `running` step's download, if known."""
+    status = _status_of_step(situation, running, transfer)
+    copy, folder, head = situation.copy, situation.folder, situation.head
+    # A publishing folder takes the head as its base as soon as it has the manifest. Until then, its edits wait.
+    if status.code != "no-peers" or folder is None or not folder.publishes:
+        return status
+    if copy.base is None or head is None or has_version(copy, head):
+        return status
+    skip = command_line("restore", f"{copy.group.name}/{head.name}@{copy.base.version}")
+    message = f"version {head.version} is only on an offline device of {head.shared_by}; to go on without it: {skip}"
+    return Status(status.state, status.code, message)
+
+
+def _status_of_step(situation: Situation, running: Step | None, transfer: Status | None) -> Status:
     step = running or next_step(situation)
     if isinstance(step, Status):
         return step
@@ -79,22 +92,71 @@ def descends_from(history: Sequence[t.FileView], version: t.FileView) -> bool:
     """Whether the head of a history is `version` or one of its descendants, even if `version` was pruned.
 
     Within one era, a share's history is linear and version ids increase. The first version of a later era names
-    the last surviving version of an earlier one as its parent.
+    the last surviving version of an earlier one as its parent. A version that republishes lost work descends from the
+    lost version too.
     """
     for listed in history:
         if listed.era == version.era and listed.version_id >= version.version_id:
             return True
         if (listed.parent_era, listed.parent_id) == (version.era, version.version_id):
             return True
+        if listed.recovered_era == version.era and listed.recovered_id >= version.version_id:
+            return True
     return False
 
 
-def common_ancestor(
-    history: Sequence[t.FileView], base: t.FileView, held: Collection[t.FileView]
-) -> t.FileView | None:
-    """Return the newest listed version that a lost `base` descends from. `held` are the versions merged before."""
-    own_lineage = [base, *(version for version in held if version.era <= base.era)]
-    return next((version for version in reversed(history) if descends_from(own_lineage, version)), None)
+def merge_base(situation: Situation) -> t.FileView | None:
+    """Return the version against which a publishing working copy must be merged with the head, or None if it has none.
+
+    That is its base, unless the base was lost in a restore of the trackers or skipped by a revert.
+    """
+    copy, base, history = situation.copy, situation.copy.base, situation.history
+    assert base is not None and history is not None
+    if not descends_from(history, base):
+        return _common_ancestor(situation, base)
+    if copy.lost_base is not None:
+        # Another device may have republished a part of the lost work since this one went back to the ancestor.
+        ancestor = _common_ancestor(situation, copy.lost_base)
+        if ancestor is not None and _position(ancestor) > _position(base):
+            return ancestor
+    # A version that was withdrawn after the revert must not be published again.
+    is_listed = any(has_version(copy, version) for version in history)
+    may_republish = is_listed or history[-1].withdrawn_revision < base.version_id
+    if may_republish and situation.folder is not None and situation.folder.receives:
+        for version in history:
+            if 0 < version.skipped_after < base.version_id < version.version_id:
+                return version
+    return base
+
+
+def _common_ancestor(situation: Situation, lost: t.FileView) -> t.FileView | None:
+    """Return the newest listed or held version from which both the head and a lost version descend."""
+    history = situation.history or ()
+    lineage = [lost, *(version for version in situation.held if _position(version) < _position(lost))]
+    ancestors = [
+        version
+        for version in (*history, *lineage)
+        if descends_from(history, version) and descends_from(lineage, version)
+        # If a revert that skipped versions was lost too, their absence here must not pass for a change.
+        if version.last_skip_id == lost.last_skip_id
+    ]
+    return max(ancestors, key=_position, default=None)
+
+
+def _position(version: t.FileView) -> tuple[int, int]:
+    return version.era, version.version_id
+
+
+def _is_rollback(situation: Situation, head: t.FileView) -> bool:
+    """Whether the base was lost in a restore of the trackers, and `head` may be older.
+
+    A version that somebody has published by hand since the restore is deliberate. An automatic one is not, because a
+    synced folder that was behind republishes what it has.
+    """
+    copy, history = situation.copy, situation.view.history(head.file_id) or [head]
+    if copy.base is None or copy.is_removed or descends_from(history, copy.base):
+        return False
+    return all(version.is_automatic or version.era <= copy.base.era for version in history)
 
 
 def is_parent(version: t.FileView, pending: PendingPublish) -> bool:
@@ -192,7 +254,7 @@ def _successor(situation: Situation) -> t.FileView | None:
         return None
     # A server that syncs one name deploys whichever share has that name.
     if follows_name:
-        return other
+        return None if situation.head is None and _is_rollback(situation, other) else other
     if situation.head is not None:
         return None
     if copy.base is None:
@@ -231,34 +293,31 @@ def _sync(situation: Situation, folder: FolderConfig) -> Candidates:
     if base is None and (folder.name or folder.publishes) and not situation.has_tried_adoption:
         yield Adopt(head.version_id)
         return
-    if base is not None and not copy.is_pinned and not descends_from([head], base):
-        if situation.history is None:
+    if base is not None and not copy.is_pinned and not has_version(copy, head):
+        if situation.history is None and (folder.publishes or not descends_from([head], base)):
             yield STARTING
             return
-        if not descends_from(situation.history, base):
-            if folder.publishes:
-                yield Rebase(head.version_id)
-                return
-            # A version that was published after the restore is deliberate. An older one would be a rollback.
-            if head.era <= base.era:
-                message = (
-                    f"the trackers have lost version {base.version}, which is kept here; publish it again"
-                )
-                yield Status(SyncState.BLOCKED, "ahead", message)
-                return
+        if folder.publishes and merge_base(situation) is not base:
+            yield Rebase(head.version_id)
+            return
+        if _is_rollback(situation, head):
+            message = f"the trackers have lost version {base.version}, which is kept here; publish it again"
+            yield Status(SyncState.BLOCKED, "ahead", message)
+            return
     yield from _exchange(situation, folder, head)
 
 
 def _without_share(situation: Situation, folder: FolderConfig) -> Candidates:
     """Yield the candidates for a working copy whose share is new, deleted, or lost in a restore of the trackers."""
     copy, disk = situation.copy, situation.disk
+    other = None if folder.name else situation.view.by_name(copy.top)
     if not copy.share_id:
         if folder.publishes and disk.changes:
             yield Publish(0, disk.serial)
         yield Status(SyncState.WAITING, "no-share", "the group has no such share yet")
     elif not copy.is_removed and folder.publishes and disk.presence is Presence.PRESENT:
         yield Rebase(0)
-    elif not folder.name and (other := situation.view.by_name(copy.top)) is not None:
+    elif other is not None and (folder.publishes or not _is_rollback(situation, other)):
         yield SetAside(other.file_id)
     elif not copy.is_removed:
         yield Status(SyncState.BLOCKED, "ahead", "the trackers have lost this share, which is kept here")

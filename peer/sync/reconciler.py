@@ -123,12 +123,14 @@ class Reconciler:
             if live.busy_head[0] != head.version_id:
                 live.busy_head = head.version_id, now
             busy_seconds = now - live.busy_head[1]
+        is_from_earlier_era = copy.base is not None and copy.base.era != view.era
         return s.Situation(
             copy=copy,
             folder=folder,
             view=view,
             disk=live.local.disk,
             user=self._context.signed_in_as,
+            held=self._context.offers.held(copy.group, copy.share_id) if is_from_earlier_era else (),
             failures=live.failures,
             now=now,
             busy_seconds=busy_seconds,

@@ -104,7 +104,10 @@ class Adopt(Struct, frozen=True):
 
 
 class Rebase(Struct, frozen=True):
-    """Take a common ancestor as the base after a restore of the trackers. Without one, every local file is new."""
+    """Take another version as the base without changing the files, because the head left the base behind.
+
+    The differences from that version become local changes. Without one, every local file is new.
+    """
 
     version_id: int  # Of the head, or 0 if the trackers have lost the whole share.
 
@@ -177,6 +180,8 @@ class Situation(Struct, frozen=True, kw_only=True):
     view: GroupView
     disk: DiskState
     user: str = ""  # The signed-in user, as the trackers name the author of a version.
+    # The versions whose manifests this device has, including lost ones. Set only if the base is from an earlier era.
+    held: Collection[t.FileView] = ()
     failures: Mapping[type, Failure] = {}  # The latest failure of each type of step.
     now: float = 0.0  # On the clock of `Failure.retry_at`.
     exclusion: str = ""  # "excluded" or "not-included" if the folder's patterns leave out the whole share.

@@ -45,7 +45,8 @@ class PublishVersion(Command, Operation[FileResponse], tag="version.publish"):
     A nonzero `parent_id` makes the request a compare-and-set: it is rejected unless `parent_id` is the
     `version_id` of the current version. Versions that a file watcher published (`is_watch`) are pruned by age.
     `machine` is the id of the publisher's device. A replica on that device is never sufficient as the only
-    replica of the version. `editors` applies only if the request creates the file.
+    replica of the version. `editors` applies only if the request creates the file. `recovered_era` and
+    `recovered_id` name a version that was lost in a restore of the cluster, if this one includes all of its changes.
 
     The response is the version that this request created, or the current version if it has the same manifest.
     """
@@ -67,11 +68,18 @@ class PublishVersion(Command, Operation[FileResponse], tag="version.publish"):
     machine: Annotated[str, InRequest(MachineId)] = ""
     is_busy: bool = False
     editors: FILE_EDITORS = "owner"
+    recovered_era: Annotated[int, InRequest(Number)] = 0
+    recovered_id: Annotated[int, InRequest(Number)] = 0
 
 
 @Route("POST", "/v1/groups/{group}/files/{name}/versions", allows_keys=True)
 class RevertFile(Command, Operation[FileResponse], tag="file.revert"):
-    """Publish the content of an earlier version as a new version. An online peer must have that content."""
+    """Publish the content of an earlier version as a new version. An online peer must have that content.
+
+    A nonzero `skipped_after` is the id of the newest version whose manifest the caller could get. The later versions
+    are skipped instead of undone: two-way folders that have them publish their changes again. If that is the
+    id of `version` itself, its content need not be available.
+    """
 
     group: str
     name: str
@@ -79,6 +87,7 @@ class RevertFile(Command, Operation[FileResponse], tag="file.revert"):
     message: Annotated[str, InRequest(Message)] = ""
     actor: str = ""
     at_ms: Milliseconds = 0
+    skipped_after: Annotated[int, InRequest(Number)] = 0
 
 
 @Route("DELETE", "/v1/groups/{group}/files/{name}/versions/{version}")

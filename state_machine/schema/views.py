@@ -184,6 +184,12 @@ class FileView(Struct, frozen=True, kw_only=True):
     - `parent_era`: the era of the parent. Two restores of one snapshot use the same ids again, so only an id
       and an era together identify a version.
     - `is_busy`: whether the manifest lists paths that were still being written.
+    - `is_automatic`: whether a synced folder published the version, as opposed to a command.
+    - `skipped_after`: nonzero in a revert that skipped the versions after this `version_id`, because no online
+      peer had their manifests.
+    - `last_skip_id`: the `version_id` of the newest such revert, up to and including this version, or 0.
+    - `recovered_era`, `recovered_id`: the newest version that was lost in a restore of the cluster, and whose
+      changes have been published again in this version or an earlier one. The id is 0 if there is none.
 
     These fields describe the whole file, and are up to date only in its current version:
 
@@ -213,6 +219,11 @@ class FileView(Struct, frozen=True, kw_only=True):
     era: int = 0
     parent_era: int = 0
     is_busy: bool = False
+    is_automatic: bool = False
+    skipped_after: int = 0
+    last_skip_id: int = 0
+    recovered_era: int = 0
+    recovered_id: int = 0
     editors: FILE_EDITORS = "owner"
     withdrawn_revision: int = 0
     modified_revision: int = 0

@@ -139,7 +139,7 @@ class Crew:
     # --- the trackers' state --------------------------------------------------------------------
 
     def snapshot(self) -> bytes:
-        return b"".join(self.trackers[0].machine.freeze().slices())
+        return self.trackers.snapshot()
 
     def backdate_shutdown(self, user: str, by_ms: int) -> None:
         """Make the trackers believe that a user's devices have been offline for longer."""

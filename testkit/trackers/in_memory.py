@@ -116,6 +116,9 @@ class Trackers:
         ) as response:
             return Reply(response.status, response.headers, await response.read())
 
+    def snapshot(self) -> bytes:
+        return b"".join(self.nodes[0].machine.freeze().slices())
+
     def restore(self, snapshot: bytes) -> None:
         """Reset all nodes to the initial state of a new cluster that was restored from `snapshot`."""
         now_ms = self.nodes[0].service.wall_ms()

@@ -10,13 +10,15 @@ from msgspec.structs import replace
 
 from chaos_tests.sync_simulation.trackers import Trackers
 from chaos_tests.sync_simulation.world import ViolationError, World
+from cluster.api import types as t
 from peer.storage import plan
 from peer.storage.index import Row, Signature
 from peer.sync import merge, planner
-from peer.sync.situation import Confirm
+from peer.sync.situation import Confirm, Situation
 
 SEEDS = 250
 MAKE_PLAN, APPLY_CHANGES = plan.make_plan, merge.apply_changes
+IS_ROLLBACK, MERGE_BASE = planner._is_rollback, planner.merge_base
 
 
 def test_devices_converge_and_lose_no_edit() -> None:
@@ -34,6 +36,9 @@ def test_devices_converge_and_lose_no_edit() -> None:
         "conflicts",
         "crashes",
         "lost responses",
+        "restores",
+        "reverts",
+        "skips",
     }
     assert exercised <= counts.keys()
 
@@ -61,6 +66,16 @@ def apply_changes_without_a_base(head: merge.Tree, _: Any, changes: Any) -> Any:
     return APPLY_CHANGES(head, rows, changes)
 
 
+def is_rollback_by_era(situation: Situation, head: t.FileView) -> bool:
+    base = situation.copy.base
+    return base is not None and head.era <= base.era and IS_ROLLBACK(situation, head)
+
+
+def merge_base_without_skips(situation: Situation) -> t.FileView | None:
+    version = MERGE_BASE(situation)
+    return situation.copy.base if version is not None and version.skipped_after else version
+
+
 @pytest.mark.parametrize(
     ("owner", "name", "bug"),
     [
@@ -74,6 +89,10 @@ def apply_changes_without_a_base(head: merge.Tree, _: Any, changes: Any) -> Any:
             planner, "_settle", lambda *_: Confirm(None), id="a lost response counts as a rejection"
         ),
         pytest.param(planner, "descends_from", lambda *_: True, id="a restore goes unnoticed"),
+        pytest.param(
+            planner, "_is_rollback", is_rollback_by_era, id="a mirror deploys republished older work"
+        ),
+        pytest.param(planner, "merge_base", merge_base_without_skips, id="a revert undoes unseen versions"),
         pytest.param(
             planner, "_compare", lambda _: planner.UP_TO_DATE, id="the status ignores local changes"
         ),

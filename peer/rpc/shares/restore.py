@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-from collections.abc import Container
+from collections.abc import Container, Sequence
 from contextlib import suppress
 from typing import Annotated, Final
 
@@ -75,13 +75,21 @@ async def restore(
             )
     history = (await host.read(t.ListVersions(group, name))).versions
     version = next((listed for listed in history[:-1] if listed.version == number), None)
-    if version is not None and version.leechers and not version.seeders:
+    skipped_after = await _last_reachable_id(host, history, version) if version is not None else 0
+    if (
+        version is not None
+        and version.leechers
+        and not version.seeders
+        and skipped_after != version.version_id
+    ):
         engine = await host.engine()
         # If some content is missing, the trackers reject the revert, with an error that says what to do.
         with suppress(UnfinishedError), translated_errors():
             await _collect(engine, version)
             await engine.offers.flush()
-    response = await host.write(c.RevertFile(group, name, number, message=message))
+    response = await host.write(
+        c.RevertFile(group, name, number, message=message, skipped_after=skipped_after)
+    )
     return await _update_send_only_folders(host, response.file)
 
 
@@ -92,6 +100,21 @@ async def _previous_number(host: Host, group: str, name: str) -> int:
         if not version.is_busy:
             return version.version
     raise NotFoundError(f"{group}/{name} has no earlier version. Nothing was restored.", code="not-found")
+
+
+async def _last_reachable_id(host: Host, history: Sequence[t.FileView], restored: t.FileView) -> int:
+    """Return the id of the newest version from `restored` on whose manifest is available. Return 0 if that is the head.
+
+    Nobody here can have seen the later versions, so reverting does not mean that their changes are unwanted.
+    """
+    if not history[-1].is_automatic:
+        return 0
+    downloads = (await host.engine()).downloads
+    for version in reversed(history[history.index(restored) :]):
+        with suppress(UnfinishedError), translated_errors():
+            await downloads.fetch_manifest(version, patience_seconds=0)
+            return 0 if version is history[-1] else version.version_id
+    return 0
 
 
 async def _update_send_only_folders(host: Host, head: t.FileView) -> r.RestoredFile:

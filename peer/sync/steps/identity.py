@@ -34,7 +34,7 @@ from peer.sync.changes import scan_options
 from peer.sync.choices import choices_of, save_exclusions
 from peer.sync.context import SyncContext
 from peer.sync.copies import LiveCopy
-from peer.sync.planner import common_ancestor, has_version
+from peer.sync.planner import descends_from, has_version, merge_base
 from peer.sync.situation import Adopt, Move, Rebase, Rebind, Record, RenameShare, SetAside, Situation
 from peer.sync.steps.publish import (
     build_manifest,
@@ -122,15 +122,15 @@ async def _adopt_matching_version(context: SyncContext, live: LiveCopy, situatio
             continue
         if await asyncio.to_thread(manifest.has_content_of, own):
             await context.offers.hold(copy.group, version, manifest)
-            await _set_base(context, live, copy.share_id, version, updates)
+            await _set_base(context, live, copy.share_id, version, updates, is_complete=True)
             return
     if unavailable is not None:
         raise unavailable
 
 
 async def rebase(context: SyncContext, live: LiveCopy, situation: Situation, step: Rebase) -> None:
-    """Turn what the trackers have lost in a restore into local changes, so that it is merged and published again."""
-    copy, share_id = live.copy, live.copy.share_id
+    """Turn the changes of lost or skipped versions into local changes, so that they are merged and published again."""
+    copy, share_id, base = live.copy, live.copy.share_id, live.copy.base
     if not step.version_id:
         with translated_errors():
             removed = await context.client.list_removed(copy.group.name)
@@ -145,33 +145,44 @@ async def rebase(context: SyncContext, live: LiveCopy, situation: Situation, ste
                 raise errors.lost_share(copy)
     await recover_rows(context, live)
     rows = await asyncio.to_thread(context.store.index.rows, copy)
+    is_lost = base is not None and not descends_from(situation.history or (), base)
     selector = Selector(copy.selection)
     unlisted = (path for path, row in rows.items() if row.listing is Listing.UNLISTED)
-    if any(selector.takes(path) and not covering_path(path, copy.issues) for path in unlisted):
+    if is_lost and any(selector.takes(path) and not covering_path(path, copy.issues) for path in unlisted):
         raise errors.withdrawn_before_restore(copy)
 
-    ancestor, tree = None, {}
-    # In an incomplete working copy, the files that have yet to arrive would look like local deletions.
-    if step.version_id and copy.base is not None and copy.is_complete:
-        ancestor = common_ancestor(
-            situation.history or (), copy.base, context.offers.held(copy.group, share_id)
-        )
-    if ancestor is not None:
+    ancestor = merge_base(situation) if step.version_id else None
+    old, new = None, {}
+    if base is not None and ancestor is not None:
         manifest = await manifest_of_version(context, ancestor)
-        selected = await asyncio.to_thread(tree_of, manifest, copy, copy.selection)
-        tree = {path: item for path, item in selected.items() if not covering_path(path, copy.issues)}
+        await context.offers.hold(copy.group, ancestor, manifest)
+        new = await asyncio.to_thread(tree_of, manifest, copy)
+        old = await asyncio.to_thread(tree_of, await manifest_of_version(context, base), copy)
+    updates = await asyncio.to_thread(merge.rebase, rows, old, new)
+    if is_lost:
+        # Without an ancestor, older files in the head keep their names, so no version will include the lost one.
+        is_recoverable = copy.is_whole and (ancestor is not None or not step.version_id)
+        copy.lost_base = base if is_recoverable else None
     live.has_tried_adoption = True
-    updates = await asyncio.to_thread(merge.rebase, rows, None, tree)
-    await _set_base(context, live, share_id if step.version_id else 0, ancestor, updates)
+    is_complete = copy.is_complete and ancestor is not None
+    await _set_base(
+        context, live, share_id if step.version_id else 0, ancestor, updates, is_complete=is_complete
+    )
 
 
 async def _set_base(
-    context: SyncContext, live: LiveCopy, share_id: int, base: t.FileView | None, rows: merge.RowUpdates
+    context: SyncContext,
+    live: LiveCopy,
+    share_id: int,
+    base: t.FileView | None,
+    rows: merge.RowUpdates,
+    *,
+    is_complete: bool,
 ) -> None:
     copy = live.copy
     async with live.lock:
         with context.copies.changing_base(live):
-            copy.share_id, copy.base, copy.is_complete, live.is_saved = share_id, base, base is not None, True
+            copy.share_id, copy.base, copy.is_complete, live.is_saved = share_id, base, is_complete, True
             await finish_in_thread(context.store.index.change, copy, rows, saves_copy=True)
     await context.scanner.scan(live)
     await context.offers.refresh(copy.group, copy.share_id)
@@ -196,7 +207,7 @@ async def bind_to_share(context: SyncContext, live: LiveCopy, head: t.FileView) 
             copy.share_id, copy.name, copy.is_removed = head.file_id, head.name, False
             copy.era = context.agent.views.get(copy.group).era
             copy.is_pinned = copy.is_dismissed = live.has_tried_adoption = False
-            copy.base = head if manifest is not None else None
+            copy.base, copy.lost_base = head if manifest is not None else None, None
             if manifest is None:
                 copy.is_complete, copy.is_source, copy.selection, copy.issues = False, False, Selection(), {}
             if live.is_saved:

@@ -20,6 +20,7 @@ from cluster.api.tasks import cancel_and_wait, finish_even_if_cancelled, finish_
 from cluster.client.errors import TrackerError
 from peer.home.records import FolderConfig, PendingPublish, Selection, WorkingCopy
 from peer.manifest import BusyPath, Manifest, ManifestError
+from peer.paths import covering_path
 from peer.sharing.publish import publish_manifest
 from peer.storage.hasher import Hasher
 from peer.storage.index import FOLDER, Row, is_file
@@ -30,7 +31,7 @@ from peer.storage.update import recover
 from peer.sync import errors, merge
 from peer.sync.context import SyncContext
 from peer.sync.copies import LiveCopy
-from peer.sync.planner import is_parent
+from peer.sync.planner import descends_from, is_parent
 from peer.sync.situation import Confirm, Publish, Resend, Situation
 from peer.sync.snapshots import take_snapshots
 from trimaran.errors import ConflictError, DeniedError, TrimaranError, UnavailableError
@@ -77,6 +78,7 @@ async def publish(context: SyncContext, live: LiveCopy, situation: Situation, st
             manifest_id=manifest.id,
             parent_manifest_id=parent.id if parent is not None else "",
             is_automatic=True,
+            recovered=await _recovered_version(context, live, head, updates),
         )
         copy.is_source |= head is None
         try:
@@ -94,6 +96,24 @@ async def publish(context: SyncContext, live: LiveCopy, situation: Situation, st
         log.info("published %s@%d", errors.label(copy), version.version)
     live.local.restart_timeouts(updates.keys(), time.monotonic())
     await context.scanner.scan(live, updates.keys())
+
+
+async def _recovered_version(
+    context: SyncContext, live: LiveCopy, head: t.FileView | None, updates: merge.RowUpdates
+) -> t.FileView | None:
+    """Return the working copy's lost base if a version with these updates is the first to include all of its changes.
+
+    Other devices then replace their files from the lost version, so nothing of it may be held back.
+    """
+    lost, observation = live.copy.lost_base, live.local.observation
+    if lost is None or (head is not None and descends_from([head], lost)):
+        return None
+    manifest = await asyncio.to_thread(context.store.manifest, lost.manifest_id)
+    if manifest is None or observation.changes.keys() - updates.keys():
+        return None
+    skipped = observation.issues.keys() | observation.ignored.keys()
+    paths = await asyncio.to_thread(tree_of, manifest, live.copy)
+    return None if any(covering_path(path, skipped) for path in paths) else lost
 
 
 def _apply_guarded(
@@ -258,6 +278,7 @@ async def _send(
         message=pending.message,
         is_automatic=pending.is_automatic,
         editors=editors,
+        recovered=pending.recovered,
     )
 
 

@@ -466,6 +466,8 @@ class _Updating:
         if self.folder is not None and self.folder.publishes and copy.base != self.version and work.rows:
             # From here on, local changes to other paths can be published even if this download stalls.
             copy.base, copy.is_complete = self.version, False
+        if self.policy is not Policy.MERGE or any(step.is_conflict for step in work.plan.puts):
+            copy.lost_base = None  # Its files are about to lose their names, perhaps to older ones.
         needs_staging = bool(work.needed or work.checked_by) or any(
             step.new and step.new.content != FOLDER for step in work.plan.puts
         )

@@ -63,6 +63,11 @@ def file_view(state: State, group: str, name: str, row: File) -> FileView:
         era=row.era,
         parent_era=row.parent_era,
         is_busy=row.is_busy,
+        is_automatic=row.is_watch,
+        skipped_after=row.skipped_after,
+        last_skip_id=row.last_skip_id,
+        recovered_era=row.recovered_era,
+        recovered_id=row.recovered_id,
         editors=row.editors,
         withdrawn_revision=row.withdrawn_revision,
         modified_revision=row.modified_revision,
@@ -126,6 +131,8 @@ def new_file(command: PublishVersion, revision: int) -> File:
         publisher_device_id=command.machine,
         is_busy=command.is_busy,
         editors=command.editors,
+        recovered_era=command.recovered_era,
+        recovered_id=command.recovered_id,
     )
 
 

@@ -17,6 +17,7 @@ from state_machine.errors import Error, RuleError
 from state_machine.rules.audit_log import log_action
 from state_machine.rules.permissions import require_trusted_member, require_writer
 from state_machine.rules.registry import rule
+from state_machine.rules.validation import check_limit
 from state_machine.schema.names import message_error
 from state_machine.state.rows import File, Member, swarm_key
 from state_machine.state.state import State
@@ -31,6 +32,11 @@ def publish_version(state: State, command: PublishVersion, draft: Draft) -> Any:
     actor = require_writer(state, group, command.actor)
     files.check_publish_fields(command)
     _check_message(command.message)
+    if command.recovered_id:
+        # A mark in the current era would hide from peers what a later restore loses.
+        check_limit(
+            command.recovered_era, "recovered_era", 0, history.group_row(state, group).restored_floor - 1
+        )
     before = state.files.get(group, name)
     if before is not None and before.manifest_id == command.manifest_id:
         return {"file": asdict(files.file_view(state, group, name, before))}
@@ -94,6 +100,8 @@ def _add_version(state: State, draft: Draft, group: str, name: str, new: File, a
         raise RuleError(Error.CANNOT_CHANGE_KIND, name=name, owner=before.owner)
     pruned = history.plan_pruning(state, group, name, new, manages=manages)
 
+    # Every later version inherits the mark, so that it survives pruning.
+    recovered_era, recovered_id = max((row.recovered_era, row.recovered_id) for row in (before, new))
     new = replace(
         new,
         first_revision=before.first_revision,
@@ -101,6 +109,9 @@ def _add_version(state: State, draft: Draft, group: str, name: str, new: File, a
         renamed_revision=before.renamed_revision,
         parent_id=before.revision,
         parent_era=before.era,
+        last_skip_id=new.revision if new.skipped_after else before.last_skip_id,
+        recovered_era=recovered_era,
+        recovered_id=recovered_id,
         editors=before.editors,
         editors_revision=before.editors_revision,
         withdrawn_revision=before.withdrawn_revision,
@@ -125,7 +136,9 @@ def revert_file(state: State, command: RevertFile, draft: Draft) -> Any:
     version = files.find_version(state, group, name, command.version)
     if version.manifest_id == current.manifest_id:
         return {"file": asdict(files.file_view(state, group, name, current))}
-    if not state.swarm_count(swarm_key(group, name, version.manifest_id)).seeders:
+    # To continue from the newest reachable version, nobody has to download it. Waiting edits may have replaced its files.
+    needs_seeder = command.skipped_after != version.revision
+    if needs_seeder and not state.swarm_count(swarm_key(group, name, version.manifest_id)).seeders:
         raise RuleError(Error.VERSION_UNAVAILABLE, group=group, name=name, version=version.number)
 
     new = replace(
@@ -135,6 +148,7 @@ def revert_file(state: State, command: RevertFile, draft: Draft) -> Any:
         revision=draft.revision,
         message=command.message,
         is_watch=False,
+        skipped_after=command.skipped_after,
     )
     new = _add_version(state, draft, group, name, new, actor)
     log_action(state, draft, group, command.at_ms, command.actor, "revert", name=name, version=version.number)

@@ -1,0 +1,180 @@
+"""Versions that the history leaves behind: lost in a restore of the trackers, or skipped by `restore NAME@N`."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from testkit.files import arrives, read, write
+from testkit.peers.devices import Device, Devices
+from testkit.waiting import eventually, until
+from trimaran.reports import SyncState
+
+pytestmark = pytest.mark.slow
+
+SHARE = "boats/notes"
+
+
+def directory_of(device: Device) -> Path:
+    return device.home.with_name(f"{device.user}s") / "notes"
+
+
+async def until_current(*devices: Device) -> None:
+    """Wait until these devices are up to date, and have the same files."""
+
+    async def has_converged() -> bool:
+        states = {report.sync_state for device in devices for report in await device.sync.list()}
+        first, *others = (read(directory_of(device)) for device in devices)
+        return states == {SyncState.UP_TO_DATE} and all(files == first for files in others)
+
+    await until(has_converged, what="the devices have the same files")
+
+
+async def edit(device: Device, **files: str | None) -> None:
+    """Change files, and wait until the device has published them."""
+    before = (await device.log(SHARE))[-1].version
+    write(directory_of(device), files)
+    await eventually(lambda: device.log(SHARE), lambda versions: versions[-1].version > before)
+    await until_current(device)
+
+
+async def start_syncing(devices: Devices, user: str, **options: object) -> Device:
+    device = await devices.add(user)
+    await device.sync.add(SHARE, directory_of(device), **options)  # type: ignore[arg-type]
+    await arrives(directory_of(device) / "plan", "monday")
+    await until_current(device)
+    return device
+
+
+@pytest.fixture
+async def ana(devices: Devices) -> Device:
+    """The owner, who has published the first version of a two-way folder."""
+    device = await devices.add("ana")
+    await device.sync.add(SHARE, write(directory_of(device), plan="monday", budget="100"))
+    await until_current(device)
+    return device
+
+
+# --- restore NAME@N -----------------------------------------------------------------------------
+
+
+async def test_changes_that_a_restore_has_skipped_are_published_when_their_device_returns(
+    devices: Devices, ana: Device
+) -> None:
+    ben = await start_syncing(devices, "ben")
+    await ben.stop()
+    await edit(ana, plan="tuesday", results="new")
+    await ana.stop()
+    await ben.start()
+    write(directory_of(ben), budget="2000")
+    report = await ben.until_sync(lambda report: report.reason_code == "no-peers")
+    assert "ana" in report.reason
+
+    await ben.restore(f"{SHARE}@1")
+    await eventually(lambda: ben.log(SHARE), lambda versions: len(versions) == 4)
+    await ana.start()
+    await arrives(directory_of(ana) / "budget", "2000")
+    await until_current(ana, ben)
+    assert read(directory_of(ben)) == {"plan": b"tuesday", "results": b"new", "budget": b"2000"}
+
+
+@pytest.mark.parametrize("why", ["seen", "withdrawn"])
+async def test_a_restore_undoes_a_version_that_was_seen_or_withdrawn(
+    devices: Devices, ana: Device, why: str
+) -> None:
+    ben = await start_syncing(devices, "ben")
+    await devices.promote("ben")
+    if why == "withdrawn":
+        await ben.stop()
+    await edit(ana, plan="a mistake")
+    if why == "seen":
+        await until_current(ana, ben)
+    await ana.stop()
+    if why == "withdrawn":
+        await ben.start()
+    await ben.restore(f"{SHARE}@1")
+    if why == "withdrawn":
+        await ben.rm(f"{SHARE}@2")
+    await ana.start()
+    await arrives(directory_of(ana) / "plan", "monday")
+    await until_current(ana, ben)
+    assert (await ben.log(SHARE))[-1].version == 3
+
+
+# --- a restore of the trackers ------------------------------------------------------------------
+
+
+async def lose_two_versions(devices: Devices, ana: Device, ben: Device, *others: Device) -> None:
+    """Restore the trackers to the first version. Ben has the second, and the others have the third. All are stopped."""
+    snapshot = devices.trackers.snapshot()
+    await edit(ana, plan="tuesday", draft="draft")
+    await until_current(ana, ben)
+    await ben.stop()
+    await edit(ana, plan="wednesday", draft=None)
+    await until_current(ana, *others)
+    for device in (ana, *others):
+        await device.stop()
+    devices.trackers.restore(snapshot)
+
+
+async def test_a_mirror_is_not_rolled_back_by_a_device_that_republishes_older_work(
+    devices: Devices, ana: Device, tmp_path: Path
+) -> None:
+    log = tmp_path / "deployed"
+    ben = await start_syncing(devices, "ben")
+    command = f'cat "$TRIMARAN_EVENT_PATH/plan" > {log}.new && echo "$(cat {log}.new)" >> {log}'
+    server = await start_syncing(devices, "server", mode="mirror", command=command)
+    await lose_two_versions(devices, ana, ben, server)
+    await ben.start()
+    await eventually(lambda: ben.log(SHARE), lambda versions: len(versions) == 2)
+    await server.start()
+    report = await server.until_sync(lambda report: report.sync_state in ("blocked", "up-to-date"))
+    assert report.reason_code == "ahead"
+
+    await ana.start()
+    await until_current(ana, ben, server)
+    assert read(directory_of(server)) == {"plan": b"wednesday", "budget": b"100"}
+    deployed = log.read_text().split()
+    assert set(deployed[deployed.index("wednesday") :]) == {"wednesday"}
+
+
+async def test_a_device_that_was_behind_does_not_republish_older_work(devices: Devices, ana: Device) -> None:
+    ben = await start_syncing(devices, "ben")
+    await lose_two_versions(devices, ana, ben)
+    await ana.start()
+    await eventually(lambda: ana.log(SHARE), lambda versions: len(versions) == 2)
+    await ben.start()
+    await until_current(ana, ben)
+    assert read(directory_of(ben)) == {"plan": b"wednesday", "budget": b"100"}
+
+
+@pytest.mark.parametrize("is_restricted", [False, True])
+async def test_a_lost_share_comes_back_with_its_editors_and_does_not_roll_a_mirror_back(
+    devices: Devices, is_restricted: bool
+) -> None:
+    ana, ben, server = [await devices.add(user) for user in ("ana", "ben", "server")]
+    snapshot = devices.trackers.snapshot()
+    write(directory_of(ana), plan="monday")
+    if is_restricted:
+        await ana.share(directory_of(ana))
+    for device in (ana, ben, server):
+        await device.sync.add(SHARE, directory_of(device), mode="mirror" if device is server else "two-way")
+        await arrives(directory_of(device) / "plan", "monday")
+    await until_current(ana, ben, server)
+    await ben.stop()
+    await edit(ana, plan="tuesday")
+    await until_current(ana, server)
+    await ana.stop()
+    await server.stop()
+    devices.trackers.restore(snapshot)
+
+    await ben.start()
+    if is_restricted:  # Ben must not become the owner.
+        await ben.until_sync(lambda report: report.reason_code == "ahead")
+        await ana.start()
+    (share,) = await eventually(lambda: ben.ls("boats"), bool)
+    assert (share.owner, share.editors) == (("ana", "owner") if is_restricted else ("ben", "all"))
+    await server.start()
+    await server.until_sync(lambda report: report.sync_state in ("blocked", "up-to-date"))
+    assert read(directory_of(server)) == {"plan": b"tuesday"}
