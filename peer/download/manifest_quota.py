@@ -72,5 +72,8 @@ class ManifestQuota:
             copies = await asyncio.to_thread(context.database.copies)
             in_use = {copy.base.manifest_id for copy in copies if copy.base is not None}
             await context.offers.drop_old_versions(group, charged, in_use)
+            # Only the manifest of a head can belong to a download that has no record yet.
+            heads = {head.manifest_id for head in context.agent.views.get(group).shares.values()}
+            await asyncio.to_thread(context.home.expire_manifests, charged - heads)
         await context.cleaner.clean()
         self._reclaimed_at[account] = time.monotonic()

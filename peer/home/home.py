@@ -26,7 +26,7 @@ import contextlib
 import fcntl
 import os
 import time
-from collections.abc import Container, Sequence
+from collections.abc import Container, Iterable, Sequence
 from pathlib import Path
 
 import msgspec
@@ -134,6 +134,12 @@ class Home:
             return Manifest.decode(self.manifest_file(manifest_id).read_bytes(), manifest_id, is_checked=True)
         except (OSError, ManifestError, ManifestMismatchError):
             return None
+
+    def expire_manifests(self, manifest_ids: Iterable[str]) -> None:
+        """Let `delete_unused_manifests` delete these manifests even if they are young. Blocks."""
+        for manifest_id in manifest_ids:
+            with contextlib.suppress(FileNotFoundError):
+                os.utime(self.manifest_file(manifest_id), (0, 0))
 
     def delete_unused_manifests(self, needed: Container[str]) -> None:
         """Delete the manifests that are not `needed`. Raises OSError.

@@ -64,7 +64,7 @@ class FolderConfig(Struct, frozen=True, kw_only=True):
     mode: SyncMode
     # The share whose working copy is `path`. If it is empty, `path` contains a working copy of every share.
     name: str = ""
-    # Identifies the file system of a single share's parent folder, so that an unmounted disk is recognized.
+    # Identifies the file system of a single share's directory, so that an unmounted disk is recognized.
     file_system: str = ""
     include: tuple[str, ...] = ()
     exclude: tuple[str, ...] = ()
@@ -179,6 +179,7 @@ class WorkingCopy(Struct, kw_only=True, eq=False):
     is_renamed_locally: bool = False
     is_pinned: bool = False  # The user asked for `base` by number, and wants no newer version here.
     is_paused: bool = False
+    deleted_at: float | None = None  # The Unix time at which it was found deleted. None while it exists.
     is_dismissed: bool = False  # The user cancelled its first automatic download.
     choices: Choices | None = None  # None until it is shared by hand.
     request: GetRequest | ShareRequest | None = None

@@ -38,6 +38,7 @@ from cluster.api.durable_files import sync_open_folder
 from peer.home.records import PathIssue, WorkingCopy
 from peer.manifest import FileEntry
 from peer.paths import conflict_copy_path, conflict_label, fold, with_folders
+from peer.patterns import DEFAULT_IGNORES, Patterns
 from peer.storage.atomic import (
     PROCESS_UMASK,
     At,
@@ -213,6 +214,7 @@ class Updater:
         self._staged: dict[str, tuple[str, Row]] = {}
         self._trashed: dict[str, TrashRow] = {}  # Keyed by original path.
         self._changed_folders: set[str] = set()
+        self._remaining_folders: dict[str, str] = {}  # Dropped but not empty, by case-folded path.
         self._unstorable_links = 0
         self._claimed: set[str] = set()  # Staged files that are already assigned to a target path.
 
@@ -406,8 +408,10 @@ class Updater:
         at = tree.at(step.path)
         self._changed_folders.add(step.path.rpartition("/")[0])
         if (row := self._trashed.get(step.path)) is None:
-            with suppress(OSError):  # The folder stays if the user has added something to it.
+            try:
                 os.rmdir(at.name, dir_fd=at.folder)
+            except OSError:  # The folder stays if the user has added something to it.
+                self._remaining_folders[fold(step.path)] = step.path
         elif _is_as_planned(at, row):
             rename_in_use(at, At(trash, row.stored))
             self._outcome.trashed.append(row)
@@ -428,6 +432,14 @@ class Updater:
             if old is not None:
                 rename_in_use(at, At(trash, old.stored))
                 self._outcome.trashed.append(old)
+            # On a case-insensitive disk, a folder that remains would keep its old spelling. Other local files must not
+            # move with it, because an exclusion might no longer match them.
+            old_path = self._remaining_folders.get(fold(step.path))
+            if old_path is not None and _has_only_ignored_files(self._copy.folder / old_path):
+                with suppress(OSError):
+                    os.rename(
+                        old_path.rpartition("/")[2], at.name, src_dir_fd=at.folder, dst_dir_fd=at.folder
+                    )
             with suppress(FileExistsError):
                 make_folder(at, 0o777 & ~self._umask)
             if not stat.S_ISDIR(at.status().st_mode):
@@ -558,6 +570,13 @@ def _rescue(tree: Tree, row: TrashRow, in_trash: At, set_aside: _SetAside) -> st
             path = f"{parent.rpartition('/')[0]}/{name}"
 
 
+def _has_only_ignored_files(folder: Path) -> bool:
+    ignored = Patterns(DEFAULT_IGNORES)
+    return all(
+        ignored.match(path.name) for path in folder.rglob("*") if path.is_symlink() or not path.is_dir()
+    )
+
+
 def _was_modified(row: TrashRow, now: Signature) -> bool:
     """Whether a trashed entry differs from its row. The inode is ignored, because a rename may change it."""
     return (now.size_bytes, now.mtime_ns) != (row.size_bytes, row.mtime_ns)
@@ -625,10 +644,17 @@ def recover(copy: WorkingCopy, store: Store) -> None:
     staging = copy.staging
     recovered: dict[str, Row | None] = {}
     trashed = [old for old in store.index.trash(str(copy.folder)) if old.path in pending]
+    in_transit = _files_in_transit(copy, trashed)
     with Tree(copy.folder) as tree:
         for path, row in pending.items():
             try:
-                if _was_placed(copy, Signature.of(tree.at(path).status()), row):
+                # A new file that is no longer on its way has reached its path, whatever the user has saved there since.
+                has_arrived = (
+                    is_file(row.content)
+                    and in_transit is not None
+                    and (row.signature.size_bytes, row.signature.mtime_ns) not in in_transit
+                )
+                if _was_placed(copy, Signature.of(tree.at(path).status()), row) or has_arrived:
                     recovered[path] = row
                     recovered |= dict.fromkeys(_folders_above(path), FOLDER_ROW)
             except OSError as error:
@@ -642,6 +668,15 @@ def recover(copy: WorkingCopy, store: Store) -> None:
             _rescue_if_modified(tree, old)
     _discard_unused_trash(trashed, store)
     store.index.change(copy, recovered)
+
+
+def _files_in_transit(copy: WorkingCopy, trashed: Iterable[TrashRow]) -> set[tuple[int, int]] | None:
+    """Return the size and mtime of each file in the places that new files pass through, or None if that is unknown."""
+    staging = copy.folder / copy.staging
+    if not copy.staging or not staging.is_dir() or os.path.lexists(staging / NEW_TREE):
+        return None
+    statuses = map(_regular_file_status, (*staging.iterdir(), *map(location, trashed)))
+    return {(status.st_size, status.st_mtime_ns) for status in statuses if status is not None}
 
 
 def _was_placed(copy: WorkingCopy, found: Signature, row: Row) -> bool:

@@ -10,7 +10,6 @@ the store verifies every byte that it reads.
 
 from __future__ import annotations
 
-import math
 import os
 import stat
 from collections.abc import Collection, Container, Mapping
@@ -227,9 +226,17 @@ def is_away(copy: WorkingCopy, folder: FolderConfig) -> bool:
     if not folder.name:
         return not (copy.folder / METADATA_FOLDER).is_dir()
     try:
-        return not os.path.lexists(copy.path) and file_system_of(copy.folder) != folder.file_system
+        path = Path(copy.path)
+        # The working copy itself may be the mount point.
+        has_files = os.path.lexists(path) and (not path.is_dir() or any(path.iterdir()))
+        return not has_files and file_system_of(nearest_directory(path)) != folder.file_system
     except OSError:
         return True
+
+
+def nearest_directory(path: Path) -> Path:
+    """Return the directory whose file system identifies the disk of a single-share folder. Blocks."""
+    return path if path.is_dir() else path.parent
 
 
 def _check_single_file(scanned: Scan, options: ScanOptions) -> None:
@@ -296,9 +303,6 @@ class LocalState:
     chronic: set[str] = field(default_factory=set)
     # The hashes of changes that are not published yet.
     hashes: dict[str, tuple[ScannedFile, Row]] = field(default_factory=dict)
-    deleted_at: float = (
-        math.inf
-    )  # When the working copy was first found deleted, or infinity while it exists.
     _timings: dict[str, _Timing] = field(default_factory=dict)
 
     @classmethod
@@ -310,7 +314,6 @@ class LocalState:
     ) -> None:
         """Take a complete observation, and decide which of its changes have settled."""
         before, self.observation = self.observation, replace(found, row_updates={}, has_unread=False)
-        self.deleted_at = min(self.deleted_at, now) if found.presence is Presence.DELETED else math.inf
         timings = {path: self._timings.get(path) or _Timing(now, now) for path in found.changes}
         for path, change in found.changes.items():
             if before.changes.get(path) != change:

@@ -28,7 +28,7 @@ from peer.storage.staging import file_system_of
 from peer.storage.unsafe_paths import reject_group_folder, reject_homes
 from peer.storage.update import unchanged_entries
 from peer.sync import errors
-from peer.sync.changes import LocalState
+from peer.sync.changes import LocalState, nearest_directory
 from peer.sync.context import SyncContext
 from peer.sync.copies import LiveCopy
 from peer.sync.hook_process import check_command
@@ -119,9 +119,8 @@ class Folders:
                 if other is not previous and _replaces(folder, other):
                     await self._remove(other)
             if folder.name:
-                folder = replace(
-                    folder, file_system=await asyncio.to_thread(file_system_of, Path(folder.path).parent)
-                )
+                directory = await asyncio.to_thread(nearest_directory, Path(folder.path))
+                folder = replace(folder, file_system=await asyncio.to_thread(file_system_of, directory))
             await asyncio.to_thread(context.database.put_folder, context.records_owner, folder)
             self.unavailable.pop(previous or folder, None)
             await self._review_records(folder, is_new=previous is None)

@@ -102,6 +102,11 @@ def transfer_row(context: SyncContext, live: LiveCopy) -> Transfer:
             row = replace(row, state=State.WAITING, reason_code=problem[0], reason=problem[1])
         if head is not None and copy.base is not None and not (copy.is_pinned or copy.pending):
             is_behind = head.manifest_id != copy.base.manifest_id or not copy.is_complete
+            # If the user has shared the head from another folder, updating the old source would only overwrite it.
+            siblings = (other.copy for other in context.copies.of_share(copy.group, copy.share_id))
+            sources = (other for other in siblings if other.is_source and other is not copy)
+            if copy.is_source and any(has_version(other, head) for other in sources):
+                is_behind = False
     return replace(
         row,
         name=context.copies.name_of(live),

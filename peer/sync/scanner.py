@@ -115,6 +115,10 @@ class Scanner:
                 found = found.completed_by(local.observation, comparison.only)
             is_unrelated = found.presence is Presence.PRESENT and await self._is_unrelated(live)
             if not is_unrelated:
+                is_deleted = found.presence is Presence.DELETED
+                if found.presence is not Presence.AWAY and is_deleted != (copy.deleted_at is not None):
+                    copy.deleted_at = time.time() if is_deleted else None
+                    await self._copies.save_if_possible(live)
                 self._record(live, found)
         if is_unrelated:
             await self._copies.forget(live)  # Its folder creates a new one, which is merged without a base.
@@ -132,7 +136,7 @@ class Scanner:
         copy, folder = live.copy, self._copies.folder_of(live.copy)
         if folder is None or folder.mode != "two-way" or live.task is not None:
             return False
-        if time.monotonic() - live.local.deleted_at < folder.busy_timeout_seconds:
+        if copy.deleted_at is None or time.time() - copy.deleted_at < folder.busy_timeout_seconds:
             return False
 
         return not await asyncio.to_thread(any, unchanged_entries(copy, self._context.store, copy.top))

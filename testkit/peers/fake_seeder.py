@@ -47,6 +47,7 @@ class FakeSeeder:
             piece_bytes=manifest.piece_bytes,
             manifest_id=manifest.id,
             replace=True,
+            is_busy=bool(manifest.busy),
         )
         await self._trackers.publish_file(version)
         fact = t.FactBody(group=GROUP, name=name, manifest_id=manifest.id, complete=True)

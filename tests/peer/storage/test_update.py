@@ -259,17 +259,34 @@ def test_a_write_to_a_file_that_was_just_trashed_becomes_a_conflict_copy(
     assert new.items() <= ben.content().items()
 
 
-def test_an_edit_after_a_crash_does_not_conflict_with_the_file_that_was_edited(
-    tmp_path: Path, renames: str
+@pytest.mark.parametrize("save", [save_in_place, save_by_rename])
+def test_an_edit_after_a_crash_conflicts_only_if_the_new_file_had_not_arrived(
+    tmp_path: Path, renames: str, save: Callable[[Path], None]
 ) -> None:
     for number, ben in receivers(tmp_path, {"notes": b"old"}, {}):
         is_killed = is_killed_in_update(ben, {"notes": b"new"}, Policy.MERGE, number)
-        if ben.content() == {"notes": b"new"}:
-            save_in_place(ben.target / "notes")
-            ben.get({"notes": b"new"})
+        had_arrived = ben.content() == {"notes": b"new"}
+        # A rename by link and unlink was cut in half. After a save by rename, nothing shows how far it had got.
+        if had_arrived and save is save_by_rename and (ben.target / "notes").stat().st_nlink > 1:
+            had_arrived = False
+        save(ben.target / "notes")
+        ben.get({"notes": b"new"})
+        if had_arrived:
             assert ben.content() == {"notes": b"saved just now"}, number
+        else:
+            assert set(ben.content().values()) == {b"new", b"saved just now"}, number
         if not is_killed:
             break
+
+
+@pytest.mark.parametrize("leftover", [".DS_Store", "private"])
+def test_only_ignored_files_follow_a_change_of_case_of_their_directory(ben: Receiver, leftover: str) -> None:
+    """On a case-insensitive disk, a directory that stays would keep its old name, which would be published again."""
+    ben.get({"docs/guide": b"1"})
+    write_content(ben.target, {f"docs/{leftover}": b"2"})
+    ben.get({"Docs/guide": b"1"})
+    directory = "Docs" if leftover == ".DS_Store" else "docs"
+    assert ben.content() == {"Docs/guide": b"1", f"{directory}/{leftover}": b"2"}
 
 
 def test_conflict_copies_overwrite_nothing_and_avoid_the_names_of_the_version(ben: Receiver) -> None:

@@ -216,3 +216,13 @@ async def test_a_pinned_version_is_not_called_outdated(devices: Devices, tmp_pat
     await ben.get("boats/model", tmp_path / "plain")
     await ana.share(write(tmp_path / "model", notes=b"second"), replace=True)
     await ben.until_transfers(lambda rows: [row.has_new_version for row in rows] == [False, True])
+
+
+async def test_the_source_of_an_old_version_is_not_offered_its_successor_from_another_folder(
+    devices: Devices, tmp_path: Path
+) -> None:
+    """The advice would be to overwrite a folder that the user has moved on from, such as a cache's snapshot."""
+    ana = await devices.add("ana")
+    await ana.share(write(tmp_path / "snapshot", weights=b"first"), name="model")
+    await ana.share(write(tmp_path / "tuned", weights=b"second"), name="model", replace=True)
+    assert [row.has_new_version for row in await ana.transfers.list()] == [False, False]

@@ -63,7 +63,6 @@ async def test_manifests_of_old_versions_are_evicted_for_a_new_version(
     monkeypatch.setattr("peer.download.manifest_quota.QUOTA_BYTES_DEFAULT", 2 * 4096)
     monkeypatch.setattr("peer.download.manifest_quota.QUOTA_BYTES_MIN", 0)
     monkeypatch.setattr("peer.download.manifest_quota.RECLAIM_SECONDS", 0)
-    monkeypatch.setattr("peer.home.home.UNUSED_SECONDS", 0)
     ana, ben = await devices.add("ana"), await devices.add("ben")
     await ben.sync.add("boats", tmp_path / "crew", mode="receive-only")
     for text in "12345":

@@ -147,12 +147,12 @@ async def test_a_local_change_fails_the_rollout_only_if_it_cannot_be_reverted(
     await ana.share(write(tmp_path / "model", MODEL))
     await ben.sync.add("boats", model.parent, mode="mirror")
     await until_sync_status("done")
-    write(model, {"config": "edited"})
-    await fails("integrity", ben.verify("boats/model"))
-    await ben.sync.list()  # This plans, but does not rescan.
-    await until_sync_status("fetching")
-
     with disk_space(total_bytes=1 << 30, free_bytes=0):
-        await ben.sync.add("boats", model.parent, mode="mirror")
+        write(model, {"config": "edited"})
+        await fails("integrity", ben.verify("boats/model"))  # The mirror tries to revert the change at once.
         await until_sync_status("failed")
-    assert read(model) == MODEL | {"config": "edited"}
+        assert read(model) == MODEL | {"config": "edited"}
+
+    await ben.sync.add("boats", model.parent, mode="mirror")
+    await until_sync_status("done")
+    assert read(model) == MODEL

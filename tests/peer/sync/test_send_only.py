@@ -162,7 +162,8 @@ async def test_the_watcher_does_not_undo_what_the_user_excluded_meanwhile(
         (photos / "b.jpg").write_bytes(b"private")
         await until(is_paused)
         sharing = asyncio.create_task(ada.share(photos, replace=True, exclude=["b.jpg"]))
-        await until(lambda: any(live.holds for live in ada.internals.engine.copies))
+        copies = ada.internals.engine.copies
+        await until(lambda: sharing.done() or any(live.holds or live.copy.request for live in copies))
     await sharing
     (photos / "later.jpg").write_bytes(b"later")
     await has_files(ada, "a.jpg", "later.jpg")

@@ -1,0 +1,129 @@
+"""Safeguards against publishing or deploying what nobody meant to: deletions, missing disks, half-written versions."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from pathlib import Path
+
+import pytest
+
+from peer.chunks import hash_of
+from peer.manifest import BusyPath, FileEntry, Manifest
+from peer.storage.plan import FOLDER_ROW
+from peer.sync.changes import LocalState, Observation
+from testkit.files import arrives, names, read, write
+from testkit.peers.devices import Devices
+from testkit.peers.fake_seeder import fake_seeder
+from testkit.waiting import eventually
+from trimaran.reports import SyncState
+
+
+def unmount(monkeypatch: pytest.MonkeyPatch, mount_point: Path) -> None:
+    """Leave an empty directory that belongs to another file system than before."""
+    statvfs = os.statvfs
+
+    def other_file_system(path: Path) -> os.statvfs_result:
+        actual = statvfs(path)
+        return os.statvfs_result(actual, {"f_fsid": actual.f_fsid + (Path(path) == mount_point)})
+
+    monkeypatch.setattr(os, "statvfs", other_file_system)
+    mount_point.rename(mount_point.with_name("unmounted"))
+    mount_point.mkdir()
+
+
+@pytest.mark.parametrize("mount_point", ["usb", "usb/site"])
+async def test_a_mirror_does_not_fill_an_empty_mount_point(
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, mount_point: str
+) -> None:
+    ana, ben, site = await devices.add("ana"), await devices.add("ben"), write(tmp_path / "usb/site")
+    await ana.share(write(tmp_path / "site", page="1"))
+    await ben.sync.add("boats/site", site, mode="mirror")
+    await ben.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
+    await ben.stop()
+    unmount(monkeypatch, tmp_path / mount_point)
+    await ben.start()
+    report = await ben.until_sync(lambda report: report.sync_state in ("blocked", "up-to-date"))
+    assert report.reason_code == "directory-missing"
+    assert not names(tmp_path / mount_point)
+
+
+async def test_a_local_deletion_is_remembered_across_a_restart(devices: Devices, tmp_path: Path) -> None:
+    ana, ben, bens = await devices.add("ana"), await devices.add("ben"), tmp_path / "bens"
+    anas = write(tmp_path / "anas", brief="brief")
+    await ana.sync.add("boats/campaign", anas)
+    await ben.sync.add("boats/campaign", bens, busy_timeout_seconds=0.01)
+    await ben.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
+    shutil.rmtree(bens)
+    report = await ben.until_sync(lambda report: report.reason_code == "deleted-locally")
+    assert report.sync_state is SyncState.SKIPPED
+    await ben.stop()
+    write(bens, other="unrelated")
+    await ben.start()
+    await arrives(anas / "other", "unrelated")
+    assert await ana.file_paths("boats/campaign") == ["brief", "other"]
+
+
+def test_no_deletion_is_published_while_another_one_has_not_settled() -> None:
+    local, early = LocalState(), {"top/deleted": None, "top/new": FOLDER_ROW}
+    local.record(Observation(changes=dict(early)), 0, 2, 60)
+    local.record(Observation(changes=early | {"top/deleted later": None}), 5, 2, 60)
+    assert set(local.disk.changes) == {"top/new"}
+
+
+async def test_excluded_files_do_not_dilute_a_mass_deletion(devices: Devices, tmp_path: Path) -> None:
+    ana, ben, bens = await devices.add("ana"), await devices.add("ben"), tmp_path / "bens"
+    await ana.sync.add("boats/site", write(tmp_path / "anas", dict.fromkeys("abcdefgh", "1"), mine="1"))
+    await ben.sync.add("boats/site", bens, include=["mine"])
+    await ben.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
+    write(bens, mine=None)
+    await ben.until_sync(lambda report: report.reason_code == "mass-deletion")
+    assert len(await ana.log("boats/site")) == 1
+
+
+async def test_an_abandoned_busy_version_blocks_a_mirror_and_is_not_deployed(
+    devices: Devices, tmp_path: Path
+) -> None:
+    ben, site = await devices.add("ben"), tmp_path / "srv/site"
+    busy = [BusyPath("half", "laptop", 1)]
+    async with fake_seeder(devices, "mal") as mal:
+        await mal.publish("site", Manifest.of("folder", [FileEntry("f", 1, hash_of(b"x"))], busy=busy))
+        await ben.sync.add("boats/site", site, mode="mirror", busy_timeout_seconds=0.05)
+        report = await ben.until_sync(lambda report: report.sync_state is SyncState.BLOCKED)
+    assert report.reason_code == "busy-paths"
+    assert not site.exists()
+
+
+async def test_a_receive_only_folder_reports_added_files(devices: Devices, tmp_path: Path) -> None:
+    ana, ben, bens = await devices.add("ana"), await devices.add("ben"), tmp_path / "bens"
+    await ana.share(write(tmp_path / "site", page="1"))
+    await ben.sync.add("boats/site", bens, mode="receive-only")
+    await ben.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
+    write(bens, added="mine")
+    await ben.restart()
+    await ben.until_sync(lambda report: report.unpublished == [str(bens / "added")])
+
+
+async def test_adoption_waits_for_the_manifest_of_an_earlier_version(
+    devices: Devices, tmp_path: Path
+) -> None:
+    ana, ben, cho = [await devices.add(user) for user in ("ana", "ben", "cho")]
+    await devices.promote("ben")
+    await ana.share(write(tmp_path / "anas/site", page="old"))
+    await ana.stop()
+    await ben.share(write(tmp_path / "bens/site", page="newer"), replace=True, force=True)
+    chos = write(tmp_path / "chos", page="old")
+    await cho.sync.add("boats/site", chos, mode="receive-only")
+    await cho.until_sync(lambda report: report.reason_code == "no-peers")
+    await ana.start()
+    await arrives(chos / "page", "newer")
+    assert read(chos) == {"page": b"newer"}
+
+
+async def test_copies_of_readers_are_listed_apart(devices: Devices, tmp_path: Path) -> None:
+    ana, ben = await devices.add("ana"), await devices.add("ben")
+    await ana.call(lambda client: client.members.role("boats", "ben", "reader"))
+    await ana.share(write(tmp_path / "model", weights="1"))
+    await ben.get("boats/model", tmp_path / "bens")
+    (version,) = await eventually(lambda: ana.log("boats/model"), lambda log: log[0].seeders == 2)
+    assert version.copies is not None and (version.copies.all, version.copies.uncounted) == (1, 1)
