@@ -37,6 +37,8 @@ async def publish_manifest(
     # If this content was withdrawn earlier, a check of the offers that is still running would withdraw it again.
     await context.offers.settled(group)
     await asyncio.to_thread(context.store.save_manifest, manifest)
+    # A read on this device may learn of the version before the response arrives, and no other peer has the manifest.
+    context.store.fetched.append((group, manifest.id))
     command = PublishVersion(
         group.name,
         name,
@@ -61,6 +63,5 @@ async def publish_manifest(
             lambda key: context.client.publish_file(command, key=key),
             body=msgspec.msgpack.encode(command),
         )
-    context.store.fetched.append((group, manifest.id))
     context.agent.views.apply(group, response.file)
     return response.file
