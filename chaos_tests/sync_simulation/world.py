@@ -231,6 +231,8 @@ class World:
         device.held.append(version)
         self.log(device, "reverts to", restored.version, "as", version.version, "after", skipped_after)
         self.counts["skips" if is_skip else "reverts"] += 1
+        # After a tracker restore, any version that is published by hand may replace a mirror's newer files.
+        self._was_reverted |= self.trackers.era > 0
         if restored is not seen:
             self._was_reverted = self._is_base_uncertain = True
             for content in self._contents(seen) - contents:
