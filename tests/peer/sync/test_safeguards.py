@@ -11,7 +11,7 @@ import pytest
 from peer.chunks import hash_of
 from peer.manifest import BusyPath, FileEntry, Manifest
 from peer.storage.plan import FOLDER_ROW
-from peer.sync.changes import LocalState, Observation
+from peer.sync.changes import Change, LocalState, Observation
 from testkit.files import arrives, names, read, write
 from testkit.peers.devices import Devices
 from testkit.peers.fake_seeder import fake_seeder
@@ -65,9 +65,10 @@ async def test_a_local_deletion_is_remembered_across_a_restart(devices: Devices,
 
 
 def test_no_deletion_is_published_while_another_one_has_not_settled() -> None:
-    local, early = LocalState(), {"top/deleted": None, "top/new": FOLDER_ROW}
-    local.record(Observation(changes=dict(early)), 0, 2, 60)
-    local.record(Observation(changes=early | {"top/deleted later": None}), 5, 2, 60)
+    local = LocalState()
+    early: dict[str, Change] = {"top/deleted": None, "top/new": FOLDER_ROW}
+    local.record(Observation(changes=early), 0, 2, 60)
+    local.record(Observation(changes={**early, "top/deleted later": None}), 5, 2, 60)
     assert set(local.disk.changes) == {"top/new"}
 
 
