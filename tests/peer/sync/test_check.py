@@ -196,6 +196,6 @@ async def test_a_check_has_the_restrictions_of_a_hook(
     await fails("usage", ben.sync.add("boats", model.parent, check="true"))
     await fails("usage", ben.sync.add("boats", model.parent, mode="receive-only", check="true"))
     await fails("usage", ben.sync.add("boats", model.parent, mode="mirror", check=f"{model}/check.sh"))
-    await ana.call(lambda client: client.editors("boats/model", "all"))
+    await ana.call(lambda client: client.sync.editors("boats/model", "all"))
     report = await ben.sync.add("boats", model.parent, mode="mirror", check="true")
     assert (report.check, len(report.warnings)) == ("true", 1)
