@@ -186,6 +186,12 @@ class Arguments:
     def own_peer_id(self) -> str:
         return str(self.pick(self.state.peers_by_user.get(self.earlier("user")) or _PEERS))
 
+    def invited_peer_id(self) -> str:
+        """Often return an unnamed device of the user. A device invite ends its session, and gives it a name."""
+        peers, own = self.state.peers, self.state.peers_by_user.get(self.earlier("user"), ())
+        unnamed = [peer_id for peer_id in sorted(own) if (peer := peers.get(peer_id)) and not peer.name]
+        return str(self.pick(unnamed, [self.peer_id()]))
+
     def invite_id(self) -> str:
         """Return the id of an invite of the drawn type, and remember the invite for the later fields."""
         invite = self.drawn["invite"] = self.pick(self.state.all_invites(self.drawn["invite_type"]) or [None])
@@ -289,6 +295,7 @@ _SOURCES: Final[dict[str, Source]] = {
     "PublishVersion.manifest_id": _one_of(*_MANIFESTS),
     "PutKeyPeer.user": lambda draw: draw.pick(draw.key_users(draw.group()) or _USERS),
     "PutKeyPeer.peer_id": _one_of(*_PEERS),
+    "RedeemDeviceInvite.peer_id": Arguments.invited_peer_id,
     "Announcement.peer_id PutReplica.peer_id": Arguments.peer_of_member,
     "Announcement.user PutReplica.actor ChangeClaims.actor": Arguments.owner_of_peer,
     "ChangeClaims.peer_id AcceptReplica.peer_id": _key_in_group("replicas", _PEERS),
