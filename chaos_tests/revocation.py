@@ -93,7 +93,7 @@ class Setup:
         """Return a client for the group's owner. It bypasses the proxies, and avoids the nodes in `without`."""
         client = TrackerClient(self.cluster.direct_urls(*without), ca=self.ca)
         self._clients.append(client)
-        return client.as_session((await client.login(self.seeder.name, PASSWORD)).session)
+        return client.with_session((await client.login(self.seeder.name, PASSWORD)).session)
 
     async def share(self, group: str) -> tuple[str, int]:
         """Share the source file in a group, and return its manifest id and number of pieces."""
@@ -227,7 +227,7 @@ async def trial(setup: Setup, number: int, method: str, fault: str) -> Trial:
     if method == "leave" and faulty_node:
         leaving_client = TrackerClient(setup.cluster.direct_urls(faulty_node), ca=setup.ca)
         setup._clients.append(leaving_client)
-        leaving_client = leaving_client.as_session(
+        leaving_client = leaving_client.with_session(
             (await leaving_client.login(target.user, PASSWORD)).session
         )
     requester = setup.request_pieces(target, manifest_id, pieces, connections=3)
@@ -243,7 +243,7 @@ async def trial(setup: Setup, number: int, method: str, fault: str) -> Trial:
             await asyncio.sleep(setup.rng.uniform(0.0, 0.15))
         before, requested_at = requester.bytes, time.monotonic()
         if method == "kick":
-            await owner.kick_member(group, target.user)
+            await owner.remove_member(group, target.user)
         elif method == "leave":
             await leaving_client.leave_group(group)
         elif method == "remove file":

@@ -30,7 +30,7 @@ def full_mask(pieces: int) -> PieceSet:
     return (1 << pieces) - 1
 
 
-def mask_of(indices: Iterable[int]) -> PieceSet:
+def mask_from_indices(indices: Iterable[int]) -> PieceSet:
     """Return the set of the given piece indices. They may be unordered or repeated, but not negative."""
     listed = list(indices)
     if len(listed) < 8:
@@ -44,7 +44,7 @@ def mask_of(indices: Iterable[int]) -> PieceSet:
     return int.from_bytes(bits, "little")
 
 
-def indices_of(mask: PieceSet) -> list[int]:
+def mask_indices(mask: PieceSet) -> list[int]:
     """Return the piece indices in a set, in ascending order."""
     if not mask:
         return []
@@ -79,7 +79,7 @@ def from_wire(bitmap: bytes, pieces: int) -> PieceSet:
     return mask
 
 
-def any_of(mask: PieceSet, rng: random.Random) -> int:
+def random_piece(mask: PieceSet, rng: random.Random) -> int:
     """Return a uniformly random piece of a non-empty set, by binary search on the population count."""
     # Invariant: the result is set bit number `position` among the `width` bits of `mask`, counted from 0.
     # Bit 0 of `mask` is piece `base`.
@@ -132,7 +132,7 @@ class PieceCounts:
         while planes and not planes[-1]:
             planes.pop()
 
-    def of(self, index: int) -> int:
+    def count(self, index: int) -> int:
         """Return the count of one piece."""
         return sum(((plane >> index) & 1) << level for level, plane in enumerate(self._planes))
 
@@ -143,7 +143,7 @@ class PieceCounts:
             mask |= plane
         return mask
 
-    def fewest(self, among: PieceSet) -> tuple[int, PieceSet]:
+    def rarest(self, among: PieceSet) -> tuple[int, PieceSet]:
         """Return the lowest count in the non-empty set `among`, and the pieces with that count (the rarest)."""
         # Determine the lowest count bit by bit, from the highest, and drop the pieces that exceed it.
         count, candidates = 0, among

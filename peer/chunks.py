@@ -46,12 +46,12 @@ class Chunk(NamedTuple):
     digest: bytes
 
 
-def hash_of(data: bytes | bytearray | memoryview) -> bytes:
+def blake3_digest(data: bytes | bytearray | memoryview) -> bytes:
     """Return the BLAKE3 digest of a chunk or other data."""
     return blake3(data).digest()
 
 
-def hash_of_list(encoded: bytes) -> bytes:
+def hash_chunk_list(encoded: bytes) -> bytes:
     """Return the file hash of a large file, given its encoded chunk list."""
     return blake3(encoded, derive_key_context=_LIST_DOMAIN).digest()
 
@@ -79,11 +79,11 @@ def is_hole(chunk: Chunk, file_bytes: int) -> bool:
 
 @lru_cache(len(_SIZE_TIERS))
 def _hash_of_zeros(length: int) -> bytes:
-    return hash_of(bytes(length))
+    return blake3_digest(bytes(length))
 
 
 class ChunkList:
-    """The chunks of one file, indexed by chunk number. Create one with `cut`, `of_small_file` or `decode`."""
+    """The chunks of one file, indexed by chunk number. Create one with `chunk_file`, `of_small_file` or `decode`."""
 
     __slots__ = ("_offsets", "encoded")
 
@@ -121,8 +121,8 @@ class ChunkList:
     @property
     def file_hash(self) -> bytes:
         if self.size_bytes > SMALL_BYTES_MAX:
-            return hash_of_list(self.encoded)
-        return self[0].digest if self.size_bytes else hash_of(b"")
+            return hash_chunk_list(self.encoded)
+        return self[0].digest if self.size_bytes else blake3_digest(b"")
 
     def __len__(self) -> int:
         return len(self._offsets) - 1
@@ -130,7 +130,7 @@ class ChunkList:
     def __getitem__(self, number: int) -> Chunk:
         return Chunk(self._offsets[number], *_ROW.unpack_from(self.encoded, number * _ROW.size))
 
-    def beginning_in(self, start: int, end: int) -> range:
+    def starting_in(self, start: int, end: int) -> range:
         """Return the numbers of the chunks that start in the byte range [start, end)."""
         return range(bisect_left(self._offsets, start), bisect_left(self._offsets, end, hi=len(self)))
 
@@ -139,7 +139,9 @@ class ChunkList:
         return range(bisect_right(self._offsets, start) - 1, bisect_left(self._offsets, end, hi=len(self)))
 
 
-def cut(file: BinaryIO, size_bytes: int, on_read: Callable[[int], object] = lambda count: None) -> ChunkList:
+def chunk_file(
+    file: BinaryIO, size_bytes: int, on_read: Callable[[int], object] = lambda count: None
+) -> ChunkList:
     """Read a file, split it into chunks and hash them. `on_read` receives byte counts. Blocks. Raises
     OSError.
 
@@ -149,11 +151,11 @@ def cut(file: BinaryIO, size_bytes: int, on_read: Callable[[int], object] = lamb
     if size_bytes <= SMALL_BYTES_MAX:
         data = file.read(size_bytes)
         on_read(len(data))
-        return ChunkList.of_small_file(len(data), hash_of(data))
+        return ChunkList.of_small_file(len(data), blake3_digest(data))
     average, rows = _average_bytes(size_bytes), bytearray()
     chunker = FastCDC(average, min_size=average // _SPREAD, max_size=average * _SPREAD)
     for chunk in chunker.cut_stream(file):
-        rows += _ROW.pack(chunk.length, hash_of(chunk.data))
+        rows += _ROW.pack(chunk.length, blake3_digest(chunk.data))
         on_read(chunk.length)
         if chunk.offset > size_bytes:  # The file is growing, possibly faster than it can be read.
             break

@@ -29,7 +29,7 @@ from trimaran.errors import (
     NotFoundError,
     TrimaranError,
     UsageError,
-    not_utf8,
+    not_utf8_error,
 )
 from trimaran.hints import command_line
 
@@ -82,10 +82,10 @@ def translate_tracker_error(error: TrackerError) -> TrimaranError:
     if exit_code is None:
         status = error.status if isinstance(error, ApiProblem) else 0
         exit_code = _EXIT_BY_STATUS.get(status, Exit.CLUSTER_UNAVAILABLE)
-    hint = sentence(_hint(error))
+    hint = as_sentence(_hint(error))
     if not hint and exit_code is Exit.CLUSTER_UNAVAILABLE:
         hint = f"Check the trackers: {command_line('cluster status')}"
-    message = sentence(error.message)
+    message = as_sentence(error.message)
     return TrimaranError(message, exit_code=exit_code, code=error.code, outcome=error.outcome, hint=hint)
 
 
@@ -109,7 +109,7 @@ def _hint(error: TrackerError) -> str:
     return _HINT_BY_CODE.get(error.code, _HINT_BY_ADVICE.get(error.hint, error.hint))
 
 
-def sentence(text: str) -> str:
+def as_sentence(text: str) -> str:
     """Capitalize `text` and end it with a full stop, unless it starts with an identifier or ends with a
     command.
     """
@@ -130,7 +130,7 @@ def is_rejection(error: TrackerError) -> bool:
     )
 
 
-def is_unanswered(error: TrackerError) -> bool:
+def is_unreachable_or_unknown(error: TrackerError) -> bool:
     """Whether no tracker was reachable, or the outcome of the request is unknown."""
     return isinstance(error, Unavailable | UnknownOutcome) or (
         isinstance(error, ApiProblem) and error.status >= 500
@@ -141,7 +141,7 @@ def is_outage(error: TrackerError) -> bool:
     """Whether the trackers are down or unreachable, not merely busy. Only then may a peer serve from cached
     state.
     """
-    return is_unanswered(error) and not (isinstance(error, Unavailable) and error.is_busy)
+    return is_unreachable_or_unknown(error) and not (isinstance(error, Unavailable) and error.is_busy)
 
 
 def is_session_unknown(error: BaseException | None) -> bool:
@@ -152,7 +152,7 @@ def is_session_unknown(error: BaseException | None) -> bool:
     return isinstance(error, ApiProblem) and (error.code, error.problem.field) == ("unauthenticated", "kid")
 
 
-def not_signed_in(hint: str | None = None) -> TrimaranError:
+def not_signed_in_error(hint: str | None = None) -> TrimaranError:
     """Return the error for a command that needs a session when there is none."""
     return DeniedError(
         "Nobody is signed in on this peer.",
@@ -179,7 +179,7 @@ def path_as_utf8(path: Path) -> str:
     try:
         text.encode()
     except UnicodeEncodeError as error:
-        raise not_utf8(error) from error
+        raise not_utf8_error(error) from error
     return text
 
 

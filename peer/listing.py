@@ -29,7 +29,7 @@ from typing import Final, Literal, NamedTuple, TypeAlias
 from msgspec import Struct
 
 from peer.manifest import FileEntry, LinkEntry, Manifest
-from peer.paths import PATH_BYTES_MAX, fold
+from peer.paths import PATH_BYTES_MAX, fold_case
 from trimaran.errors import ConflictError
 from trimaran.rpc.files import LINKS_MAX
 
@@ -80,7 +80,7 @@ class Tree:
         self._first_link = len(manifest.files)
         self._first_empty_folder = self._first_link + len(manifest.links)
         self._steps = 0
-        self._targets: dict[str, str] | None = None  # Link targets by path. Built by the first `follow`.
+        self._targets: dict[str, str] | None = None  # Link targets by path. Built by the first `resolve`.
 
     def row_at(self, path: str) -> int:
         """Return the row of a path without following links, or NOWHERE."""
@@ -154,7 +154,7 @@ class Tree:
             if is_recursive and length < len(paths[first]):  # The child is a folder with contents.
                 levels.append((length + 1, children(first, stop, length + 1)))
 
-    def follow(self, path: str, *, is_last_followed: bool = True) -> int:
+    def resolve(self, path: str, *, is_last_followed: bool = True) -> int:
         """Resolve a path as a file system would, and return its row, NOWHERE or LOOP.
 
         Without `is_last_followed`, a final link is not resolved, as with lstat. Raises TrimaranError after
@@ -201,7 +201,7 @@ class Tree:
                 is_known = True  # The folder exists, because it contains the link.
         return self.row_at(resolved)
 
-    def reach(self, folder: int, depth: int | None) -> Iterator[int]:
+    def walk(self, folder: int, depth: int | None) -> Iterator[int]:
         """Walk a folder breadth first, following links, to at most `depth` levels. Raises TrimaranError.
 
         `folder` is a row, and a `depth` of None is unlimited. Yields two rows per entry: its own row, and the
@@ -213,7 +213,7 @@ class Tree:
             folder, level = queue.popleft()
             for row in self.by_name(self.path(folder), is_recursive=False):
                 leaf = self.leaf(row)
-                leads_to = self.follow(leaf.path) if isinstance(leaf, LinkEntry) else row
+                leads_to = self.resolve(leaf.path) if isinstance(leaf, LinkEntry) else row
                 yield from (row, leads_to)
                 leads_to_folder = leads_to >= 0 and self.leaf(leads_to) is None
                 if leads_to_folder and level != depth:
@@ -265,7 +265,7 @@ class Listings:
         """Return the sorted rows whose names contain `search`, ignoring case and Unicode form. Folders come
         first.
         """
-        tree, search = Tree(manifest), fold(search)
+        tree, search = Tree(manifest), fold_case(search)
 
         def rows() -> Iterator[int]:
             # Each listing is derived from a simpler cached one: any other order from the ascending order by
@@ -280,16 +280,16 @@ class Listings:
                     found.sort(key=lambda row: key(tree.item(row)), reverse=order.is_descending)
             elif search:
                 all_rows = self.find(manifest, order, "")
-                return (row for row in all_rows if search in fold(tree.path(row).rpartition("/")[2]))
+                return (row for row in all_rows if search in fold_case(tree.path(row).rpartition("/")[2]))
             else:
                 found = list(tree.by_name(order.folder, order.is_recursive))
             return iter(sorted(found, key=lambda row: tree.leaf(row) is not None))  # Folders first.
 
         return self._cached((manifest.id, *order, search), rows)
 
-    def reach(self, manifest: Manifest, folder: int, depth: int | None) -> Sequence[int]:
-        """Return the cached result of `Tree.reach`."""
-        return self._cached((manifest.id, folder, depth), lambda: Tree(manifest).reach(folder, depth))
+    def walk(self, manifest: Manifest, folder: int, depth: int | None) -> Sequence[int]:
+        """Return the cached result of `Tree.walk`."""
+        return self._cached((manifest.id, folder, depth), lambda: Tree(manifest).walk(folder, depth))
 
     def _cached(self, key: tuple[Hashable, ...], make: Callable[[], Iterator[int]]) -> Sequence[int]:
         with self._lock:
@@ -310,7 +310,7 @@ class Listings:
 
 def _natural_key(name: str) -> str:
     """Return a natural sort key, so that IMG_2 sorts before img_10. Each number is prefixed with its length."""
-    return _NUMBER.sub(lambda found: f"0{chr(len(found[1]))}{found[1]}", fold(name), NUMBERS_MAX)
+    return _NUMBER.sub(lambda found: f"0{chr(len(found[1]))}{found[1]}", fold_case(name), NUMBERS_MAX)
 
 
 def _size_key(item: Item) -> int:

@@ -29,9 +29,9 @@ from typing import Annotated, Final, Literal, TypeAlias
 import msgspec
 from msgspec import Meta, Struct
 
-from peer.chunks import FILE_BYTES_MAX, HASH_BYTES, hash_of
+from peer.chunks import FILE_BYTES_MAX, HASH_BYTES, blake3_digest
 from peer.compression import DecompressionError, compress, decompress
-from peer.paths import PATH_BYTES_MAX, PathError, check_entry, check_link, check_paths, iter_with_folders
+from peer.paths import PATH_BYTES_MAX, PathError, check_entry, check_link, check_paths, iter_with_ancestors
 
 Kind: TypeAlias = Literal["file", "folder"]
 
@@ -53,7 +53,7 @@ SIZE_BYTES_MAX: Final = 32 << 40
 # has more pieces than that count.
 _PIECE_SIZE_TIERS: Final = ((4 * MIB, 128), (32 * MIB, 131_072))
 _WIDE_CHARACTER: Final = re.compile("[\U00010000-\U0010ffff]")
-_EMPTY_HASH: Final = hash_of(b"")
+_EMPTY_HASH: Final = blake3_digest(b"")
 _Path = Annotated[str, Meta(max_length=PATH_BYTES_MAX)]
 
 
@@ -167,7 +167,7 @@ class Manifest:
         encoded = msgspec.msgpack.encode(wire)
         if len(encoded) > MANIFEST_BYTES_MAX:
             raise ManifestError(f"its names take more than {MANIFEST_BYTES_MAX} bytes")
-        return cls(wire, hash_of(encoded).hex(), is_checked=True)
+        return cls(wire, blake3_digest(encoded).hex(), is_checked=True)
 
     def encode(self) -> bytes:
         """Return the compressed encoding. It is not cached, so that a large manifest is in memory only once."""
@@ -187,7 +187,7 @@ class Manifest:
             encoded = decompress(compressed, MANIFEST_BYTES_MAX)
         except DecompressionError as error:
             raise ManifestMismatchError(str(error)) from None
-        if hash_of(encoded).hex() != manifest_id:
+        if blake3_digest(encoded).hex() != manifest_id:
             raise ManifestMismatchError("the bytes have another hash")
         try:
             wire = _decoder.decode(encoded)
@@ -205,7 +205,7 @@ class Manifest:
         as soon as the estimate exceeds `EXPANDED_BYTES_MAX`, so this method itself uses bounded memory.
         """
         total = sum(_string_bytes(link.target) for link in self.links)
-        for path in iter_with_folders(self.paths()):
+        for path in iter_with_ancestors(self.paths()):
             total += _ENTRY_BYTES + _string_bytes(f"{share_name}/{path}")
             if total > EXPANDED_BYTES_MAX:
                 raise ManifestError(

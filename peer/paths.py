@@ -161,7 +161,7 @@ def path_errors(files: Iterable[str], empty_folders: Iterable[str]) -> Iterator[
         yield PathError(path, "both a folder that is not empty, and something else")
 
 
-def with_folders(paths: Iterable[str]) -> list[str]:
+def with_ancestors(paths: Iterable[str]) -> list[str]:
     """Return the paths and all their ancestor folders, without duplicates."""
     found: dict[str, None] = {}
     for path in paths:
@@ -178,10 +178,10 @@ def covering_path(path: str, paths: Container[str]) -> str | None:
     return path or None
 
 
-def iter_with_folders(paths: Iterable[str]) -> Iterator[str]:
+def iter_with_ancestors(paths: Iterable[str]) -> Iterator[str]:
     """Yield the paths and the folders above them, without keeping the folders in memory.
 
-    The result has the same items as `with_folders`, unless a path is repeated or is also the folder of another one.
+    The result has the same items as `with_ancestors`, unless a path is repeated or is also the folder of another one.
     """
     previous = ""
     for path in sorted(filter(None, paths)):
@@ -216,13 +216,13 @@ def conflict_copy_path(path: str, label: str, number: int = 1) -> str:
     return f"{folder}{slash}{stem}{suffix}"
 
 
-def original_of(path: str) -> str | None:
+def conflict_original_path(path: str) -> str | None:
     """Return the path that a conflict copy, or an entry inside one, had before. Return None for any other path."""
     original, markers = _CONFLICT_MARKER.subn("", path)
     return original if markers else None
 
 
-def fold(name: str) -> str:
+def fold_case(name: str) -> str:
     """Return a key for case- and normalization-insensitive comparison (Unicode canonical caseless match,
     D145).
     """
@@ -238,4 +238,4 @@ def canonical_name(name: str) -> str:
     and FAT, NTFS and SMB drop trailing dots and spaces. Compare Git's `core.protectHFS` and `core.protectNTFS`.
     """
     visible = name if name.isascii() else _HFS_IGNORED.sub("", name)
-    return fold(visible.partition(":")[0].rstrip(". ") or visible)
+    return fold_case(visible.partition(":")[0].rstrip(". ") or visible)

@@ -11,7 +11,7 @@ from typing import Final
 
 from pathspec import GitIgnoreSpec
 
-from peer.paths import original_of
+from peer.paths import conflict_original_path
 from trimaran.errors import TrimaranError, UsageError
 
 PATTERNS_MAX: Final = 1_000
@@ -104,7 +104,7 @@ class Patterns:
             path += "/"
         if self._spec.match_file(path):
             return True
-        original = original_of(path)
+        original = conflict_original_path(path)
         return original is not None and self._spec.match_file(original)
 
 

@@ -72,7 +72,7 @@ DROP_MESSAGES: Final[dict[str, str]] = {
 }
 
 
-class FactDropped(msgspec.Struct, frozen=True, array_like=True):
+class DroppedUpdate(msgspec.Struct, frozen=True, array_like=True):
     """An item of an announcement that was not accepted. The names are "" if `reason` concerns the addresses."""
 
     group: str
@@ -86,4 +86,4 @@ class AnnounceResult(msgspec.Struct, frozen=True, array_like=True):
 
     known: bool  # If False, the peer is not bound to this user (see `PutPeer`), and nothing was accepted.
     needs_full_announcement: bool  # The peer must send a full announcement next.
-    dropped: tuple[FactDropped, ...] = ()
+    dropped: tuple[DroppedUpdate, ...] = ()

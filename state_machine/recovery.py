@@ -72,7 +72,7 @@ def begin_new_cluster(state: State, node_id: str, tokens_end_ms: int) -> None:
     _skip_version_numbers(state, tokens_end_ms)
     # Every peer must send a full announcement again.
     for peer_id, peer in list(state.peers.items()):
-        state.peers.put(peer_id, replace(peer, whole=False))
+        state.peers.put(peer_id, replace(peer, has_full_announcement=False))
     # Forget all recorded CA rotations. Clients must accept the first node's CA, even if it is not the latest
     # CA of the old cluster.
     state.new_cas.drop_where(lambda _key, _noted_ms: True)

@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 
 from . import limits
 from .copies import CopyCounter
-from .rules.content.removed_files import may_see
+from .rules.content.removed_files import may_see_removed
 from .schema.invites import TrackerGrant
 from .schema.timestamps import rfc3339
 from .schema.views import DeviceView, RemovedView, ReplicaView, TrackerState, WeakVersion
@@ -33,7 +33,7 @@ def replica_views(
     """Return a view of each replica of the group, including pending replicas. `node_ids` are the cluster's members."""
 
     members = {device.peer_id for node_id, device in state.tracker_devices.items() if node_id in node_ids}
-    invites = state.invites_of(TrackerGrant).values()
+    invites = state.invites_in_scope(TrackerGrant).values()
     approved = {invite.grant.peer_id for invite in invites if invite.expires_ms > now_ms}
 
     def tracker_state(peer_id: str, request: str) -> TrackerState:
@@ -61,7 +61,7 @@ def removed_view(
     state: State, copy_counter: CopyCounter, group: str, key: str, row: RemovedFile, now_ms: int
 ) -> RemovedView:
     """Return the view of a removed file. `key` is the row's key: the revision of the removal."""
-    kept_until_ms = row.removed_ms + limits.REMOVED_KEPT_MS
+    retained_until_ms = row.removed_ms + limits.REMOVED_RETENTION_MS
     return RemovedView(
         name=row.name,
         file_id=row.file_id,
@@ -70,13 +70,13 @@ def removed_view(
         version=row.versions[-1].number,
         removed_by=row.removed_by,
         removed_at=rfc3339(row.removed_ms),
-        retained_until=rfc3339(kept_until_ms),
-        expired=kept_until_ms < now_ms,
+        retained_until=rfc3339(retained_until_ms),
+        expired=retained_until_ms < now_ms,
         purged=row.is_purged,
         removal=int(key),
         replicas=[
             DeviceView(**copy_counter.device_fields(peer_id))
-            for peer_id in state.replicas_of_removed(group, row)
+            for peer_id in state.replicas_storing_removed(group, row)
         ],
     )
 
@@ -86,9 +86,9 @@ def count_removed_only_on(
 ) -> int:
     """Count the removed files that the user may see, and that only the given peers store."""
     return sum(
-        copy_counter.are_last(peer_ids, set(state.replicas_of_removed(group, row)))
+        copy_counter.are_only_holders(peer_ids, set(state.replicas_storing_removed(group, row)))
         for key, row in state.removed_files.rows(group).items()
-        if not row.is_purged and may_see(state, group, user, key, row)
+        if not row.is_purged and may_see_removed(state, group, user, key, row)
     )
 
 
@@ -108,11 +108,11 @@ class _Severity(NamedTuple):
 class RiskAssessment:
     """Accumulates a group's redundancy report file by file, so that the caller can yield between files."""
 
-    kept_since_ms: int  # When the group's first replica was accepted, or 0 if none was.
+    replicated_since_ms: int  # When the group's first replica was accepted, or 0 if none was.
     files: int = 0
     # Files whose current version is on at most one device.
     names_at_risk: list[str] = field(default_factory=list)
-    lost: int = 0  # Earlier versions, published after `kept_since_ms`, that no peer has.
+    lost: int = 0  # Earlier versions, published after `replicated_since_ms`, that no peer has.
     weak: int = 0  # Files that have a `WeakVersion`.
     weakest: WeakVersion | None = None
     _worst: _Severity = field(default_factory=_Severity)  # The severity of `weakest`.
@@ -125,8 +125,8 @@ class RiskAssessment:
             self.names_at_risk.append(name)
         held = [version for version in history if any(copy_counter.holders(name, version))]
         missing = set(earlier).difference(held)
-        if self.kept_since_ms:
-            self.lost += sum(version.shared_ms >= self.kept_since_ms for version in missing)
+        if self.replicated_since_ms:
+            self.lost += sum(version.shared_ms >= self.replicated_since_ms for version in missing)
         worst = max(_weak_versions(copy_counter, name, current, held), key=itemgetter(0), default=None)
         if worst is None:
             return
@@ -172,7 +172,7 @@ def _weak_view(
             holder=None,
             last_held=last_held,
             # Unrelated to a replica's claim: a peer that is not a holder says that it has the version.
-            is_claimed=copy_counter.is_offered(name, version),
+            is_claimed=copy_counter.has_seeder(name, version),
         )
     # `offline_ms` is 0 for an online peer, so online holders sort first and are not in `offline`.
     holders = sorted(copy_counter.holders(name, version), key=copy_counter.offline_ms)

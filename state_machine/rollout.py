@@ -53,7 +53,9 @@ def summarize(
     as long offline.
     """
     counts, rows = Counter[str](), []
-    expired = {row.key_user for row in state.invites_of(KeyGrant, group).values() if row.has_expired(now_ms)}
+    expired = {
+        row.key_user for row in state.invites_in_scope(KeyGrant, group).values() if row.has_expired(now_ms)
+    }
     for peer_id, sync_status, why in sync_statuses(state, group, name, version, key):
         if sync_status != "unwanted" and copy_counter.peer(peer_id).user in expired:
             sync_status, why = "failed", _KEY_EXPIRED
@@ -90,7 +92,7 @@ def is_list_full(state: State, group: str, key: str = "") -> bool:
     If `key` is not empty, other access keys are ignored.
     """
     checked: list[Collection[str]] = []  # The keys of one creator can have the same eviction candidates.
-    for access_key in state.invites_of(KeyGrant, group).values():
+    for access_key in state.invites_in_scope(KeyGrant, group).values():
         if key not in ("", access_key.id):
             continue
         candidates = eviction_candidates(state, access_key.key_user)
@@ -110,7 +112,7 @@ def sync_statuses(
     revisions = [max(listed.revision, listed.renamed_revision or 0) for listed in versions]
     members: Collection[str] = state.members.rows(group).keys()
     if key:
-        members = [row.key_user for row in state.invites_of(KeyGrant, group).values() if row.id == key]
+        members = [row.key_user for row in state.invites_in_scope(KeyGrant, group).values() if row.id == key]
     for peer_id, follower in state.sync_reports.rows(group).items():
         if (peer := state.peers.get(peer_id)) is None or peer.user not in members:
             continue  # The device is filtered out, or its access key was revoked.

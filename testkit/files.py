@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 from unittest import mock
 
-from peer.chunks import ChunkList, cut
+from peer.chunks import ChunkList, chunk_file
 from testkit.waiting import until
 
 
@@ -79,9 +79,9 @@ def paused_hashing() -> Iterator[Callable[[], bool]]:
         if not is_held.is_set():
             is_held.set()
             may_continue.wait()
-        return cut(*arguments)
+        return chunk_file(*arguments)
 
-    with mock.patch("peer.storage.hasher.cut", cut_slowly):
+    with mock.patch("peer.storage.hasher.chunk_file", cut_slowly):
         try:
             yield is_held.is_set
         finally:

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import msgspec
 
-from cluster.api.invite_links import hash_of
+from cluster.api.invite_links import hash_secret
 from cluster.api.types import TrackerGrantBody
 from cluster.client.client import TrackerClient
-from cluster.client.link_addresses import new_link
+from cluster.client.link_addresses import new_invite_link
 from state_machine.commands import CreateInvite
 from state_machine.schema.invites import (
     NEVER_MS,
@@ -48,12 +48,12 @@ def device_invite(
     secret_hash: str,
     expires_ms: int,
     is_for_copy: bool,
-    keeps_account_password: bool,
+    stores_account_password: bool,
     actor: str,
     at_ms: int,
 ) -> CreateInvite:
     grant = DeviceGrant(actor, added_by=peer_id, copy_of=peer_id if is_for_copy else "")
-    return CreateInvite(grant, secret_hash, expires_ms, actor, at_ms, None, keeps_account_password)
+    return CreateInvite(grant, secret_hash, expires_ms, actor, at_ms, None, stores_account_password)
 
 
 def account_invite(secret_hash: str, expires_ms: int) -> CreateInvite:
@@ -71,8 +71,8 @@ def tracker_invite(
 
 async def new_tracker_invite(operator: TrackerClient, node_id: str, raft: str) -> str:
     """Create a tracker invite for one node through the API, and return its link."""
-    link = (await new_link(operator, "tracker"))._replace(node=(node_id, raft))
-    await operator.create_cluster_invite(TrackerGrantBody(only_for=link.node), hash_of(link.secret))
+    link = (await new_invite_link(operator, "tracker"))._replace(node=(node_id, raft))
+    await operator.create_cluster_invite(TrackerGrantBody(only_for=link.node), hash_secret(link.secret))
     return str(link)
 
 
@@ -83,9 +83,9 @@ def key_user_of(value: bytes) -> str:
 
 def access_keys_of(state: State, group: str) -> dict[str, Invite[KeyGrant]]:
     """Return a group's access keys by their member names."""
-    return {key.key_user: key for key in state.invites_of(KeyGrant, group).values()}
+    return {key.key_user: key for key in state.invites_in_scope(KeyGrant, group).values()}
 
 
 def group_invites_of(state: State, group: str) -> list[Invite[GroupGrant]]:
     """Return a group's invites, oldest first."""
-    return sorted(state.invites_of(GroupGrant, group).values(), key=lambda invite: invite.revision)
+    return sorted(state.invites_in_scope(GroupGrant, group).values(), key=lambda invite: invite.revision)

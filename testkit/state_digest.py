@@ -23,6 +23,6 @@ def state_digest(machine: StateMachine) -> bytes:
         for key, row in sorted(table.items()):
             sha.update(encode((key, sorted(row.items()) if isinstance(table, NestedTable) else row)))
     sha.update(b"requests\n")
-    for item in (*sorted(state.requests.forgotten.items()), *state.requests):
+    for item in (*sorted(state.requests.watermarks.items()), *state.requests):
         sha.update(encode(item))
     return sha.digest()

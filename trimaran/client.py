@@ -34,7 +34,7 @@ from trimaran.daemon.routing import Clusters
 from trimaran.errors import TrimaranError as TrimaranError
 from trimaran.errors import usage_error
 from trimaran.hints import command_line
-from trimaran.home import other_homes
+from trimaran.home import nested_homes
 from trimaran.open_file import OpenFile
 from trimaran.rpc.account import Account
 from trimaran.rpc.devices import Devices
@@ -45,8 +45,8 @@ from trimaran.rpc.method import AnyPath, Routing, RpcNamespace, rpc
 from trimaran.rpc.replicas import Replicas
 from trimaran.rpc.sync import Sync
 from trimaran.settings import PATH_KEYS, ConfigEntry, HomeOptions, absolute_path, key_in_environment
-from trimaran.spool import INPUT_DISCARDED, Spool, not_saved
-from trimaran.values import Source, parse_path_in_group, pattern_of, source_of
+from trimaran.spool import INPUT_DISCARDED, Spool, spool_write_error
+from trimaran.values import Source, classify_source, exact_pattern, parse_path_in_group
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -163,9 +163,9 @@ class Client(RpcNamespace):
         try:
             with Spool(folder) as spool:
                 spool.fill(source, name, on_progress)
-                path = spool.keep_as(name)
+                path = spool.rename_durably(name)
         except OSError as error:
-            raise not_saved(error, folder) from error
+            raise spool_write_error(error, folder) from error
         except KeyboardInterrupt as error:
             error.add_note(INPUT_DISCARDED)
             raise
@@ -254,7 +254,7 @@ class Client(RpcNamespace):
             umask=own_umask(),
         )
         shared = str(shared)
-        source = source_of(shared)
+        source = classify_source(shared)
         if source is Source.TORRENT:
             raise usage_error("That is a magnet link or a torrent file.", "Download it with `get_torrent`.")
         if source is Source.SEND_LINK:
@@ -267,7 +267,7 @@ class Client(RpcNamespace):
                 "`include` is for a whole folder.", f"Begin its patterns with /{path}/ instead."
             )
         if path:
-            choices = msgspec.structs.replace(choices, only=(pattern_of(path),))
+            choices = msgspec.structs.replace(choices, only=(exact_pattern(path),))
         return self._get(group, name, to, choices, on_progress)
 
     @rpc()
@@ -476,7 +476,7 @@ class Client(RpcNamespace):
         )
         if not at_login:
             return report
-        for home in other_homes(self.home):
+        for home in nested_homes(self.home):
             enable_autostart(home)
         return msgspec.structs.replace(report, login_file=str(enable_autostart(self.home)))
 
@@ -493,7 +493,7 @@ class Client(RpcNamespace):
     def stop(self) -> bool:
         """Stop the daemons of the home, and its tracker if it has one. Return whether any was running."""
         was_running = False
-        for home in (*other_homes(self.home), self.home):
+        for home in (*nested_homes(self.home), self.home):
             disable_autostart(home)
             was_running |= stop_daemon(home)
         return was_running

@@ -74,7 +74,7 @@ class TrimaranError(Exception):
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Support pickling, so that a `multiprocessing` worker can pass the error to its parent."""
-        return ErrorDocument.to_error, (ErrorDocument.of(self), self.exit_code)
+        return ErrorDocument.to_error, (ErrorDocument.from_error(self), self.exit_code)
 
 
 class UsageError(TrimaranError):
@@ -125,7 +125,7 @@ class ErrorDocument(Struct, frozen=True, omit_defaults=True):
     details: tuple[str, ...] = ()
 
     @classmethod
-    def of(cls, error: TrimaranError) -> Self:
+    def from_error(cls, error: TrimaranError) -> Self:
         texts = (error.message, error.hint, *error.details)  # Paths in these texts may be invalid UTF-8.
         message, hint, *details = (text.encode("utf-8", "backslashreplace").decode() for text in texts)
         return cls(error.code, message, error.outcome, hint, tuple(details))
@@ -149,13 +149,13 @@ def usage_error(message: str, hint: str = "", *, code: str = "usage") -> Trimara
     return UsageError(message, code=code, hint=hint)
 
 
-def not_utf8(error: UnicodeEncodeError) -> TrimaranError:
+def not_utf8_error(error: UnicodeEncodeError) -> TrimaranError:
     return usage_error(
         f"{error.object[:300]!r} is not valid UTF-8.", "Rename it, or choose another.", code="not-utf8"
     )
 
 
-def interrupted() -> TrimaranError:
+def interrupted_error() -> TrimaranError:
     return TrimaranError(
         "Interrupted; progress is kept.",
         exit_code=Exit.INTERRUPTED,

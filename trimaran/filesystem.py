@@ -180,18 +180,18 @@ class TrimaranFileSystem(AbstractFileSystem):
         path = self._strip_protocol(path)
         with _translated_errors(path, may_name_a_share=True):
             if "/" in path:
-                return _describe(path, self._reach(path, 0).top)
+                return _describe(path, self._resolve_tree(path, 0).top)
             if path:
                 self._client.ls(path)  # This raises if the group cannot be listed.
         return {"name": path, "size": 0, "type": "directory"}
 
-    def _reach(self, path: str, depth: int | None) -> ResolvedTree:
+    def _resolve_tree(self, path: str, depth: int | None) -> ResolvedTree:
         """Resolve a path in a share, and return the first page of the entries up to `depth` levels below it.
 
         The result's `top` is the path itself, `steps` is the page, and `total` counts the entries of all
         pages.
         """
-        return self._look_up(path, lambda path: self._client.files._reach(path, depth, 0, ENTRIES_MAX))
+        return self._look_up(path, lambda path: self._client.files._resolve_tree(path, depth, 0, ENTRIES_MAX))
 
     def ls(self, path: str, detail: bool = True, **_: Any) -> list[Any]:
         path = self._strip_protocol(path)
@@ -229,12 +229,12 @@ class TrimaranFileSystem(AbstractFileSystem):
         """Return the info of a path in a share and of its descendants, all from one version. A file lists itself."""
         # `steps` lists each reachable entry once, under its real path. Further pages use the versioned name
         # `top.shared`.
-        first = self._reach(path, depth)
+        first = self._resolve_tree(path, depth)
         info, top, steps = _describe(path, first.top), _target_of(first.top), first.steps
         if top.kind != "folder":
             return info, [info]
         for offset in range(ENTRIES_MAX, first.total, ENTRIES_MAX):
-            steps += self._client.files._reach(top.shared, depth, offset, ENTRIES_MAX).steps
+            steps += self._client.files._resolve_tree(top.shared, depth, offset, ENTRIES_MAX).steps
         return info, list(_expand_links(path, top.path, steps, depth))
 
     def find(
@@ -306,7 +306,7 @@ class TrimaranFileSystem(AbstractFileSystem):
 
     def modified(self, path: str) -> datetime:
         return datetime.fromisoformat(
-            self._in_share(path, lambda path: _target_of(self._reach(path, 0).top)).modified_at
+            self._in_share(path, lambda path: _target_of(self._resolve_tree(path, 0).top)).modified_at
         )
 
     # --- reading --------------------------------------------------------------------------------

@@ -98,7 +98,7 @@ def has_tracker(home: Path) -> bool:
     return (tracker_folder(home) / "cluster.json").exists()
 
 
-def is_kept_running(home: Path) -> bool:
+def is_started(home: Path) -> bool:
     """Return whether `start` has been run, and `stop` has not been run since."""
     return (home / KEEP_RUNNING).exists()
 
@@ -126,7 +126,7 @@ def lock_holder(home: Path) -> LockHolder | None:
         os.close(descriptor)
 
 
-def other_homes(home: Path) -> list[Path]:
+def nested_homes(home: Path) -> list[Path]:
     """Return the nested homes, one for each additional cluster."""
     return sorted(settings.parent for settings in home.glob("clusters/*/config.toml"))
 
@@ -134,11 +134,11 @@ def other_homes(home: Path) -> list[Path]:
 def primary_home(home: Path) -> Path:
     """Return the enclosing home of a nested home. Any other home is returned unchanged."""
     return (
-        home.parents[1] if home.parent.name == "clusters" and home in other_homes(home.parents[1]) else home
+        home.parents[1] if home.parent.name == "clusters" and home in nested_homes(home.parents[1]) else home
     )
 
 
-def groups_of(other_home: Path) -> list[str]:
+def routed_groups(other_home: Path) -> list[str]:
     """Return the group names that refer to a nested home. Raises UsageError if their file is unreadable."""
     try:
         return msgspec.json.decode((other_home / GROUPS_FILE).read_bytes(), type=list[str])
@@ -152,6 +152,6 @@ def groups_of(other_home: Path) -> list[str]:
         ) from None
 
 
-def home_of_group(home: Path, group: str) -> Path:
+def home_for_group(home: Path, group: str) -> Path:
     """Return the nested home that claims this group name, or else `home`."""
-    return next((other for other in other_homes(home) if group in groups_of(other)), home)
+    return next((other for other in nested_homes(home) if group in routed_groups(other)), home)

@@ -18,7 +18,7 @@ from pathlib import Path
 from trimaran.errors import DeniedError, TrimaranError, UsageError
 
 
-def is_own(status: os.stat_result, folder: Path) -> bool:
+def is_owned_by_user(status: os.stat_result, folder: Path) -> bool:
     """Return whether an entry of `folder` belongs to this user.
 
     Some file systems report a different owner, such as FAT, or NFS for root. A temporary file reveals which owner.
@@ -36,10 +36,10 @@ def is_trusted(status: os.stat_result, home: Path) -> bool:
     """Return whether a home, or an entry in it, has a trusted owner. Raises OSError.
 
     Everyone trusts root and themselves. Root also trusts the owner of `home`, so that it can use another
-    user's home. `is_own` is stricter, and accepts only this user.
+    user's home. `is_owned_by_user` is stricter, and accepts only this user.
     """
     is_root_in_owners_home = os.geteuid() == 0 and status.st_uid == home.stat().st_uid
-    return status.st_uid == 0 or is_root_in_owners_home or is_own(status, home)
+    return status.st_uid == 0 or is_root_in_owners_home or is_owned_by_user(status, home)
 
 
 def make_own_folder(path: Path) -> None:
@@ -51,7 +51,7 @@ def make_own_folder(path: Path) -> None:
         path.mkdir(mode=0o700)
     except FileExistsError:
         status = path.lstat()
-        if not stat.S_ISDIR(status.st_mode) or not is_own(status, path.parent):
+        if not stat.S_ISDIR(status.st_mode) or not is_owned_by_user(status, path.parent):
             raise DeniedError(
                 f"{path} belongs to another user, or is not a folder. Nothing was written there.",
                 code="foreign-folder",
@@ -59,7 +59,7 @@ def make_own_folder(path: Path) -> None:
             ) from None
 
 
-def reject_planted(path: Path) -> None:
+def reject_foreign_owner(path: Path) -> None:
     """Raise UsageError if another user created `path` or an ancestor in a shared sticky directory such as /tmp.
 
     Elsewhere a different owner is normal, as for files mounted into a container. Root is exempt.
@@ -84,7 +84,7 @@ def reject_planted(path: Path) -> None:
 
 def reject_foreign_home(home: Path) -> None:
     """Raise UsageError if another user owns the home, or has put something into it, such as settings or a socket."""
-    reject_planted(home)
+    reject_foreign_owner(home)
     with suppress(OSError):  # A missing or unreadable home is reported when it is used.
         is_writable_by_others = home.stat().st_mode & 0o022
         _reject_untrusted(home.resolve(), home)

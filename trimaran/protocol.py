@@ -74,14 +74,14 @@ def encode_message(message: Struct) -> bytes:
 
 
 @functools.cache
-def build() -> str:
+def build_id() -> str:
     """Return the build id: the version, and a checksum of the source that declares RPC methods and result types."""
     folder = Path(__file__).parent
     files = [folder / "client.py", *sorted(folder.glob("reports/*.py")), *sorted(folder.glob("rpc/*.py"))]
     return f"{trimaran.__version__}+{zlib.crc32(b''.join(file.read_bytes() for file in files)):08x}"
 
 
-def other_version(client: str, daemon: str) -> TrimaranError:
+def version_mismatch_error(client: str, daemon: str) -> TrimaranError:
     return ConflictError(
         f"The daemon has the version {daemon}, and its client has the version {client}. Nothing was done.",
         code="other-version",
@@ -89,7 +89,7 @@ def other_version(client: str, daemon: str) -> TrimaranError:
     )
 
 
-def daemon_stopped() -> TrimaranError:
+def daemon_stopped_error() -> TrimaranError:
     return UnfinishedError(
         "The daemon was stopped before this call had finished.",
         code="peer-stopped",

@@ -25,7 +25,7 @@ from msgspec import Struct
 
 from trimaran.errors import TrimaranError, usage_error
 from trimaran.home import CONFIG_FILE, STATE_FILE, check_home_format, home_folder, saved_ca_path
-from trimaran.ownership import reject_foreign_home, reject_planted
+from trimaran.ownership import reject_foreign_home, reject_foreign_owner
 from trimaran.values import (
     parse_address,
     parse_boolean,
@@ -85,7 +85,11 @@ class ConfigEntry(Struct, frozen=True):
         try:
             return find_setting(self.key).parse(self.value)
         except TrimaranError as error:
-            origin = variable_of(self.key) if self.source == "environment" else f"{self.key} ({self.source})"
+            origin = (
+                environment_variable(self.key)
+                if self.source == "environment"
+                else f"{self.key} ({self.source})"
+            )
             error.message = f"Invalid setting {origin}: {error.message}"
             raise
 
@@ -160,7 +164,7 @@ class HomeOptions:
         # Later layers replace earlier ones: the named file, then the environment, then the flags.
         overrides = _read_named_file(Path(config)) if config else {}
         for key in SETTINGS:
-            if text := os.environ.get(variable_of(key)):
+            if text := os.environ.get(environment_variable(key)):
                 overrides[key] = ConfigEntry(
                     key, absolute_path(text) if key in PATH_KEYS else text, "environment"
                 )
@@ -171,19 +175,19 @@ class HomeOptions:
         for entry in options.overrides.values():
             entry.parse()  # This raises for an invalid value.
             if entry.key in PATH_KEYS and entry.value:
-                reject_planted(Path(entry.value))
+                reject_foreign_owner(Path(entry.value))
         return options.reloaded()
 
     def environment(self) -> dict[str, str]:
         """Return the environment variables that give another `trimaran` process the same home and settings."""
         values = {key: entry.value for key, entry in self.overrides.items()}
         values |= {"home": str(self.home_folder), "trackers": self.trackers, "ca": str(self.ca_file or "")}
-        return {variable_of(key): value for key, value in values.items()} | {
+        return {environment_variable(key): value for key, value in values.items()} | {
             "TRIMARAN_INSECURE": as_text(self.insecure)
         }
 
 
-def options_of_home(home: Path) -> HomeOptions:
+def load_home_options(home: Path) -> HomeOptions:
     """Return the options that a home's own `config.toml` gives."""
     return HomeOptions(home=str(home)).reloaded()
 
@@ -194,7 +198,7 @@ def uses_cluster_of_home(options: HomeOptions) -> bool:
     This tells whether the user has overridden the cluster settings. To decide whether the home's saved
     credentials may be sent to the cluster, use `is_cluster_of_home`.
     """
-    own = options_of_home(options.home_folder)
+    own = load_home_options(options.home_folder)
     return (
         options.tracker_urls == own.tracker_urls
         and options.ca_file == own.ca_file
@@ -208,7 +212,7 @@ def is_cluster_of_home(options: HomeOptions) -> bool:
 
     Clusters are compared by their CA certificate or, without one, by their URLs.
     """
-    saved = options_of_home(options.home_folder)
+    saved = load_home_options(options.home_folder)
     ca_paths = [Path(path) for path in (saved.ca, saved_ca_path(options.home_folder)) if path]
     own_certificates = [path.read_bytes() for path in ca_paths if path.exists()]
     if own_certificates:
@@ -250,7 +254,7 @@ def saved_settings(home: Path) -> dict[str, ConfigEntry]:
 
 
 def _read_named_file(path: Path) -> dict[str, ConfigEntry]:
-    reject_planted(path)
+    reject_foreign_owner(path)
     if not path.exists():
         raise usage_error(f"There is no settings file {path}.", "Check --config or TRIMARAN_CONFIG.")
     return _read_file(path)
@@ -281,7 +285,7 @@ def _read_file(path: Path) -> dict[str, ConfigEntry]:
     return entries
 
 
-def variable_of(key: str) -> str:
+def environment_variable(key: str) -> str:
     """Return the name of a setting's environment variable."""
     return f"TRIMARAN_{key.upper()}"
 

@@ -22,13 +22,13 @@ from trimaran.reports import OnProgress, Progress, State
 
 BLOCK_BYTES: Final = 1 << 20
 INPUT_DISCARDED: Final = "Nothing of the input is kept or shared."
-# Matches the marks that `numbered` and `keep_as` insert into a name.
+# Matches the marks that `numbered_name` and `rename_durably` insert into a name.
 _MARK: Final = re.compile(r" \(([0-9]{1,2}|new [0-9a-f]{8})\)")
 _NAME: Final = re.compile(r"\.[0-9a-f]{16}\.spool")
 
 
 class Spool:
-    """A temporary file in `folder`. `close` deletes it, unless `keep_as` has renamed it. Raises OSError."""
+    """A temporary file in `folder`. `close` deletes it, unless `rename_durably` has renamed it. Raises OSError."""
 
     def __init__(self, folder: Path) -> None:
         _delete_abandoned(folder)
@@ -79,7 +79,7 @@ class Spool:
             if data is None:  # A non-blocking stream returns None when it has no data yet.
                 raise BlockingIOError(errno.EAGAIN, "the input is non-blocking")
         except OSError as error:
-            raise not_saved(error, self.path.parent) from error
+            raise spool_write_error(error, self.path.parent) from error
         if not done_bytes:
             raise usage_error(
                 "The input is empty, so the program that writes it may have failed. Nothing was done.",
@@ -87,7 +87,7 @@ class Spool:
                 code="empty-input",
             )
 
-    def keep_as(self, name: str) -> Path:
+    def rename_durably(self, name: str) -> Path:
         """Durably rename the spool to a unique name that no download uses, like `hull (new 0a1b2c3d).iso`.
 
         Return the path.
@@ -103,13 +103,13 @@ class Spool:
         return target
 
 
-def numbered(name: str, number: int) -> str:
+def numbered_name(name: str, number: int) -> str:
     """Return `name` for the number 1, and otherwise a variant such as `log (2).txt`."""
     return name if number == 1 else _marked(name, str(number))
 
 
 def is_saved_as(file_name: str, name: str) -> bool:
-    """Return whether `keep_as` or `numbered` could have derived `file_name` from `name`."""
+    """Return whether `rename_durably` or `numbered_name` could have derived `file_name` from `name`."""
     return file_name == name or any(file_name == _marked(name, mark) for mark in _MARK.findall(file_name))
 
 
@@ -121,7 +121,7 @@ def _marked(name: str, mark: str) -> str:
     return stem.encode()[:stem_bytes_max].decode(errors="ignore") + ending
 
 
-def not_saved(error: OSError, folder: Path) -> TrimaranError:
+def spool_write_error(error: OSError, folder: Path) -> TrimaranError:
     """Convert a failure to write the spool into an error for the user."""
     message = f"The input could not be saved in {folder}: {error.strerror}. Nothing of it is kept or shared."
     if error.errno in (errno.ENOSPC, errno.EDQUOT, errno.EFBIG):

@@ -152,7 +152,7 @@ def parse_path_in_group(text: str) -> tuple[str, str, str]:
     return *parse_shared_name(f"{group}{slash}{name}"), path.strip("/")
 
 
-def pattern_of(path: str) -> str:
+def exact_pattern(path: str) -> str:
     """Return the pattern that matches only this path of a folder, and what is below it."""
     return "/" + re.sub(r"[\\*?\[\] ]", r"\\\g<0>", path)
 
@@ -165,7 +165,7 @@ class Source(Enum):
     TORRENT = auto()  # A magnet link or a torrent file.
 
 
-def source_of(text: str) -> Source:
+def classify_source(text: str) -> Source:
     """Classify an argument of `get`. `DIR/x.torrent` is a share of the group DIR, but `./DIR/x.torrent` is a torrent."""
     if text.lstrip(" <\"'").startswith("trimaran-join:"):
         raise usage_error(

@@ -18,7 +18,7 @@ from trimaran.daemon.connection import Connection, ask_to_exit
 from trimaran.daemon.routing import Clusters
 from trimaran.errors import TrimaranError
 from trimaran.hints import shell_line
-from trimaran.home import other_homes
+from trimaran.home import nested_homes
 from trimaran.settings import HomeOptions
 
 from .output import Output
@@ -34,7 +34,7 @@ def release_daemons() -> None:
     """
     while _used_homes:
         first = _used_homes.pop()
-        for home in (first, *other_homes(first)):
+        for home in (first, *nested_homes(first)):
             ask_to_exit(home, if_idle=True)
 
 
@@ -49,9 +49,9 @@ class CommandClient(Client):
         """Return the user's only group, in any cluster. Raises `UsageError` if there are none or several."""
         return self._clusters.only_group()
 
-    def home_of(self, group: str | None) -> Path:
+    def home_for_group(self, group: str | None) -> Path:
         """Return the home, possibly a nested one, for the group's cluster."""
-        return self._clusters.of_group(group).options.home_folder
+        return self._clusters.for_group(group).options.home_folder
 
 
 def show_each_cluster(

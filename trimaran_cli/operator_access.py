@@ -76,14 +76,14 @@ async def _renew_if_due(common: CommonOptions, client: TrackerClient, certificat
         )
     if expires_at - now > RENEWAL:
         return
-    name = certificates.identity_of(current, certificates.OPERATOR_URI) or "operator"
+    name = certificates.identity_in_certificate(current, certificates.OPERATOR_URI) or "operator"
     try:
-        request = certificates.make_request(certificates.load_key(key), name)
+        request = certificates.make_csr(certificates.load_key(key), name)
         response = await client.create_operator(name, request)
         write_durably(certificate, response.certificate_pem.encode())
     except (TrackerError, OSError) as error:
         if expires_at - now < WARNING:
-            Output.of(common).note(
+            Output.from_options(common).note(
                 f"The operator's certificate expires on {format_time(expires_at)}, and could not be renewed: {error}"
             )
 

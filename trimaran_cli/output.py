@@ -42,7 +42,7 @@ class Output:
     quiet: bool = False
 
     @classmethod
-    def of(cls, common: CommonOptions) -> Output:
+    def from_options(cls, common: CommonOptions) -> Output:
         return cls(json=common.json, quiet=common.quiet)
 
     @property
@@ -103,7 +103,7 @@ class Output:
         _recorded.get([]).append(error)
         if self.json:
             sys.stderr.flush()
-            sys.stderr.buffer.write(_json_line({"error": ErrorDocument.of(error)}))
+            sys.stderr.buffer.write(_json_line({"error": ErrorDocument.from_error(error)}))
             sys.stderr.flush()
             return
         has_colour = sys.stderr.isatty() and "NO_COLOR" not in os.environ

@@ -6,7 +6,7 @@ import asyncio
 import os
 
 from benchmarks.clusters.cluster import KEYS, Cluster, ask
-from cluster.client.idempotency import new_key
+from cluster.client.idempotency import new_idempotency_key
 from testkit.trackers.processes import Trackers
 
 
@@ -31,12 +31,14 @@ class Trimaran(Cluster):
 
     def _sign_in(self) -> str:
         user = {"user": "bench", "password": "a long enough password"}
-        status, body = ask(f"{self.urls[0]}/v1/users", "POST", user, {"Idempotency-Key": new_key()}, 20)
+        status, body = ask(
+            f"{self.urls[0]}/v1/users", "POST", user, {"Idempotency-Key": new_idempotency_key()}, 20
+        )
         assert status == 200, (status, body)
         status, body = ask(f"{self.urls[0]}/v1/sessions", "POST", user, seconds=20)
         assert status == 200, (status, body)
         session = str(body["session"])
-        headers = {"Idempotency-Key": new_key(), "Authorization": f"Bearer {session}"}
+        headers = {"Idempotency-Key": new_idempotency_key(), "Authorization": f"Bearer {session}"}
         status, body = ask(f"{self.urls[0]}/v1/groups", "POST", {"name": "bench"}, headers, 20)
         assert status == 200, (status, body)
         return session
@@ -78,7 +80,7 @@ end
 """
 
     def write_once(self, number: int, sequence: int, seconds: float) -> bool:
-        headers = {"Idempotency-Key": new_key(), "Authorization": f"Bearer {self.session}"}
+        headers = {"Idempotency-Key": new_idempotency_key(), "Authorization": f"Bearer {self.session}"}
         body = {
             "kind": "file", "size_bytes": 1, "pieces": 1, "piece_bytes": 262144,
             "manifest_id": f"{sequence:064x}", "replace": True,

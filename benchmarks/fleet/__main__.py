@@ -28,7 +28,7 @@ from typing import Any, NamedTuple
 from benchmarks import results
 from benchmarks.fleet.peer_pool import PeerPool, PeerWorker
 from benchmarks.fleet.simulated_peer import GROUP, retry_until_available
-from cluster.api.invite_links import InviteLink, hash_of, new_secret, pin_of
+from cluster.api.invite_links import InviteLink, ca_pin_from_pem, hash_secret, new_secret
 from cluster.client.client import TrackerClient
 from peer.home.records import ShareKey
 from state_machine.commands import PublishVersion
@@ -81,8 +81,10 @@ class Fleet:
 
     async def create_key(self) -> None:
         first, *others = self.trackers.urls
-        key = InviteLink("key", GROUP, first, new_secret(), pin_of(await self.owner.show_ca()), tuple(others))
-        await self.owner.create_invite(KeyGrant(GROUP, "fleet"), hash_of(key.secret))
+        key = InviteLink(
+            "key", GROUP, first, new_secret(), ca_pin_from_pem(await self.owner.show_ca()), tuple(others)
+        )
+        await self.owner.create_invite(KeyGrant(GROUP, "fleet"), hash_secret(key.secret))
         self._access_key = str(key)
 
     async def start(self, crowd: PeerPool, download_seconds_max: float | None = None) -> None:
@@ -102,7 +104,7 @@ class Fleet:
 
     async def add_member(self, user: str) -> None:
         await self.owner.register(user, PASSWORD)
-        await self.owner.as_session((await self.owner.login(user, PASSWORD)).session).request_join(GROUP)
+        await self.owner.with_session((await self.owner.login(user, PASSWORD)).session).request_join(GROUP)
         await self.owner.accept_request(GROUP, user)
 
     async def publish(self, key: ShareKey) -> None:
@@ -181,7 +183,7 @@ async def new_fleet(size: int) -> AsyncIterator[Fleet]:
             await trackers.start()
             client = trackers.client()
             await client.register("owner", PASSWORD)
-            owner = client.as_session((await client.login("owner", PASSWORD)).session)
+            owner = client.with_session((await client.login("owner", PASSWORD)).session)
             await owner.create_group(GROUP)
             fleet = Fleet(trackers, owner, sharer, crowd)
             await fleet.create_key()
@@ -247,7 +249,7 @@ async def measure_faults(fleet: Fleet) -> Row:
         return int(max(await fleet.crowd.call(PeerWorker.revoked_at)) < math.inf)
 
     kicked_at = time.monotonic()
-    await fleet.owner.kick_member(GROUP, "leaver")
+    await fleet.owner.remove_member(GROUP, "leaver")
     await until_all("the kick has reached all peers", 1, count_aware)
     kick_seconds = max(await fleet.crowd.call(PeerWorker.revoked_at)) - kicked_at
 

@@ -35,7 +35,7 @@ from peer.sharing.context import SharingContext
 from peer.sharing.listener import LimitedServer
 from peer.swarm.authorization import Authorizer
 from peer.swarm.cluster_clock import ClusterClock
-from peer.sync.reporter import Findings, Reporter, ShareStatus
+from peer.sync.status.reporter import GroupSyncStatus, Reporter, ShareStatus
 from peer.tracker.agent import TrackerAgent
 from peer.tracker.events import TrackerEvents
 from peer.tracker.group_view import GroupView
@@ -139,7 +139,7 @@ class SimulatedPeer:
         _counts.set(self.counts)
         identity, clock = self._account.identity, ClusterClock()
         assert identity.sign_in is not None
-        self._client = self._account.tracker_client().as_session(identity.sign_in.session)
+        self._client = self._account.tracker_client().with_session(identity.sign_in.session)
         self._authorizer = Authorizer(wall_ms=clock.now_ms)
         self._agent = agent = TrackerAgent(
             client=self._client,
@@ -177,12 +177,12 @@ class SimulatedPeer:
                 records_owner=ANY_KEY,
             )
             self._reporter = Reporter(cast(SharingContext, context))
-            self._run_in_background(self._reporter.keep_reporting([GROUP]))
+            self._run_in_background(self._reporter.run_report_loop([GROUP]))
             self._report()
 
     def _report(self) -> None:
         if self._reporter is not None:
-            self._reporter.note(GROUP, Findings(self._revision, dict(self._files)))
+            self._reporter.set_report(GROUP, GroupSyncStatus(self._revision, dict(self._files)))
 
     async def stop(self) -> None:
         _counts.set(self.counts)
@@ -213,7 +213,7 @@ class SimulatedPeer:
             await retry_until_available(self._agent.announcer.flush)
         await asyncio.sleep(random.uniform(0, self._download_seconds_max))
         async with self._turn:
-            self._files[file.name] = ShareStatus.of(file, "done", "")
+            self._files[file.name] = ShareStatus.from_file(file, "done", "")
             self._report()
             await self.offer([key])
 
@@ -235,7 +235,7 @@ class SimulatedPeer:
         if self._reporter is not None:
             for head in filter(None, map(view.shares.get, view.shares if share_ids is None else share_ids)):
                 if head.name not in self._files or self._files[head.name].version != head.version:
-                    self._files[head.name] = ShareStatus.of(head, "fetching", "")
+                    self._files[head.name] = ShareStatus.from_file(head, "fetching", "")
                     self._run_in_background(self._download(head))
         self._report()
 

@@ -23,8 +23,8 @@ from pathlib import Path
 from typing import Final
 
 from chaos_tests.downloads.unreliable_disk import UnreliableDisk
-from peer.bitfield import indices_of
-from peer.paths import original_of
+from peer.bitfield import mask_indices
+from peer.paths import conflict_original_path
 from peer.storage.plan import Plan, Policy
 from peer.storage.staging import Staging
 from testkit.peers.manifests import Content, Shared
@@ -128,7 +128,7 @@ class Run:
         assert receiver.staging is not None
         if self._synced & _missing_chunks(receiver.staging):
             raise Violation("synced chunks are fetched again")
-        missing = indices_of(receiver.staging.missing_pieces()[0])
+        missing = mask_indices(receiver.staging.missing_pieces()[0])
         rng.shuffle(missing)
         before = _missing_chunks(receiver.staging)
         receiver.fetch(self._shared, missing[: rng.randint(1, PIECES_PER_STEP_MAX)])
@@ -178,7 +178,7 @@ class Run:
     def _check_files(self) -> None:
         found = self._receiver.content()
         for path, data in found.items():
-            if data is not None and (original_of(path) or path, data) not in self._allowed:
+            if data is not None and (conflict_original_path(path) or path, data) not in self._allowed:
                 raise Violation(f"{path!r} has wrong bytes")
         # The conflict copy of a share that is a single file is next to the working copy.
         conflict_copies = [path.read_bytes() for path in self._receiver.copy.folder.rglob("*.conflict-*")]

@@ -14,7 +14,7 @@ from chaos_tests.trackers import operator
 from chaos_tests.trackers.tracker_cluster import TrackerCluster
 from cluster.api.types import StatusResponse
 from cluster.client.errors import TrackerError
-from cluster.node.config import load_config, render
+from cluster.node.config import load_config, render_node_toml
 from cluster.node.recovery.new_cluster import recover, restore
 from cluster.node.recovery.saved_snapshots import save_snapshot
 from testkit.network.ports import free_ports
@@ -51,7 +51,7 @@ async def new_addresses(cluster: TrackerCluster, rng: random.Random, effect: Fau
         node, host = cluster.nodes[node_id], cluster.host(node_id)
         await cluster.kill(node_id)
         node.config = load_config(node.folder, flags={"raft": f"{host}:{port}"}, environment={})
-        node.config.folder.settings.write_text(render(node.config))
+        node.config.folder.settings.write_text(render_node_toml(node.config))
         for (_, target), link in cluster.links.raft.items():
             if target == node_id:
                 link.target = host, port

@@ -16,7 +16,7 @@ from pathlib import Path
 from chaos_tests.faults.fault import FaultEffect
 from chaos_tests.trackers.api_client import Api, Reply
 from chaos_tests.trackers.tracker_cluster import TrackerCluster
-from cluster.client.idempotency import new_key
+from cluster.client.idempotency import new_idempotency_key
 from testkit.network.slowloris import ADDRESSES
 from testkit.peers.processes import PASSWORD
 from testkit.processes import Process
@@ -40,8 +40,8 @@ async def slowloris(cluster: TrackerCluster, rng: random.Random, effect: FaultEf
     listen = cluster.nodes[node].config.http_listen
     attacker: Process | None = None
     try:
-        group = f"slowloris-{new_key()}"
-        for api, user in ((admin, f"a{new_key()}"), (member, f"m{new_key()}")):
+        group = f"slowloris-{new_idempotency_key()}"
+        for api, user in ((admin, f"a{new_idempotency_key()}"), (member, f"m{new_idempotency_key()}")):
             await _write_with_retries(api, node, "POST", "/v1/users", {"user": user, "password": PASSWORD})
             assert (await api.login(node, user, PASSWORD)).end == "ok"
         await _write_with_retries(admin, node, "POST", "/v1/groups", {"name": group})
@@ -91,7 +91,7 @@ async def _write_with_retries(
     api: Api, node: str, method: str, path: str, body: dict[str, str] | None = None
 ) -> Reply:
     """Retry a write with the same idempotency key until it succeeds, as the real client does."""
-    key = new_key()
+    key = new_idempotency_key()
     for _ in range(20):
         reply = await api.call(node, method, path, body=body, request_id=key)
         if reply.end == "ok" or (reply.end == "rejected" and reply.code == "conflict"):

@@ -35,7 +35,7 @@ from hypothesis.stateful import (
 
 import trimaran
 from chaos_tests.small_disks import SmallDisks, fill
-from peer.paths import original_of
+from peer.paths import conflict_original_path
 from testkit.peers.processes import Peer
 from testkit.trackers.processes import Trackers
 from trimaran.errors import TrimaranError
@@ -293,7 +293,7 @@ class Folders(RuleBasedStateMachine):
         on_disk = contents(self.synced_folder)
         for path in on_disk.keys() | self.published.keys():
             is_changed_by_ben = any(
-                are_related(original_of(path) or path, touched) for touched in self.touched
+                are_related(conflict_original_path(path) or path, touched) for touched in self.touched
             )
             if on_disk.get(path) != self.published.get(path) and not is_changed_by_ben:
                 return f"{path} differs"

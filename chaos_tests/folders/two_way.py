@@ -29,7 +29,7 @@ from typing import Final
 import trimaran
 from chaos_tests import shutdown
 from chaos_tests.folders.campaign import contents
-from peer.paths import original_of
+from peer.paths import conflict_original_path
 from peer.storage.atomic import Tree, exchange, rename_new
 from testkit.peers.processes import Peer
 from testkit.trackers.processes import Trackers
@@ -217,7 +217,9 @@ class Run:
         self._edited_at = time.monotonic()
 
     def _conflict_copies(self) -> set[str]:
-        return {path for path in contents(self._devices[0].directory) if original_of(path) is not None}
+        return {
+            path for path in contents(self._devices[0].directory) if conflict_original_path(path) is not None
+        }
 
     async def _recover(self) -> None:
         """Start all processes that are not running."""

@@ -176,12 +176,12 @@ class Arguments:
 
     def secret_hash(self) -> str:
         state = self.state
-        of_group = state.invites_of(GroupGrant, self.earlier("group"))
-        of_user = state.invites_of(DeviceGrant, self.earlier("user"))
-        return str(self.pick(of_group, of_user, of_user, state.invites_of(TrackerGrant), _HASHES))
+        of_group = state.invites_in_scope(GroupGrant, self.earlier("group"))
+        of_user = state.invites_in_scope(DeviceGrant, self.earlier("user"))
+        return str(self.pick(of_group, of_user, of_user, state.invites_in_scope(TrackerGrant), _HASHES))
 
     def key_users(self, group: str) -> list[str]:
-        return [key.key_user for key in self.state.invites_of(KeyGrant, group).values()]
+        return [key.key_user for key in self.state.invites_in_scope(KeyGrant, group).values()]
 
     def own_peer_id(self) -> str:
         return str(self.pick(self.state.peers_by_user.get(self.earlier("user")) or _PEERS))
@@ -249,12 +249,12 @@ _SOURCES: Final[dict[str, Source]] = {
     "peers": Arguments.lease,
     "claims": Arguments.claim,
     "at_ms before_ms": lambda draw: draw.now_ms - draw.rng.choice((0, 0, 0, 60_000)),
-    "invite_hash": lambda draw: draw.pick(draw.state.invites_of(AccountGrant), _HASHES),
+    "invite_hash": lambda draw: draw.pick(draw.state.invites_in_scope(AccountGrant), _HASHES),
     "key operator_key": lambda draw: draw.pick(draw.state.operators, _HASHES),
     "invite_id": Arguments.invite_id,
     "added_by copy_of": Arguments.own_peer_id,
     "keys": lambda draw: draw.pick(
-        draw.state.swarms_of(draw.earlier("peer_id")), draw.state.swarm_entries, ["g/x/0"]
+        draw.state.peer_swarms(draw.earlier("peer_id")), draw.state.swarm_entries, ["g/x/0"]
     ),
     "removed": lambda draw: (draw.revision(), draw.rng.random() < 0.7),
     "number": lambda draw: draw.state.next_action_number - draw.rng.randrange(3),
@@ -285,7 +285,7 @@ _SOURCES: Final[dict[str, Source]] = {
     "RegisterUser.user RegisterWithInvite.user": Arguments.new_user,
     "RequestJoin.actor EnterGroup.actor": lambda draw: draw.pick(draw.state.users or _USERS),
     "RegisterWithInvite.secret_hash EnterGroup.secret_hash": lambda draw: draw.pick(
-        draw.state.invites_of(GroupGrant, draw.earlier("group")) or _HASHES
+        draw.state.invites_in_scope(GroupGrant, draw.earlier("group")) or _HASHES
     ),
     "CreateInvite.actor RevokeInvite.actor": Arguments.invite_manager,
     "RevokeInvite.group": lambda draw: (
@@ -299,9 +299,9 @@ _SOURCES: Final[dict[str, Source]] = {
     "Announcement.peer_id PutReplica.peer_id": Arguments.peer_of_member,
     "Announcement.user PutReplica.actor ChangeClaims.actor": Arguments.owner_of_peer,
     "ChangeClaims.peer_id AcceptReplica.peer_id": _key_in_group("replicas", _PEERS),
-    "Fact.name ReportPeer.name RevertFile.name": _key_in_group("files", _NAMES),
+    "SwarmUpdate.name ReportPeer.name RevertFile.name": _key_in_group("files", _NAMES),
     "RestoreFile.name PurgeFile.name": lambda draw: draw.pick(draw.removed_names() or _NAMES),
-    "Fact.kept": _one_of(True, True, False),
+    "SwarmUpdate.kept": _one_of(True, True, False),
 }
 _SOURCE_BY_FIELD: Final = {field: source for fields, source in _SOURCES.items() for field in fields.split()}
 
@@ -330,7 +330,7 @@ def _field_sources(struct_type: type) -> list[tuple[str, Source]]:
 def _field_source(path: str, field: inspect.Field) -> Source:
     if field.default is False and path in _SOURCE_BY_FIELD:
         return _SOURCE_BY_FIELD[path]
-    if field.default is False:  # Most optional flags undo something, such as `Fact.gone`.
+    if field.default is False:  # Most optional flags undo something, such as `SwarmUpdate.gone`.
         return lambda draw: draw.flip(path, (0.03, 0.15, 0.5))
     source = _typed_source(path, field.type)
     if field.default is msgspec.NODEFAULT or field.name in SUPPLIED_FIELDS:

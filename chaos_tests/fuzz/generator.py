@@ -30,7 +30,7 @@ _WEIGHTS: Final[dict[type[c.Command], float]] = {
     c.RestoreFile: 2,
     c.RevertFile: 2,
     c.ClaimTracker: 0.3,
-    c.KickMember: 0.5,
+    c.RemoveMember: 0.5,
     c.RemoveReplica: 0.5,
     c.DeleteUser: 0.2,
     c.DeleteGroup: 0.3,

@@ -59,7 +59,7 @@ def derived_data(state: State) -> dict[str, Any]:
         if isinstance(value, Table | NestedTable):
             data[name] = len(value)
         elif isinstance(value, IdempotencyCache):
-            data[name] = (list(value), len(value), value.kept_bytes, dict(value.forgotten.items()))
+            data[name] = (list(value), len(value), value.cached_bytes, dict(value.watermarks.items()))
         elif not isinstance(value, UndoLog) and name not in _CACHES:
             data[name] = value
     return data
@@ -113,7 +113,7 @@ def _check_members(state: State) -> None:
         assert owners == [group.owner], f"{name} belongs to {group.owner}, but its owners are {owners}"
         assert name not in state.deleted_groups, f"{name} exists while it is being swept"
     for name, user, _ in _rows(state.members):
-        assert user in state.users or state.key_of(user), f"unknown member {user} of {name}"
+        assert user in state.users or state.access_key(user), f"unknown member {user} of {name}"
     for name, user, _ in _rows(state.join_requests):
         assert user in state.users and not state.members.get(name, user), f"stale request of {user} to {name}"
 
@@ -129,7 +129,7 @@ def _check_invites(state: State) -> None:
             creator = state.members.get(grant.group, invite.made_by)
             assert creator and creator.is_admin, f"an invite in {scope} outlived its creator's role"
         if grant.type == "key":
-            assert state.key_of(invite.key_user) == invite, (
+            assert state.access_key(invite.key_user) == invite, (
                 f"the access key {invite.key_user} is not a member"
             )
 
@@ -152,7 +152,7 @@ def _check_peers(state: State) -> None:
         peer = state.peers.get(peer_id)
         assert peer is not None, f"{what} in {group} refers to the missing peer {peer_id}"
         # The peers of a revoked access key are removed later, by `RemoveKeyPeers`.
-        is_revoked = peer_id in state.key_peers and state.key_of(peer.user) is None
+        is_revoked = peer_id in state.key_peers and state.access_key(peer.user) is None
         is_member = state.members.get(group, peer.user) is not None
         assert is_member or is_revoked, f"{what} in {group} belongs to the non-member {peer.user}"
 
@@ -166,6 +166,8 @@ def _check_peers(state: State) -> None:
         check_member("a sync status", group, peer_id)
     for key, peer_id, _ in _rows(state.swarm_entries):
         group, name, manifest_id = split_swarm_key(key)
-        assert state.version_with(group, name, manifest_id), f"a holding of the missing version {key}"
+        assert state.newest_version_with_manifest(group, name, manifest_id), (
+            f"a holding of the missing version {key}"
+        )
         if not state.is_tombstoned(group, peer_id) and group not in state.deleted_groups:
             check_member("a holding", group, peer_id)

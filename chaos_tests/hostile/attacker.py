@@ -61,7 +61,7 @@ async def main(target: Target) -> None:
         aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=0)) as http,
         asyncio.TaskGroup() as tasks,
     ):
-        context = Context(target, client.within(DEADLINE_SECONDS), http)
+        context = Context(target, client.with_timeout(DEADLINE_SECONDS), http)
         tasks.create_task(report(tallies))
         for attack in ATTACKS:
             tasks.create_task(repeat(attack(context), tallies[attack.__name__]))

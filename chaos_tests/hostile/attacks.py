@@ -23,11 +23,11 @@ from aiohttp import web
 from chaos_tests.hostile.device import Credentials, Device, Seeder, invented_version
 from cluster.api import certificates
 from cluster.api import types as t
-from cluster.api.invite_links import hash_of as hash_of_secret
+from cluster.api.invite_links import hash_secret as hash_of_secret
 from cluster.api.routes import BY_NAME
 from cluster.client.client import TrackerClient
 from cluster.client.errors import ApiProblem, TrackerError
-from peer.chunks import hash_of
+from peer.chunks import blake3_digest
 from peer.compression import compress
 from peer.manifest import FORMAT
 from peer.swarm import messages
@@ -75,11 +75,11 @@ class Context:
 
     @property
     def member(self) -> TrackerClient:
-        return self.client.as_session(self.target.member_session)
+        return self.client.with_session(self.target.member_session)
 
     async def new_account(self, name: str) -> TrackerClient:
         await retry_throttled(self.client.register, name, PASSWORD)
-        return self.client.as_session((await retry_throttled(self.client.login, name, PASSWORD)).session)
+        return self.client.with_session((await retry_throttled(self.client.login, name, PASSWORD)).session)
 
     async def new_key_device(self) -> Device:
         return await retry_throttled(
@@ -432,7 +432,7 @@ class ManifestAttack(Attack):
         """Encode without `Manifest`, which would reject an invalid manifest."""
         file = ["f", 1, secrets.token_bytes(32), False, 0]
         encoded = msgspec.msgpack.encode([FORMAT, "folder", [file], sorted(self.directories()), [], []])
-        return hash_of(encoded).hex(), compress(encoded)
+        return blake3_digest(encoded).hex(), compress(encoded)
 
     async def attack_once(self) -> int:
         if self.offer is None:

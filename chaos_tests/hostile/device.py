@@ -39,8 +39,8 @@ class Device:
 
     def __init__(self) -> None:
         self._key = certificates.new_key()
-        self.peer_id = certificates.peer_id_of_key(self._key.public_key())
-        self.csr_pem = certificates.peer_request(self._key)
+        self.peer_id = certificates.peer_id_from_key(self._key.public_key())
+        self.csr_pem = certificates.make_peer_csr(self._key)
 
     async def register(self, user: TrackerClient) -> Self:
         self.client = user
@@ -51,7 +51,7 @@ class Device:
         body = t.KeySessionBody(secret=secret, peer_id=self.peer_id, csr_pem=self.csr_pem, name="server")
         response = await client.login_with_key(group, body)
         self.session, self._certificate_pem = response.session, response.certificate_pem
-        self.client = client.as_session(self.session)
+        self.client = client.with_session(self.session)
         return self
 
     def tls(
@@ -70,7 +70,7 @@ class Device:
     ) -> None:
         """Claim to have exactly these versions, given as (name, manifest id). Nothing listens on the default port."""
         facts = [
-            t.FactBody(group=group, name=name, manifest_id=manifest_id, complete=True, kept=kept)
+            t.SwarmUpdateBody(group=group, name=name, manifest_id=manifest_id, complete=True, kept=kept)
             for name, manifest_id in versions
         ]
         machine = self.peer_id.encode().hex()[:32]

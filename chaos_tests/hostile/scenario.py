@@ -92,10 +92,12 @@ class Scenario:
         client = self._trackers.client()
         await client.register("mal", PASSWORD)
         session = (await client.login("mal", PASSWORD)).session
-        await client.as_session(session).request_join(GROUP)
+        await client.with_session(session).request_join(GROUP)
         self._users.ana.members.accept(GROUP, "mal", "member")
         secret, key_credentials = await self._users.create_key("leaked", write=True)
-        member_credentials = await self._users.authorize(await Device().register(client.as_session(session)))
+        member_credentials = await self._users.authorize(
+            await Device().register(client.with_session(session))
+        )
         self._stolen: tuple[Credentials, Credentials] = (key_credentials, member_credentials)
         self._target = Target(
             trackers=self._trackers.urls,

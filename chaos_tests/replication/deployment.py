@@ -122,10 +122,10 @@ class Deployment:
         client = self._client = TrackerClient(self.urls, ca=self.ca)
         for user in (ADMIN, SHARER, READER):
             await client.register(user, PASSWORD)
-        self.admin = client.as_session((await client.login(ADMIN, PASSWORD)).session)
+        self.admin = client.with_session((await client.login(ADMIN, PASSWORD)).session)
         await self.admin.create_group(GROUP)
         for user in (SHARER, READER):
-            await client.as_session((await client.login(user, PASSWORD)).session).request_join(GROUP)
+            await client.with_session((await client.login(user, PASSWORD)).session).request_join(GROUP)
             await self.admin.accept_request(GROUP, user)
         self.sharer, self.reader = self.device(SHARER), self.device(READER)
         async with asyncio.TaskGroup() as tasks:

@@ -2,7 +2,7 @@
 
     python -m chaos_tests.replication.year [--seeds 10 | --seed N] [--team NAME] [--days 365] [--silence-days 1]
 
-The state machine, its assignment query and the replicas' `decide` function are the real ones. Disks, links, time
+The state machine, its assignment query and the replicas' `next_replica_action` function are the real ones. Disks, links, time
 and the replica's main loop are simulated. A seed determines the run.
 
 A run fails if a replica deletes a version that too few others store, or if a version is under-replicated at the
@@ -25,7 +25,7 @@ import msgspec
 
 from chaos_tests.replication.downtime import DAY, DEVICES, HOUR, TEAMS, TICK_MS, YEAR, Team, laptop
 from cluster.api import types as t
-from peer.replica.rules import Held, Leave, Take, decide
+from peer.replica.rules import EvictionStep, LocalShareState, StoreVersions, next_replica_action
 from state_machine import codec, queries
 from state_machine import commands as c
 from state_machine.copies import CopyCounter
@@ -163,7 +163,7 @@ class Year:
 
     def _announce(self, device: Device, versions: Iterable[Version], *, whole: bool = False) -> None:
         facts = tuple(
-            c.Fact(
+            c.SwarmUpdate(
                 GROUP,
                 version.name,
                 version.manifest_id,
@@ -188,7 +188,7 @@ class Year:
             ]
             history = state.history(GROUP, name)
             is_settled = len(claiming) == REPLICATION_FACTOR and all(
-                counts.has(peer_id, name, version) for peer_id in claiming for version in history
+                counts.is_in_replica(peer_id, name, version) for peer_id in claiming for version in history
             )
             if not is_settled:
                 found.append(name)
@@ -332,9 +332,11 @@ class Year:
                 self._machine.state.version(GROUP, version.name, version.number),
             )
             assert row is not None
-            if counts.kept(version.name, row) >= counts.wanted:
+            if counts.replica_count(version.name, row) >= counts.target_count:
                 others = counts.replicas.keys() - {sharer.peer_id}
-                version.is_durable = any(counts.keeps(peer_id, version.name, row) for peer_id in others)
+                version.is_durable = any(
+                    counts.is_retained_by(peer_id, version.name, row) for peer_id in others
+                )
                 del self._waits[version]
 
     # --- replicas ---------------------------------------------------------------------------------
@@ -364,14 +366,14 @@ class Year:
             if file is not None and assignment.first is not None:
                 file.released_at = None
             held = _held(file)
-            decision = decide(assignment, held)
-            if decision is Leave.DELETE:
+            decision = next_replica_action(assignment, held)
+            if decision is EvictionStep.DELETE:
                 self._leave(replica, name)
             else:
                 replica.over_replicated_since.pop(name, None)
-            if decision is Leave.RELEASE:
+            if decision is EvictionStep.RELEASE:
                 releases.append(name)
-            if not isinstance(decision, Take) or name in replica.fetching:
+            if not isinstance(decision, StoreVersions) or name in replica.fetching:
                 continue
             available = [version for version in decision.missing if version.seeders > 0]
             if available:
@@ -469,10 +471,10 @@ class Year:
         return stats
 
 
-def _held(file: StoredShare | None) -> Held:
+def _held(file: StoredShare | None) -> LocalShareState:
     if file is None:
-        return Held()
-    return Held(exists=True, whole=file.whole, is_released=file.released_at is not None)
+        return LocalShareState()
+    return LocalShareState(exists=True, whole=file.whole, is_released=file.released_at is not None)
 
 
 def main() -> int:

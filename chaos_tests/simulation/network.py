@@ -135,7 +135,7 @@ class Network:
         if self.endpoints.get(endpoint.node_id) is endpoint and pair not in self._connections:
             endpoint.disconnected(other)
 
-    def hang_up(self, a: str, b: str) -> None:
+    def disconnect(self, a: str, b: str) -> None:
         self._clock.later(0.0, lambda: self._break((min(a, b), max(a, b)), "hung_up"))
 
     def reset(self, a: str, b: str) -> None:
@@ -229,6 +229,6 @@ class SimulatedConnections:
         self.wanted.add(node.node_id)
         self._network.connect_wanted()
 
-    def hang_up(self, node_id: str) -> None:
+    def disconnect(self, node_id: str) -> None:
         self.wanted.discard(node_id)
-        self._network.hang_up(self._node_id, node_id)
+        self._network.disconnect(self._node_id, node_id)

@@ -21,18 +21,18 @@ from peer.storage.index import FOLDER, Row
 from peer.storage.plan import (
     FOLDER_ROW,
     OTHER,
-    Found,
+    DiskEntry,
     LocalChanges,
     Plan,
     Policy,
     Selector,
-    Wanted,
-    agrees,
-    wanted_of,
+    TargetEntry,
+    has_same_content,
+    target_entries,
 )
-from peer.sync import merge, planner
-from peer.sync import situation as s
 from peer.sync.changes import Change, LocalState, Observation
+from peer.sync.planning import merge, planner
+from peer.sync.planning import situation as s
 from peer.tracker.group_view import GroupView
 from trimaran.reports import SyncMode, SyncState
 
@@ -109,7 +109,7 @@ class Device:
         for path in sorted(self.disk.keys() | self.rows.keys()):
             entry, row = self.disk.get(path), self.rows.get(path)
             change: Change = entry and entry.as_row()
-            if agrees(entry and entry.as_row(), row) or not self.takes(path):
+            if has_same_content(entry and entry.as_row(), row) or not self.takes(path):
                 continue
             if row is None and self.has_excluded_entries(path):
                 continue
@@ -124,7 +124,7 @@ class Device:
         self.is_scanned = True
 
     def takes(self, path: str) -> bool:
-        return path == TOP or self.selector.takes(path)
+        return path == TOP or self.selector.selects(path)
 
     def has_excluded_entries(self, path: str) -> bool:
         """Whether an excluded path is at or below `path`. Such an untracked path is neither published nor removed."""
@@ -150,7 +150,7 @@ class Device:
         )
 
     def status(self) -> s.Status:
-        return planner.status_of(self.situation(), self._step)
+        return planner.compute_sync_status(self.situation(), self._step)
 
     def can_fetch_manifest(self, version: t.FileView) -> bool:
         return any(held.manifest_id == version.manifest_id for peer in self.peers() for held in peer.held)
@@ -271,13 +271,13 @@ class Device:
             self.held.append(version)
 
     def _tree(self, manifest_id: str) -> merge.Tree:
-        return wanted_of(self.world.manifests[manifest_id], TOP, EVERYTHING) if manifest_id else {}
+        return target_entries(self.world.manifests[manifest_id], TOP, EVERYTHING) if manifest_id else {}
 
     # --- Downloading ---
 
     def _update(self, version: t.FileView, policy: Policy) -> Running:
         copy = self.copy
-        wanted = wanted_of(self._fetch_manifest(version), TOP, self.selector)
+        wanted = target_entries(self._fetch_manifest(version), TOP, self.selector)
         for _ in range(PLANS_MAX):
             yield
             self._recover()
@@ -319,14 +319,14 @@ class Device:
                 return
         raise StepError("unwritable")
 
-    def _look(self, path: str, wanted: Wanted | None) -> Found | None:
+    def _look(self, path: str, wanted: TargetEntry | None) -> DiskEntry | None:
         entry, row = self.disk.get(path), self.rows.get(path)
         if entry is None:
             return None
         is_known = entry.content in (FOLDER, wanted and wanted.content, row and row.content)
-        return Found(entry.content if is_known else OTHER, entry.signature)
+        return DiskEntry(entry.content if is_known else OTHER, entry.signature)
 
-    def _stage(self, new: Wanted) -> bool:
+    def _stage(self, new: TargetEntry) -> bool:
         """Download a file into the staging folder. Return whether it is there."""
         if new.entry is None:
             return True
@@ -407,7 +407,7 @@ class Device:
         assert step.old is not None
         return step.old.content == OTHER or self.disk[step.path].signature == step.old.signature
 
-    def _takes_bit(self, path: str, new: Wanted) -> bool:
+    def _takes_bit(self, path: str, new: TargetEntry) -> bool:
         row = self.rows.get(path)
         return self.folder.mode == "mirror" or row is None or row.executable != new.executable
 
@@ -445,7 +445,7 @@ class Device:
             if updates:
                 self._commit(updates)
         else:
-            manifest = merge.manifest_of("folder", after, busy)
+            manifest = merge.manifest_from_tree("folder", after, busy)
             self.world.manifests[manifest.id] = manifest
             self._require_space()
             is_held_back = bool(local.observation.changes.keys() - updates.keys())
@@ -523,7 +523,9 @@ class Device:
         files = {path: entry.as_row() for path, entry in self.disk.items() if self.takes(path)}
         for version in reversed((situation.history or ())[:-1]):
             tree = self._tree(version.manifest_id)
-            is_equal = tree.keys() == files.keys() and all(agrees(files[path], tree[path]) for path in tree)
+            is_equal = tree.keys() == files.keys() and all(
+                has_same_content(files[path], tree[path]) for path in tree
+            )
             if is_equal and any(item.entry for item in tree.values()) and not version.is_busy:
                 self._hold(version)
                 self._commit(files, base=version, is_complete=True)
@@ -569,6 +571,6 @@ class Device:
         self._save()
 
 
-def _entry_of(item: Wanted | None) -> Entry:
+def _entry_of(item: TargetEntry | None) -> Entry:
     assert item is not None
     return Entry(item.content, item.executable, item.entry.mtime_ns) if item.entry else DIRECTORY

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from peer.paths import with_folders
+from peer.paths import with_ancestors
 from peer.storage.index import FOLDER, Row, Signature
 from peer.storage.plan import FOLDER_ROW
 
@@ -39,7 +39,7 @@ class Disk(dict[str, Entry]):
 
     def make_parents(self, path: str) -> bool:
         """Create the missing parents of a path. Return False if a file is in the way."""
-        for parent in reversed(with_folders([path.rpartition("/")[0]])):
+        for parent in reversed(with_ancestors([path.rpartition("/")[0]])):
             if self.setdefault(parent, DIRECTORY) != DIRECTORY:
                 return False
         return True

@@ -9,8 +9,8 @@ from typing import Final
 
 from cluster.api import types as t
 from peer.manifest import Manifest
-from peer.paths import original_of
-from peer.storage.plan import Step, wanted_of
+from peer.paths import conflict_original_path
+from peer.storage.plan import Step, target_entries
 from trimaran.reports import SyncMode, SyncState
 
 from .device import BUSY_TIMEOUT_SECONDS, SETTLE_SECONDS, Device
@@ -131,7 +131,9 @@ class World:
             paths = [f"{private}/{path}" for path in _PRIVATE_PATHS]
         else:
             paths = [f"{TOP}/{path}" for path in _SHARED_PATHS]
-            paths += [path for path in disk if original_of(path) and not path.startswith(f"{TOP}/only-")]
+            paths += [
+                path for path in disk if conflict_original_path(path) and not path.startswith(f"{TOP}/only-")
+            ]
         path, action = choose(paths), choose(("save", "save", "save", "delete", "rename", "chmod", "mkdir"))
         if action in ("delete", "rename", "chmod"):
             path = choose([path for path in paths if path in disk] or paths)
@@ -366,7 +368,7 @@ class World:
 
     def _differences(self, device: Device, manifest_id: str) -> list[str]:
         """Return the selected paths at which a device's disk differs from a version."""
-        version = wanted_of(self.manifests[manifest_id], TOP, device.selector)
+        version = target_entries(self.manifests[manifest_id], TOP, device.selector)
         expected = {path: (item.content, item.executable) for path, item in version.items()}
         found = {
             path: (entry.content, entry.executable)
@@ -381,7 +383,7 @@ class World:
     def _check_final_state(self) -> None:
         head = self.trackers.head
         assert head is not None
-        tree = wanted_of(self.manifests[head.manifest_id], TOP, self.devices[0].selector)
+        tree = target_entries(self.manifests[head.manifest_id], TOP, self.devices[0].selector)
         published = {item.content for item in tree.values()}
         for content, device in self._live.items():
             # An excluded file, and a change in a receive-only folder, only have to stay on their device.

@@ -126,7 +126,7 @@ def arm_kill_point(point: KillPoint) -> None:
 
 def limit_idempotency_cache(requests: int) -> None:
     """Shrink the idempotency cache to keep snapshots small. All trackers must use the same size."""
-    vars(limits)["REQUESTS_KEPT_MAX"] = requests
+    vars(limits)["CACHED_REQUESTS_MAX"] = requests
 
 
 def main() -> int:

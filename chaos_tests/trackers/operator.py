@@ -11,7 +11,7 @@ from chaos_tests.trackers.api_client import Api, Reply
 from chaos_tests.trackers.tracker_cluster import TrackerCluster
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
-from cluster.client.idempotency import new_key
+from cluster.client.idempotency import new_idempotency_key
 from cluster.node.init import init_join
 from cluster.service.authority import AuthorityError
 from testkit.invites import new_tracker_invite
@@ -98,6 +98,8 @@ async def _request(
     context.load_cert_chain(first.operator, first.operator_key)
     api = Api({node_id: cluster.direct_url(node_id)}, context)
     try:
-        return await api.call(node_id, method, path, body=body, request_id=new_key(), seconds=REQUEST_SECONDS)
+        return await api.call(
+            node_id, method, path, body=body, request_id=new_idempotency_key(), seconds=REQUEST_SECONDS
+        )
     finally:
         await api.close()

@@ -14,7 +14,7 @@ from contextlib import asynccontextmanager
 
 from chaos_tests import shutdown
 from chaos_tests.trackers.tracker_cluster import TrackerCluster
-from cluster.client.idempotency import new_key
+from cluster.client.idempotency import new_idempotency_key
 
 WRITERS = 6
 PASSWORD = "only the log shall grow"
@@ -39,12 +39,16 @@ async def _write(cluster: TrackerCluster, nodes: Sequence[str], number: int) -> 
         for node in itertools.cycle(nodes):
             if not api.session:
                 account = {"user": name, "password": PASSWORD}
-                await api.call(node, "POST", "/v1/users", body=account, request_id=new_key(), seconds=2)
+                await api.call(
+                    node, "POST", "/v1/users", body=account, request_id=new_idempotency_key(), seconds=2
+                )
                 reply = await api.login(node, name, PASSWORD)
             else:
-                await api.call(node, "POST", "/v1/groups", body=group, request_id=new_key(), seconds=2)
+                await api.call(
+                    node, "POST", "/v1/groups", body=group, request_id=new_idempotency_key(), seconds=2
+                )
                 reply = await api.call(
-                    node, "DELETE", f"/v1/groups/{group['name']}", request_id=new_key(), seconds=2
+                    node, "DELETE", f"/v1/groups/{group['name']}", request_id=new_idempotency_key(), seconds=2
                 )
             if reply.end != "ok":
                 await asyncio.sleep(RETRY_SECONDS)

@@ -17,7 +17,7 @@ import orjson
 from chaos_tests.checkers.linearizability import ABSENT
 from chaos_tests.history import Operation, Recorder, WatchRecord
 from chaos_tests.trackers.api_client import OBSERVATIONS, Api, Reply
-from cluster.client.idempotency import new_key
+from cluster.client.idempotency import new_idempotency_key
 from testkit.peers.processes import PASSWORD
 
 OPERATION_SECONDS = 6.0  # Longer than a tracker's own deadline (5 s), so that its response arrives.
@@ -74,7 +74,7 @@ class Workload:
     async def _write_with_retries(
         self, user: str, method: str, path: str, body: dict[str, Any] | None
     ) -> Reply:
-        key = new_key()
+        key = new_idempotency_key()
         for _ in range(50):
             reply = await self.apis[user].call(
                 self.random.choice(self.nodes),
@@ -183,7 +183,7 @@ class Workload:
     ) -> Operation:  # fmt: skip
         """Send and record a write, with one retry on another tracker if it failed or its outcome is unknown."""
         rng = rng or self.random
-        request_id = new_key()
+        request_id = new_idempotency_key()
         node = rng.choice(self.nodes)
         operation = self.recorder.call(user, name, key, node, value, 2 * OPERATION_SECONDS, request_id)
         reply = await self.apis[user].call(

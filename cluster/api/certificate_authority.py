@@ -58,18 +58,18 @@ class CertificateAuthority:
 
     @property
     def chain_pem(self) -> str:
-        return "".join(map(pem_of, self.chain))
+        return "".join(map(certificate_to_pem, self.chain))
 
     @property
     def pem(self) -> str:
-        return pem_of(self.certificate)
+        return certificate_to_pem(self.certificate)
 
     @classmethod
     def load(cls, certificate: Path, key: Path) -> Self:
         """Load a CA from PEM files. Any further certificates in `certificate` become the chain."""
         leaf = certificates.load_certificate(certificate)
         return cls(
-            leaf, certificates.load_key(key), certificates.certificates_in(certificate.read_bytes())[1:]
+            leaf, certificates.load_key(key), certificates.parse_certificates(certificate.read_bytes())[1:]
         )
 
     def issue(
@@ -128,8 +128,8 @@ class PeerAuthority(CertificateAuthority):
 
         Raises `CertificateError` if the CSR is not for the peer's key.
         """
-        key = certificates.request_key(request_pem)
-        if certificates.peer_id_of_key(key) != peer_id:
+        key = certificates.verify_csr(request_pem)
+        if certificates.peer_id_from_key(key) != peer_id:
             raise CertificateError("the certificate request is for another peer's key")
         issued = self.issue(
             key,
@@ -139,7 +139,9 @@ class PeerAuthority(CertificateAuthority):
             days=PEER_DAYS,
             now=now or utc_now(),
         )
-        return PeerCertificate(pem_of(issued) + self.pem + self.chain_pem, issued.not_valid_after_utc)
+        return PeerCertificate(
+            certificate_to_pem(issued) + self.pem + self.chain_pem, issued.not_valid_after_utc
+        )
 
 
 def root_certificate(
@@ -192,5 +194,5 @@ def _key_usage(*, is_authority: bool) -> x509.KeyUsage:
     )
 
 
-def pem_of(certificate: x509.Certificate) -> str:
+def certificate_to_pem(certificate: x509.Certificate) -> str:
     return certificate.public_bytes(serialization.Encoding.PEM).decode()

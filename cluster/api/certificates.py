@@ -100,7 +100,7 @@ def key_fingerprint(public_key: PublicKeyTypes) -> str:
     return hashlib.sha256(spki(public_key)).hexdigest()
 
 
-def peer_id_of_key(public_key: PublicKeyTypes) -> str:
+def peer_id_from_key(public_key: PublicKeyTypes) -> str:
     """Return the 52-character peer id that is derived from this key."""
     digest = hashlib.sha256(spki(public_key)).digest()
     return base64.b32encode(digest).decode().rstrip("=").lower()
@@ -109,7 +109,7 @@ def peer_id_of_key(public_key: PublicKeyTypes) -> str:
 # --- certificate requests -----------------------------------------------------------------------
 
 
-def make_request(key: ec.EllipticCurvePrivateKey, common_name: str) -> str:
+def make_csr(key: ec.EllipticCurvePrivateKey, common_name: str) -> str:
     """Return a CSR in PEM. The CSR only proves possession of the key; CAs ignore its common name."""
     builder = x509.CertificateSigningRequestBuilder().subject_name(
         x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, common_name[:64])])
@@ -117,12 +117,12 @@ def make_request(key: ec.EllipticCurvePrivateKey, common_name: str) -> str:
     return builder.sign(key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM).decode()
 
 
-def peer_request(key: ec.EllipticCurvePrivateKey) -> str:
+def make_peer_csr(key: ec.EllipticCurvePrivateKey) -> str:
     """Return a peer's CSR, for `PutPeer.csr_pem`."""
-    return make_request(key, peer_id_of_key(key.public_key()))
+    return make_csr(key, peer_id_from_key(key.public_key()))
 
 
-def request_key(request_pem: str) -> ec.EllipticCurvePublicKey:
+def verify_csr(request_pem: str) -> ec.EllipticCurvePublicKey:
     """Verify a CSR's signature and return its P-256 public key. Raises `CertificateError`."""
     try:
         request = x509.load_pem_x509_csr(request_pem.encode())
@@ -158,7 +158,7 @@ def load_certificate(path: Path) -> x509.Certificate:
     return parse_certificate(data, str(path))
 
 
-def certificates_in(pem: bytes) -> list[x509.Certificate]:
+def parse_certificates(pem: bytes) -> list[x509.Certificate]:
     """Return all certificates in a PEM text, or an empty list if the text is invalid."""
     try:
         return x509.load_pem_x509_certificates(pem)
@@ -174,13 +174,13 @@ def _uris_of(certificate: x509.Certificate) -> list[str]:
     return names.get_values_for_type(x509.UniformResourceIdentifier)
 
 
-def identity_of(certificate: x509.Certificate, prefix: str) -> str | None:
+def identity_in_certificate(certificate: x509.Certificate, prefix: str) -> str | None:
     """Return the identity that follows `prefix` (such as `PEER_URI`), or None unless there is exactly one."""
     found = [uri[len(prefix) :] for uri in _uris_of(certificate) if uri.startswith(prefix)]
     return found[0] if len(found) == 1 else None
 
 
-def certificate_of(connection: SSLInfo | None) -> x509.Certificate | None:
+def remote_certificate(connection: SSLInfo | None) -> x509.Certificate | None:
     """Return the verified certificate of the remote side of a TLS connection.
 
     Return None if there is no connection, no certificate, or the connection is broken. With asyncio, pass
@@ -195,16 +195,16 @@ def certificate_of(connection: SSLInfo | None) -> x509.Certificate | None:
     return x509.load_der_x509_certificate(der) if isinstance(der, bytes) and der else None
 
 
-def peer_id_of(connection: SSLInfo | None) -> str | None:
+def remote_peer_id(connection: SSLInfo | None) -> str | None:
     """Return the peer id of the remote side of a verified connection, or None if the remote is not a peer.
 
     The id in the certificate is accepted only if it is derived from the certificate's key.
     """
-    certificate = certificate_of(connection)
+    certificate = remote_certificate(connection)
     if certificate is None:
         return None
-    peer_id = identity_of(certificate, PEER_URI)
-    return peer_id if peer_id == peer_id_of_key(certificate.public_key()) else None
+    peer_id = identity_in_certificate(certificate, PEER_URI)
+    return peer_id if peer_id == peer_id_from_key(certificate.public_key()) else None
 
 
 # --- contexts -----------------------------------------------------------------------------------
@@ -231,7 +231,7 @@ def tracker_context(ca: Path | None, client_certificate: tuple[Path, Path] | Non
 
 
 def peer_server_context(ca: Path, certificate: Path, key: Path) -> ssl.SSLContext:
-    """Return the TLS context for a peer's incoming connections. Use `peer_id_of` to identify the client."""
+    """Return the TLS context for a peer's incoming connections. Use `remote_peer_id` to identify the client."""
     return mutual_context(ssl.PROTOCOL_TLS_SERVER, ca, certificate, key)
 
 
@@ -250,7 +250,7 @@ class _PeerConnection(ssl.SSLObject):
 
     def do_handshake(self) -> None:
         super().do_handshake()
-        if peer_id_of(cast(SSLInfo, self)) != self.server_hostname:
+        if remote_peer_id(cast(SSLInfo, self)) != self.server_hostname:
             raise ssl.SSLCertVerificationError("another peer answers at this address")
 
 
@@ -267,11 +267,11 @@ def mutual_context(protocol: int, ca: Path, certificate: Path, key: Path) -> ssl
     if protocol == ssl.PROTOCOL_TLS_SERVER:
         context.num_tickets = 0  # Clients never resume sessions, and tickets cost a fifth of the handshake.
     load_chain(context, certificate, key)
-    trust(context, ca, certificate)
+    trust_cas(context, ca, certificate)
     return context
 
 
-def trust(context: ssl.SSLContext, ca: Path, own_certificate: Path) -> None:
+def trust_cas(context: ssl.SSLContext, ca: Path, own_certificate: Path) -> None:
     """Make `context` trust the cluster's current CA and, after a rotation, its first CA.
 
     After a rotation, every certificate chain ends with the first CA. The key of an old CA grants no access
@@ -279,7 +279,7 @@ def trust(context: ssl.SSLContext, ca: Path, own_certificate: Path) -> None:
     """
     try:
         context.load_verify_locations(cafile=str(ca))
-        chain = certificates_in(own_certificate.read_bytes())
+        chain = parse_certificates(own_certificate.read_bytes())
         if chain and chain[-1].subject == chain[-1].issuer:
             context.load_verify_locations(cadata=chain[-1].public_bytes(serialization.Encoding.DER))
     except (OSError, ssl.SSLError) as error:

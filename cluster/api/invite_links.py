@@ -37,7 +37,7 @@ ADDRESSES_MAX = 8
 _BITS_128 = re.compile(r"[A-Za-z0-9_-]{22}")
 _NODE = re.compile(r"(?P<id>[a-z0-9-]+)@(?P<raft>.+:[0-9]+)")
 _AS_USER = "user:"  # Cannot be confused with a node id, which never contains a colon.
-AROUND = "<>\"'“”‘’„«»()[]*`.,;:!"  # Punctuation that people and chat programs put around a link.
+SURROUNDING_CHARS = "<>\"'“”‘’„«»()[]*`.,;:!"  # Punctuation that people and chat programs put around a link.
 _LINK_PATTERN = re.compile(r"trimaran-(?P<kind>[a-z0-9]+):(?P<fields>.*)", re.IGNORECASE)
 _KINDS = ("join", "key", "tracker", "device")
 _EXAMPLE = "It looks like this: trimaran-join:GROUP/…"
@@ -63,7 +63,7 @@ class InviteLink(NamedTuple):
     tracker: str  # The URL of a tracker node.
     secret: str
     pin: str
-    others: tuple[str, ...] = ()  # More URLs of the same cluster.
+    other_trackers: tuple[str, ...] = ()  # More URLs of the same cluster.
     node: tuple[str, str] | None = None  # Restricts a tracker invite to this (node id, Raft address).
 
     def __str__(self) -> str:
@@ -75,7 +75,9 @@ class InviteLink(NamedTuple):
             names = [_base64_encode(_AS_USER + self.subject)]
         else:
             names = []
-        where = _base64_encode("+".join(url.removeprefix("https://") for url in (self.tracker, *self.others)))
+        where = _base64_encode(
+            "+".join(url.removeprefix("https://") for url in (self.tracker, *self.other_trackers))
+        )
         kind = "join" if self.type == "group" else self.type
         return f"trimaran-{kind}:{'/'.join([*names, where, self.secret, self.pin])}"
 
@@ -102,7 +104,7 @@ def new_secret() -> str:
     return secrets.token_urlsafe(16)
 
 
-def hash_of(secret: str) -> str:
+def hash_secret(secret: str) -> str:
     """Return the hex SHA-256 under which the trackers store an invite.
 
     A fast hash is safe here, because a secret has at least 128 random bits.
@@ -110,19 +112,19 @@ def hash_of(secret: str) -> str:
     return hashlib.sha256(secret.encode("utf-8", "surrogatepass")).hexdigest()
 
 
-def pin_of(ca_pem: bytes | str) -> str:
+def ca_pin_from_pem(ca_pem: bytes | str) -> str:
     """Return the public key pin of a CA certificate in PEM. Raises `CertificateError`."""
     key = certificates.parse_certificate(ca_pem, "the CA's certificate").public_key()
     digest = hashlib.sha256(certificates.spki(key)).digest()
     return base64.urlsafe_b64encode(digest[:16]).decode().rstrip("=")
 
 
-def parse_link(text: str) -> InviteLink:
+def parse_invite_link(text: str) -> InviteLink:
     """Parse a group, device or tracker invite, ignoring whitespace and surrounding punctuation.
 
     Raises `LinkError`.
     """
-    text = "".join(text.split()).strip(AROUND)
+    text = "".join(text.split()).strip(SURROUNDING_CHARS)
     parsed = _LINK_PATTERN.fullmatch(text)
     if parsed is None:
         raise _not_an_invite(text)
@@ -161,7 +163,7 @@ def _parse_fields(kind: str, fields: str) -> InviteLink:
     if not has_secret_and_pin or len(urls) > ADDRESSES_MAX or not all(map(host_and_port, urls)):
         raise ValueError(kind)
     link = InviteLink(
-        type="tracker", subject="", tracker=urls[0], secret=secret, pin=pin, others=tuple(urls[1:])
+        type="tracker", subject="", tracker=urls[0], secret=secret, pin=pin, other_trackers=tuple(urls[1:])
     )
     decode_name = _base64_decode if kind == "tracker" else unquote
     match kind, [decode_name(name) for name in names]:

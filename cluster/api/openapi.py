@@ -39,10 +39,10 @@ _SECURITY: dict[Access, list[dict[str, list[str]]]] = {
 }
 
 
-def document(version: str) -> dict[str, Any]:
+def openapi_document(version: str) -> dict[str, Any]:
     """Return the OpenAPI document as JSON-compatible data. `version` is the Trimaran version."""
     bodies = [route.body for route in ROUTES if route.body is not None]
-    responses = [route.answer for route in ROUTES if route.answer is not None]
+    responses = [route.response_type for route in ROUTES if route.response_type is not None]
     types: list[Any] = list(dict.fromkeys([*bodies, *responses, t.Problem, t.WatchMessage, t.RelayMessage]))
     schemas, components = msgspec.json.schema_components(types, ref_template=_REF)
     references = dict(zip(types, schemas, strict=True))
@@ -97,8 +97,8 @@ def _operation(route: Route, references: dict[type, dict[str, Any]]) -> dict[str
 
 
 def _success(route: Route, references: dict[type, dict[str, Any]]) -> dict[str, Any]:
-    media_type = route.media_type if route.answer is None else "application/json"
-    message = route.answer or route.stream_of
+    media_type = route.media_type if route.response_type is None else "application/json"
+    message = route.response_type or route.stream_of
     content = {} if message is None else {"schema": references[message]}
     return {"description": route.summary, "content": {media_type: content}}
 

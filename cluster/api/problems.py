@@ -5,7 +5,7 @@ The error reference in the manual is generated from this module.
 
 The API is that of the trackers, the Raft-replicated servers that store accounts, groups and file lists. A
 session is a user's bearer token, an operator is a cluster administrator, and a revision counts the changes to
-the state. A new constant of type `Kind` is added to `KINDS` automatically. Mark a kind as "definite" only if
+the state. A new constant of type `ProblemType` is added to `KINDS` automatically. Mark a kind as "definite" only if
 the request cannot have taken effect, because clients report that to the user as a fact.
 """
 
@@ -18,7 +18,7 @@ from trimaran.hints import command_line
 
 
 @dataclass(frozen=True, slots=True)
-class Kind:
+class ProblemType:
     """One type of API error."""
 
     code: str
@@ -34,21 +34,21 @@ class Kind:
         return f"/problems/{self.code}"
 
 
-UNAUTHENTICATED = Kind(
+UNAUTHENTICATED = ProblemType(
     "unauthenticated",
     401,
     "Not signed in",
     "The session is missing, malformed or expired, or was revoked by a sign-out or a password change.",
     f"Sign in again: `{command_line('login', 'USER')}`.",
 )
-BAD_CREDENTIALS = Kind(
+BAD_CREDENTIALS = ProblemType(
     "bad-credentials",
     401,
     "Wrong user or password",
     "The user name or password is wrong. The response does not say which.",
     f"Check both, or create an account: `{command_line('register', 'USER')}`.",
 )
-DENIED = Kind(
+DENIED = ProblemType(
     "denied",
     403,
     "Not allowed",
@@ -56,63 +56,63 @@ DENIED = Kind(
     "same error.",
     f"Ask to join (`{command_line('group join', 'GROUP')}`), or ask an admin of the group.",
 )
-OPERATORS_ONLY = Kind(
+OPERATORS_ONLY = ProblemType(
     "operators-only",
     403,
     "For operators only",
     "The request requires an operator's client certificate. A user account cannot act as an operator.",
     "Run the command on the tracker's device, or with an operator's certificate.",
 )
-NOT_FOUND = Kind(
+NOT_FOUND = ProblemType(
     "not-found",
     404,
     "Not found",
     "The group, file, user or peer in the request does not exist, or no longer exists.",
     f"List what exists: `{command_line('group list')}`, `{command_line('ls', 'GROUP')}`, `{command_line('member list', 'GROUP')}`.",
 )
-NO_SUCH_ROUTE = Kind(
+NO_SUCH_ROUTE = ProblemType(
     "no-such-route",
     404,
     "No such resource",
     "The API has no resource at this path.",
     "See `/openapi.json` for all paths.",
 )
-METHOD_NOT_ALLOWED = Kind(
+METHOD_NOT_ALLOWED = ProblemType(
     "method-not-allowed",
     405,
     "Method not allowed",
     "The resource does not support this method. The `Allow` header lists the supported methods.",
     "See `/openapi.json`.",
 )
-CONFLICT = Kind(
+CONFLICT = ProblemType(
     "conflict",
     409,
     "Conflict",
     "The request conflicts with the current state: for example, the name is taken, or the user is already a member.",
     f"Check the current state: `{command_line('ls', 'GROUP')}`, `{command_line('member list', 'GROUP')}`.",
 )
-INVALID = Kind(
+INVALID = ProblemType(
     "invalid",
     400,
     "Invalid request",
     "A field of the body, a parameter or a header is not valid. `field` names it.",
     "Correct the field, and send the request again with a new Idempotency-Key.",
 )
-UNSUPPORTED_MEDIA_TYPE = Kind(
+UNSUPPORTED_MEDIA_TYPE = ProblemType(
     "unsupported-media-type",
     415,
     "Not JSON",
     "A body must be JSON, sent with `Content-Type: application/json` and without compression.",
     "Set the header.",
 )
-TOO_LARGE = Kind(
+TOO_LARGE = ProblemType(
     "too-large",
     413,
     "Too large",
     "The body is larger than this route accepts.",
     "Send a smaller request. An announcement can be split.",
 )
-TOO_SLOW = Kind(
+TOO_SLOW = ProblemType(
     "too-slow",
     408,
     "Too slow",
@@ -120,21 +120,21 @@ TOO_SLOW = Kind(
     "Send the request again.",
     retry=True,
 )
-OVER_LIMIT = Kind(
+OVER_LIMIT = ProblemType(
     "over-limit",
     422,
     "Over a limit",
     "The request would exceed one of the documented limits. `field` names the limit.",
     "Remove something first, or ask an operator.",
 )
-REQUEST_MISMATCH = Kind(
+REQUEST_MISMATCH = ProblemType(
     "request-mismatch",
     422,
     "Idempotency-Key used twice",
     "The caller has already used this Idempotency-Key for another request. Nothing was done.",
     "Use a new UUIDv7 for every new request, and reuse it only for retries.",
 )
-REQUEST_TOO_OLD = Kind(
+REQUEST_TOO_OLD = ProblemType(
     "request-too-old",
     409,
     "Request too old",
@@ -143,7 +143,7 @@ REQUEST_TOO_OLD = Kind(
     "Check the current state. If the change is missing, send it as a new request.",
     outcome="indefinite",
 )
-HISTORY_GONE = Kind(
+HISTORY_GONE = ProblemType(
     "history-gone",
     410,
     "History no longer kept",
@@ -151,7 +151,7 @@ HISTORY_GONE = Kind(
     "cluster was restored from an older backup.",
     "List the resources again, then watch from the revision of that response.",
 )
-RATE_LIMITED = Kind(
+RATE_LIMITED = ProblemType(
     "rate-limited",
     429,
     "Too many attempts",
@@ -159,7 +159,7 @@ RATE_LIMITED = Kind(
     "Wait for `retry_after_seconds`.",
     retry=True,
 )
-UNAVAILABLE = Kind(
+UNAVAILABLE = ProblemType(
     "unavailable",
     503,
     "Cluster unavailable",
@@ -167,7 +167,7 @@ UNAVAILABLE = Kind(
     "Try another node, or try again in a moment.",
     retry=True,
 )
-OVERLOADED = Kind(
+OVERLOADED = ProblemType(
     "overloaded",
     503,
     "Overloaded",
@@ -175,7 +175,7 @@ OVERLOADED = Kind(
     "Try again after `retry_after_seconds`, or try another node.",
     retry=True,
 )
-DISK_FULL = Kind(
+DISK_FULL = ProblemType(
     "disk-full",
     503,
     "Disk full",
@@ -184,7 +184,7 @@ DISK_FULL = Kind(
     "Free up space on the tracker's disk. Writes resume without a restart.",
     retry=True,
 )
-BEHIND = Kind(
+BEHIND = ProblemType(
     "behind",
     503,
     "Node is behind",
@@ -192,7 +192,7 @@ BEHIND = Kind(
     "Try another node, or try again in a moment.",
     retry=True,
 )
-OUTCOME_UNKNOWN = Kind(
+OUTCOME_UNKNOWN = ProblemType(
     "outcome-unknown",
     504,
     "Outcome unknown",
@@ -202,14 +202,14 @@ OUTCOME_UNKNOWN = Kind(
     outcome="indefinite",
     retry=True,
 )
-UNSUPPORTED = Kind(
+UNSUPPORTED = ProblemType(
     "unsupported",
     501,
     "Not supported",
     "This cluster does not support the request: it runs an older version, or was set up without certificates.",
     "Upgrade the nodes, or see the detail.",
 )
-INTERNAL = Kind(
+INTERNAL = ProblemType(
     "internal",
     500,
     "Unexpected error",
@@ -218,4 +218,6 @@ INTERNAL = Kind(
     outcome="indefinite",
 )
 
-KINDS: dict[str, Kind] = {kind.code: kind for kind in list(globals().values()) if isinstance(kind, Kind)}
+KINDS: dict[str, ProblemType] = {
+    kind.code: kind for kind in list(globals().values()) if isinstance(kind, ProblemType)
+}

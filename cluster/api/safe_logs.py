@@ -1,7 +1,7 @@
 """Redaction of secrets in logs.
 
 Trimaran's own messages contain no secrets, but exceptions from libraries may quote their input. All logs and
-crash reports therefore pass through `without_secrets`.
+crash reports therefore pass through `redact_secrets`.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _SECRET: Final = re.compile(
 )
 
 
-def without_secrets(text: str) -> str:
+def redact_secrets(text: str) -> str:
     """Replace recognizable secrets with `[secret]`. Passwords have no fixed format, so they are not redacted."""
     return _SECRET.sub(r"\g<before>[secret]", text)
 
@@ -35,4 +35,4 @@ class SafeFormatter(logging.Formatter):
     """A log formatter that redacts secrets, including those in tracebacks."""
 
     def format(self, record: logging.LogRecord) -> str:
-        return without_secrets(super().format(record))
+        return redact_secrets(super().format(record))

@@ -158,7 +158,7 @@ def verify_token(
 ) -> Claims:
     """Verify a token's signature and lifetime, and return its claims. Raises `TokenError`.
 
-    The caller must still check the peer id, the group and `Revocations.covers`.
+    The caller must still check the peer id, the group and `Revocations.is_revoked`.
     """
     key_id, decoded = _verify(token, keys, now_ms)
     payload = _convert(decoded, _TokenPayload, "pieces")
@@ -308,7 +308,7 @@ class Revocations:
         """
         self._epochs.get(group, {}).pop((None, manifest_id), None)
 
-    def covers(self, claims: Claims, manifest_id: str | None = None) -> bool:
+    def is_revoked(self, claims: Claims, manifest_id: str | None = None) -> bool:
         """Return whether the token is revoked, either entirely or for the file version `manifest_id`."""
         epochs = self._epochs.get(claims.group, {})
         # A revocation names a user or a version, never both.

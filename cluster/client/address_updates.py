@@ -2,7 +2,7 @@
 
 The tracker pushes its addresses to peers with a PUT, and peers that cannot reach a tracker ask each other
 with a GET. The addresses are untrusted hints: a peer adopts them only after a node has authenticated itself
-at one of them (`status_of_node`).
+at one of them (`fetch_node_status`).
 
 A tracker may run on a laptop, so its addresses can change. `call_daemon` calls a peer, a user's file-sharing
 process. It passes the peer id as the TLS server name, which the context from `peer_client_context` checks
@@ -84,12 +84,14 @@ async def read_urls(content: aiohttp.StreamReader, size_bytes: int | None) -> li
     return urls
 
 
-async def status_of_node(urls: Iterable[str], ca: Path, node_keys: Collection[str]) -> StatusResponse | None:
+async def fetch_node_status(
+    urls: Iterable[str], ca: Path, node_keys: Collection[str]
+) -> StatusResponse | None:
     """Query all URLs, and return the status from a node whose key fingerprint is in `node_keys`, or None."""
     connector = aiohttp.TCPConnector(ssl=await asyncio.to_thread(TrustedCa, ca, None, node_keys))
     async with aiohttp.ClientSession(connector=connector) as http:
         attempts = [
-            Exchange(http).perform(
+            Exchange(http).send(
                 url,
                 encode_request(Status()),
                 connect_seconds=CONNECT_SECONDS,

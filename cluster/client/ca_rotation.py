@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-from cluster.api.invite_links import pin_of
+from cluster.api.invite_links import ca_pin_from_pem
 from cluster.client.client import TrackerClient
 from cluster.client.errors import Unavailable, UnknownOutcome
 from trimaran.errors import ConflictError, UnfinishedError
@@ -52,4 +52,4 @@ async def rotate_ca(client: TrackerClient, on_note: Callable[[str], None]) -> tu
             f"`{command_line('cluster remove', 'NODE')}`. Then run: {command_line('cluster rotate-ca')}",
         ) from error
     await client.status()  # This updates the operator's copy of the CA certificate.
-    return pin_of(key_pem), [node.id for node in nodes]
+    return ca_pin_from_pem(key_pem), [node.id for node in nodes]

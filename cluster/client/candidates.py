@@ -1,6 +1,6 @@
 """Tracker selection: the order in which a client tries the trackers, and its connect timeout.
 
-Configured trackers come first, in the user's order, followed by those discovered from the cluster. `spread`
+Configured trackers come first, in the user's order, followed by those discovered from the cluster. `shuffle`
 switches to a random order, so that a fleet of devices with the same configuration balances its load.
 
 Each tracker has a circuit breaker. A failure opens the circuit for `OPEN_SECONDS`, doubling with each further
@@ -41,14 +41,14 @@ class Candidate:
     failures: int = 0  # Consecutive failures.
     open_until: float = float("-inf")
     is_advertised: bool = True  # False if the cluster's latest status did not list this URL.
-    tiebreak: float = 0.0  # Zero until `spread` assigns a random value.
+    tiebreak: float = 0.0  # Zero until `shuffle` assigns a random value.
 
     def rank(self, now: float) -> tuple[float, bool, float]:
         """Return the sort key. Lower keys are tried first. In order of importance:
 
         1. Closed circuits come first, followed by open ones in the order in which they will close.
         2. Stale addresses come after the others.
-        3. `tiebreak` decides. Before `spread`, it is equal for all, so the stable sort keeps the given order.
+        3. `tiebreak` decides. Before `shuffle`, it is equal for all, so the stable sort keeps the given order.
         """
         is_stale = not self.is_advertised and self.failures >= STALE_AFTER_FAILURES
         open_until = self.open_until if self.is_open(now) else 0.0
@@ -69,13 +69,13 @@ class Candidates:
         self.node_count: int | None = None  # The cluster's size, or None until a status has reported it.
         self._recent_seconds = deque([0.0, 0.0], maxlen=2)  # The durations of the last two attempts.
 
-    def spread(self) -> None:
+    def shuffle(self) -> None:
         """Switch to a random order. The order then stays fixed, so that connections are reused."""
         self._is_spread = True
         for candidate in self._by_url.values():
             candidate.tiebreak = candidate.tiebreak or self._jitter.random()
 
-    def attempt_took(self, seconds: float) -> None:
+    def record_latency(self, seconds: float) -> None:
         """Record the duration of an attempt, whether or not it succeeded."""
         self._recent_seconds.append(seconds)
 
@@ -92,7 +92,7 @@ class Candidates:
     def urls(self) -> list[str]:
         return list(self._by_url)
 
-    def learn(self, urls: Iterable[str]) -> None:
+    def set_discovered(self, urls: Iterable[str]) -> None:
         """Replace the discovered trackers with the first `DISCOVERED_MAX` distinct `urls`.
 
         Configured trackers always stay, and a tracker that stays keeps its circuit breaker.
@@ -107,20 +107,20 @@ class Candidates:
             # An empty list says nothing about the cluster, so it makes no address stale.
             candidate.is_advertised = not discovered or candidate.url in discovered
         if self._is_spread:
-            self.spread()  # Assigns a tiebreak to the new trackers only.
+            self.shuffle()  # Assigns a tiebreak to the new trackers only.
 
     def ranked(self, now: float) -> list[str]:
         """Return all tracker URLs in the order in which to try them."""
         ranked = sorted(self._by_url.values(), key=lambda candidate: candidate.rank(now))
         return [candidate.url for candidate in ranked]
 
-    def answered(self, url: str) -> None:
+    def record_success(self, url: str) -> None:
         """Record a success, which closes the tracker's circuit."""
         if (candidate := self._by_url.get(url)) is not None:
             candidate.failures = 0
             candidate.open_until = float("-inf")
 
-    def failed(self, url: str, now: float) -> bool:
+    def record_failure(self, url: str, now: float) -> bool:
         """Record a failure and open the circuit. Return True if this is the first consecutive failure."""
         if (candidate := self._by_url.get(url)) is None:
             return False

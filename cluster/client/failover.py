@@ -147,7 +147,7 @@ class Failover:
                         # The trackers that lost the race count as failed, so that the next call tries them
                         # last.
                         for slow_url in running.values():
-                            self._candidates.failed(slow_url, self._clock())
+                            self._candidates.record_failure(slow_url, self._clock())
                         return response
                 if call.is_indefinite and call.request.route.retry == "never":
                     break
@@ -163,13 +163,13 @@ class Failover:
         started_at = self._clock()
         remaining = max(call.ends_at - started_at, 0.001)  # aiohttp treats 0 as no timeout.
         is_retryable = call.request.route.retry != "never"
-        result = await self._exchange.perform(
+        result = await self._exchange.send(
             url,
             call.request,
             connect_seconds=self._candidates.connect_timeout_seconds(call.rounds),
             total_seconds=min(ATTEMPT_SECONDS, remaining) if is_retryable else remaining,
         )
-        self._candidates.attempt_took(self._clock() - started_at)
+        self._candidates.record_latency(self._clock() - started_at)
         return result
 
     def _wait_seconds(self, call: _Call, *, has_next: bool) -> float:
@@ -192,10 +192,10 @@ class Failover:
             )
         if isinstance(result, Failed):
             call.add_failure(url, result)
-            if self._candidates.failed(url, self._clock()):
+            if self._candidates.record_failure(url, self._clock()):
                 _log.info("tracker %s failed, trying other trackers first: %s", url, result.message)
             return None
-        self._candidates.answered(url)
+        self._candidates.record_success(url)
         if isinstance(result, Succeeded):
             return result
         # No other attempt can change this outcome: a read has no effect, and the state machine gives every

@@ -27,12 +27,12 @@ from yarl import URL
 
 from cluster.api.certificates import DATE_ERRORS
 from cluster.api.types import Problem
-from cluster.client.idempotency import compare_clock
+from cluster.client.idempotency import update_clock_offset
 from state_machine.schema.operations import Access, Operation, Route
 
-ANSWER_BYTES_MAX = 64 << 20  # Far larger than any valid response, because lists are paginated.
+RESPONSE_BYTES_MAX = 64 << 20  # Far larger than any valid response, because lists are paginated.
 CONNECT_SECONDS = 5.0  # The connect timeout for downloads.
-SILENCE_SECONDS = 30.0  # The read timeout for downloads.
+READ_TIMEOUT_SECONDS = 30.0  # The read timeout for downloads.
 WRONG_DATES_HINT = "check the date and time on this device and on the tracker"
 UNTRUSTED_HINT = "check the tracker's address, and give the cluster's CA with --ca or TRIMARAN_CA"
 
@@ -123,7 +123,7 @@ class Exchange:
     def __init__(self, http: aiohttp.ClientSession) -> None:
         self.http = http
 
-    async def perform(
+    async def send(
         self, url: str, request: Request, *, connect_seconds: float, total_seconds: float
     ) -> AttemptResult:
         """Send the request to the tracker at `url`. Network errors and timeouts are returned as `Failed`."""
@@ -137,20 +137,20 @@ class Exchange:
                 allow_redirects=False,
             ) as response:
                 body = await read_body(response)
-                # `compare_clock` sets the offset by which new idempotency keys are dated, so the date must
+                # `update_clock_offset` sets the offset by which new idempotency keys are dated, so the date must
                 # come from a node with a correct clock. A node with a wrong clock rejects all sessions, but
                 # may still serve open routes. A 400 counts too, because it may reject a key for being dated
                 # in the future, and the next key must then be corrected.
                 is_session_accepted = response.status == 200 and request.route.access is Access.SESSION
                 if response.status == 400 or is_session_accepted:
-                    compare_clock(response.headers.get("Date"))
+                    update_clock_offset(response.headers.get("Date"))
                 return _classify_response(request, response.status, response.content_type, body)
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
-            return failure_of(error)
+            return classify_failure(error)
 
     async def download(self, url: str, request: Request, file: BinaryIO) -> AttemptResult:
         """Stream the response body into `file`, replacing its content. There is no overall timeout."""
-        timeout = aiohttp.ClientTimeout(sock_connect=CONNECT_SECONDS, sock_read=SILENCE_SECONDS)
+        timeout = aiohttp.ClientTimeout(sock_connect=CONNECT_SECONDS, sock_read=READ_TIMEOUT_SECONDS)
         try:
             async with self.http.get(
                 URL(url + request.path, encoded=True),
@@ -168,7 +168,7 @@ class Exchange:
                     file.write(part)
                 return Succeeded(None)
         except (aiohttp.ClientError, TimeoutError) as error:
-            return failure_of(error)
+            return classify_failure(error)
 
 
 async def read_body(response: aiohttp.ClientResponse) -> bytes:
@@ -177,13 +177,13 @@ async def read_body(response: aiohttp.ClientResponse) -> bytes:
     size = 0
     async for part in response.content.iter_any():
         size += len(part)
-        if size > ANSWER_BYTES_MAX:
-            raise aiohttp.ClientPayloadError(f"the response is larger than {ANSWER_BYTES_MAX} bytes")
+        if size > RESPONSE_BYTES_MAX:
+            raise aiohttp.ClientPayloadError(f"the response is larger than {RESPONSE_BYTES_MAX} bytes")
         parts.append(part)
     return b"".join(parts)
 
 
-def failure_of(error: Exception) -> Failed:
+def classify_failure(error: Exception) -> Failed:
     """Classify an aiohttp or operating system error, including whether the request may have been sent."""
     if isinstance(error, aiohttp.ClientConnectorCertificateError | aiohttp.ClientConnectorSSLError):
         cause = getattr(error, "certificate_error", None) or error.os_error
@@ -234,10 +234,10 @@ def _classify_response(request: Request, status: int, content_type: str, body: b
 
 
 def _decode_response(request: Request, body: bytes) -> AttemptResult:
-    if request.route.answer is None:
+    if request.route.response_type is None:
         return Succeeded(body)
     try:
-        value: Any = msgspec.convert(orjson.loads(body), request.route.answer, strict=True)
+        value: Any = msgspec.convert(orjson.loads(body), request.route.response_type, strict=True)
     except (orjson.JSONDecodeError, msgspec.ValidationError):
         return Failed("malformed response", is_indefinite=True)
     return Succeeded(value)

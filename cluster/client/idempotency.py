@@ -19,7 +19,7 @@ _DIFFERENCE_MS_MAX = 60_000
 _ahead_ms = 0
 
 
-def compare_clock(date: str | None) -> None:
+def update_clock_offset(date: str | None) -> None:
     """Update the clock offset from the `Date` header of a tracker's response. An invalid date is ignored."""
     global _ahead_ms
     try:
@@ -34,7 +34,7 @@ def _tracker_ms() -> int:
     return time.time_ns() // 1_000_000 - _ahead_ms
 
 
-def new_key(*, wall_milliseconds: Callable[[], int] = _tracker_ms) -> str:
+def new_idempotency_key(*, wall_milliseconds: Callable[[], int] = _tracker_ms) -> str:
     """Return a new key: a UUIDv7 (RFC 9562, section 5.7), which is 48 bits of wall clock followed by random bits."""
     value = (wall_milliseconds() & ((1 << 48) - 1)) << 80
     value |= 0x7 << 76 | secrets.randbits(12) << 64

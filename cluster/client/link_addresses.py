@@ -13,12 +13,12 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final
 
-from cluster.api.invite_links import ADDRESSES_MAX, InviteLink, LinkType, new_secret, pin_of
+from cluster.api.invite_links import ADDRESSES_MAX, InviteLink, LinkType, ca_pin_from_pem, new_secret
 from cluster.api.types import StatusResponse
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
 
-ANSWER_SECONDS_MAX: Final = 3.0
+RESPONSE_SECONDS_MAX: Final = 3.0
 _LOOPBACK: Final = ("//127.", "//localhost", "//[::1]")
 
 
@@ -27,7 +27,7 @@ def is_loopback_url(url: str) -> bool:
     return any(part in url for part in _LOOPBACK)
 
 
-def reach_warning(link: InviteLink) -> str | None:
+def reachability_warning(link: InviteLink) -> str | None:
     """Return a warning if other devices cannot reach the cluster with this link."""
     if not is_loopback_url(link.tracker):
         return None
@@ -37,7 +37,7 @@ def reach_warning(link: InviteLink) -> str | None:
     )
 
 
-async def new_link(trackers: TrackerClient, link_type: LinkType, subject: str = "") -> InviteLink:
+async def new_invite_link(trackers: TrackerClient, link_type: LinkType, subject: str = "") -> InviteLink:
     """Return a link with a new secret, which the caller must then register. Raises `TrackerError`.
 
     `subject` is the group, or the user that a device signs in as. It may be empty for a tracker invite.
@@ -51,7 +51,7 @@ async def new_link(trackers: TrackerClient, link_type: LinkType, subject: str = 
         distinct = list(dict.fromkeys([first, *others]))
         others = distinct[1:ADDRESSES_MAX]  # `first` counts towards the limit.
     return InviteLink(
-        link_type, subject, first, new_secret(), pin_of(await trackers.show_ca()), tuple(others)
+        link_type, subject, first, new_secret(), ca_pin_from_pem(await trackers.show_ca()), tuple(others)
     )
 
 
@@ -65,7 +65,7 @@ async def _current_status(trackers: TrackerClient) -> StatusResponse:
         return first
     for url in trackers.trackers:
         with suppress(TrackerError):
-            status = await trackers.within(ANSWER_SECONDS_MAX).status(at=url)
+            status = await trackers.with_timeout(RESPONSE_SECONDS_MAX).status(at=url)
             if status.quorum:
                 return status
     return first
@@ -85,7 +85,7 @@ async def addresses_for_link(trackers: TrackerClient) -> list[str]:
             return url in reachable_url_by_node.values()
         # Any other URL is either another name for a member, or belongs to a node that has left the cluster.
         with suppress(TrackerError):
-            remote = await trackers.within(ANSWER_SECONDS_MAX).status(at=url)
+            remote = await trackers.with_timeout(RESPONSE_SECONDS_MAX).status(at=url)
             return remote.cluster_id == status.cluster_id and remote.node in reachable_url_by_node
         return False
 

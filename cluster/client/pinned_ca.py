@@ -15,14 +15,14 @@ from contextlib import suppress
 
 import aiohttp
 
-from cluster.api.certificate_authority import pem_of
+from cluster.api.certificate_authority import certificate_to_pem
 from cluster.api.certificates import CertificateError, parse_certificate
-from cluster.api.invite_links import InviteLink, pin_of
+from cluster.api.invite_links import InviteLink, ca_pin_from_pem
 from cluster.api.tasks import cancel_and_wait
 from cluster.client.errors import Unavailable
 from cluster.client.http_exchange import exact_timeout
 
-ANSWER_BYTES_MAX = 64 << 10
+RESPONSE_BYTES_MAX = 64 << 10
 SECONDS_MAX = 10.0
 
 
@@ -32,14 +32,14 @@ class WrongClusterError(Exception):
 
 async def first_reachable_url(link: InviteLink) -> str:
     """Try the link's URLs in parallel, and return the first to serve the pinned CA; otherwise `link.tracker`."""
-    if not link.others:
+    if not link.other_trackers:
         return link.tracker
 
     async def probe(url: str) -> str:
         await fetch_ca(link._replace(tracker=url))
         return url
 
-    attempts = [asyncio.create_task(probe(url)) for url in (link.tracker, *link.others)]
+    attempts = [asyncio.create_task(probe(url)) for url in (link.tracker, *link.other_trackers)]
     try:
         for attempt in asyncio.as_completed(attempts):
             with suppress(Unavailable, WrongClusterError):
@@ -61,7 +61,7 @@ async def fetch_ca(link: InviteLink) -> bytes:
             http.get(f"{link.tracker}/v1/ca", ssl=False, allow_redirects=False) as response,
         ):
             pem = b""
-            while part := await response.content.read(ANSWER_BYTES_MAX - len(pem)):
+            while part := await response.content.read(RESPONSE_BYTES_MAX - len(pem)):
                 pem += part
     except (aiohttp.ClientSSLError, aiohttp.ServerDisconnectedError, aiohttp.ClientResponseError) as error:
         raise WrongClusterError from error
@@ -73,9 +73,9 @@ async def fetch_ca(link: InviteLink) -> bytes:
     if response.status == 429 or response.status >= 500:
         raise Unavailable(f"{link.tracker} is busy or not ready", hint="Try again in a minute.")
     try:
-        if response.status == 200 and pin_of(pem) == link.pin:
+        if response.status == 200 and ca_pin_from_pem(pem) == link.pin:
             # The pin covers only the first certificate, so any others are dropped.
-            return pem_of(parse_certificate(pem)).encode()
+            return certificate_to_pem(parse_certificate(pem)).encode()
     except CertificateError:
         pass
     raise WrongClusterError

@@ -30,8 +30,8 @@ from cluster.client.http_exchange import (
     Failed,
     Rejected,
     Request,
+    classify_failure,
     encode_request,
-    failure_of,
     is_node_local_rejection,
     parse_problem,
     read_body,
@@ -136,7 +136,7 @@ class TrackerPool:
         self._http._retry_connection = False
         self._exchange = Exchange(self._http)
         self._failover = Failover(self._exchange, self._candidates, clock=clock, jitter=jitter)
-        # A discovery is a call of `status`, which passes its response to `learn`. `_discover` awaits one and
+        # A discovery is a call of `status`, which passes its response to `update_from_status`. `_discover` awaits one and
         # ignores its errors, and `_start_discovery` runs that in the background.
         # -inf makes the first successful call start a discovery. `close` sets inf, which means never.
         self._next_discovery_at = float("-inf")
@@ -147,9 +147,9 @@ class TrackerPool:
         """The URLs of all known trackers, configured ones first."""
         return self._candidates.urls()
 
-    def spread(self) -> None:
+    def shuffle_trackers(self) -> None:
         """Try the trackers in a random order from now on, to balance the load of many clients."""
-        self._candidates.spread()
+        self._candidates.shuffle()
 
     async def pin(self, node_keys: Collection[str]) -> None:
         if self._trusted_ca is not None:
@@ -184,7 +184,7 @@ class TrackerPool:
     async def call_one(self, tracker: str, request: Request, deadline_seconds: float) -> object:
         """Return the response of one specific tracker, without retries. Raises `TrackerError`."""
         url = tracker_url(tracker, insecure=self._insecure)
-        result = await self._exchange.perform(
+        result = await self._exchange.send(
             url, request, connect_seconds=deadline_seconds, total_seconds=deadline_seconds
         )
         if isinstance(result, Failed) and result.is_indefinite and request.route.method != "GET":
@@ -197,7 +197,9 @@ class TrackerPool:
             raise ApiProblem(result.problem)
         return result.value
 
-    async def lines(self, tracker: str, request: Request, silence_seconds: float) -> AsyncIterator[bytes]:
+    async def stream_lines(
+        self, tracker: str, request: Request, silence_seconds: float
+    ) -> AsyncIterator[bytes]:
         """Yield the lines of a streaming response from one tracker.
 
         Raises `TrackerError` when the stream ends.
@@ -223,7 +225,7 @@ class TrackerPool:
                 async for line in response.content:
                     yield line
         except (aiohttp.ClientError, TimeoutError, OSError, ValueError) as error:
-            raise Unavailable(f"{url}: {failure_of(error).message}") from error
+            raise Unavailable(f"{url}: {classify_failure(error).message}") from error
         raise Unavailable(f"{url}: the tracker closed the stream")
 
     async def download(self, request: Request, file: BinaryIO) -> None:
@@ -242,10 +244,10 @@ class TrackerPool:
         """Fetch the cluster status, and update the known nodes and the CA from it. Raises `TrackerError`."""
         response = await self._failover.call(encode_request(Status()), deadline_seconds)
         assert isinstance(response, StatusResponse)
-        await self.learn(response)
+        await self.update_from_status(response)
         return response
 
-    async def learn(self, response: StatusResponse) -> None:
+    async def update_from_status(self, response: StatusResponse) -> None:
         """Update the known nodes and the trusted CA from an authenticated status response."""
         self._next_discovery_at = self._clock() + LEARN_SECONDS
         self._candidates.node_count = len(response.nodes)
@@ -254,9 +256,9 @@ class TrackerPool:
             await self._on_discovered(self.urls, response)
         # Adopt the new CA after a rotation. With `insecure`, the response may have come over plain HTTP.
         if self._trusted_ca is not None and not self._insecure:
-            await asyncio.to_thread(self._trusted_ca.follow, response.ca_pem)
+            await asyncio.to_thread(self._trusted_ca.switch_to, response.ca_pem)
 
-    async def follow(
+    async def watch(
         self, request: Callable[[int], Request], since: int, silence_seconds: float
     ) -> AsyncIterator[WatchMessage | Heartbeat]:
         """Yield events after revision `since`, and heartbeats, failing over as needed. See `WatchStream`.
@@ -271,7 +273,7 @@ class TrackerPool:
             jitter=self._jitter,
             silence_seconds=silence_seconds,
         )
-        async with aclosing(watch.follow(request, since)) as stream:
+        async with aclosing(watch.messages(request, since)) as stream:
             async for item in stream:
                 # Key events signal membership changes. A new node first adds its signing key, and may soon be
                 # the only node left. A removed node's keys are retired, and its address updates must no
@@ -293,7 +295,7 @@ class TrackerPool:
         for address in addresses:
             with suppress(Unavailable):
                 urls.append(tracker_url(address, insecure=self._insecure))
-        self._candidates.learn(urls)
+        self._candidates.set_discovered(urls)
 
     async def _discover(self) -> None:
         with suppress(TrackerError):

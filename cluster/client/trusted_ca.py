@@ -8,7 +8,7 @@ change. Any other CA also certifies unrelated servers, so the usual host name ch
 
 A tracker is a node of the cluster, and its role is the URI `trimaran:node:<id>` in its certificate. Each node
 also has a peer CA, an intermediate CA for users' devices. A rotated CA keeps its name and has a later start
-time, which is how `follow` recognizes a successor.
+time, which is how `switch_to` recognizes a successor.
 """
 
 from __future__ import annotations
@@ -36,12 +36,12 @@ class _NodeConnection(ssl.SSLObject):
 
     def do_handshake(self) -> None:
         super().do_handshake()
-        certificate = certificates.certificate_of(cast(certificates.SSLInfo, self))
+        certificate = certificates.remote_certificate(cast(certificates.SSLInfo, self))
         # A node's peer CA could put any role into a certificate, so the issuer must be the cluster CA itself.
         if (
             certificate is None
             or certificate.issuer not in self.issuers
-            or certificates.identity_of(certificate, certificates.NODE_URI) is None
+            or certificates.identity_in_certificate(certificate, certificates.NODE_URI) is None
         ):
             raise ssl.SSLCertVerificationError("not a tracker certificate")
         key = certificates.key_fingerprint(certificate.public_key())
@@ -100,7 +100,7 @@ class TrustedCa(ssl.SSLContext):
             connection.issuers, connection.node_keys = self._issuers, self._node_keys
         return connection
 
-    def follow(self, ca_pem: str) -> None:
+    def switch_to(self, ca_pem: str) -> None:
         """Switch to `ca_pem` and overwrite the CA file, if `ca_pem` is a successor of the trusted CA. Blocks."""
         trusted = self._inner.get_ca_certs(binary_form=True)
         # Only a file with a single CA is replaced. Overwriting a bundle would drop its other CAs.

@@ -1,7 +1,7 @@
 """A resumable watch on the cluster's event stream (server-sent events from `GET /v1/watch`), similar to
 etcd's.
 
-`WatchStream.follow` yields each `WatchMessage` once and in revision order, even across a failover. Between
+`WatchStream.messages` yields each `WatchMessage` once and in revision order, even across a failover. Between
 messages it yields heartbeats, which a tracker sends only while it has a quorum. After `silence_seconds`
 without progress, the stream reconnects to the next tracker.
 
@@ -35,7 +35,7 @@ from cluster.client.errors import ApiProblem, HistoryGone
 from cluster.client.http_exchange import (
     Exchange,
     Request,
-    failure_of,
+    classify_failure,
     is_node_local_rejection,
     parse_problem,
     read_body,
@@ -45,7 +45,7 @@ _log = logging.getLogger("trimaran.trackers")
 
 # The heartbeat timeout. The client requests two heartbeats in this time. A peer reports an outage after three
 # seconds, which leaves one second for the failover.
-SILENCE_SECONDS = 2.0
+HEARTBEAT_TIMEOUT_SECONDS = 2.0
 EVENT_BYTES_MAX = 16 << 20
 # The revisions of a diverged node do not match those of the other nodes, so its stream cannot be resumed there.
 _DIVERGED = Problem(
@@ -138,7 +138,7 @@ class WatchStream:
         *,
         clock: Callable[[], float],
         jitter: random.Random,
-        silence_seconds: float = SILENCE_SECONDS,
+        silence_seconds: float = HEARTBEAT_TIMEOUT_SECONDS,
     ) -> None:
         self._exchange = exchange
         self._candidates = candidates
@@ -148,7 +148,7 @@ class WatchStream:
         self._revision = 0  # The resume point: the latest message revision or event id.
         self._has_heartbeat = False  # Whether the current connection has delivered a heartbeat.
 
-    async def follow(
+    async def messages(
         self, request: Callable[[int], Request], since: int
     ) -> AsyncGenerator[WatchMessage | Heartbeat, None]:
         """Yield messages after revision `since`, and heartbeats. `request` builds the request for a revision.
@@ -171,7 +171,7 @@ class WatchStream:
                         rejected_by.add(error.problem.node)
                         if self._is_final(error.problem, rejected_by):
                             raise
-                    if self._candidates.failed(url, self._clock()):
+                    if self._candidates.record_failure(url, self._clock()):
                         _log.info(
                             "the event stream of tracker %s ended, failing over: %s",
                             url,
@@ -217,7 +217,7 @@ class WatchStream:
                     async for item in self._read(url, response):
                         yield item
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
-            raise _StreamEndedError(failure_of(error).message) from error
+            raise _StreamEndedError(classify_failure(error).message) from error
         except EventStreamError as error:
             raise _StreamEndedError(str(error)) from error
 
@@ -226,7 +226,7 @@ class WatchStream:
     ) -> AsyncIterator[WatchMessage | Heartbeat]:
         """Yield the heartbeats and new messages of a response, until it ends or falls silent.
 
-        As side effects, this advances `_revision`, which `follow` resumes from, and sets `_has_heartbeat`.
+        As side effects, this advances `_revision`, which `messages` resumes from, and sets `_has_heartbeat`.
         """
         parser = EventStreamParser()
         deadline = self._clock() + self._silence_seconds
@@ -248,7 +248,7 @@ class WatchStream:
                     deadline = self._clock() + self._silence_seconds
                     if not self._has_heartbeat:
                         self._has_heartbeat = True
-                        self._candidates.answered(url)
+                        self._candidates.record_success(url)
                     yield Heartbeat(url, self._revision)
                 elif event.data is not None:
                     message = _message(event.data)

@@ -73,7 +73,7 @@ from cluster.service.rate_limits import (
     Pool,
     RateLimit,
     creator_quota,
-    quota_owner_of,
+    resolve_quota_owner,
 )
 from cluster.service.request import Request, check_request_id
 from cluster.service.service import Service
@@ -182,7 +182,7 @@ class Dispatcher:
             response = self._problem(
                 ProblemError(kinds.INTERNAL, "The tracker hit an unexpected error. See the node's log.")
             )
-        service.metrics.request(route_name, response.status, service.monotonic() - started)
+        service.metrics.record_request(route_name, response.status, service.monotonic() - started)
         return response
 
     async def _serve(self, request: Request, connection_owner: str) -> web.StreamResponse:
@@ -197,7 +197,7 @@ class Dispatcher:
             if request.is_access_key and request.route is Announce.route and problem.kind is kinds.OVERLOADED:
                 # Anyone with the key can exhaust its quotas. Record that this peer is alive although it
                 # cannot renew its lease, so that a rollout does not report success without it.
-                self._service.key_peers.note_rejected(request.params["peer_id"])
+                self._service.key_peers.record_throttled(request.params["peer_id"])
             raise
 
     async def _read_and_run(self, request: Request) -> web.StreamResponse:
@@ -258,14 +258,16 @@ class Dispatcher:
             quotas = _quotas(
                 request, settings.user_watchers_max, settings.key_watchers_max, _KEY_PEER_WATCHES_MAX
             )
-            return self._watches.hold(request.owner, quotas)
-        # `answer` is None for a response that is not JSON.
-        if request.route.answer is None:  # The relay has its own quotas, and monitoring must always work.
+            return self._watches.reserve(request.owner, quotas)
+        # `response_type` is None for a response that is not JSON.
+        if (
+            request.route.response_type is None
+        ):  # The relay has its own quotas, and monitoring must always work.
             return nullcontext()
         quotas = _quotas(
             request, settings.caller_requests_max, settings.key_requests_max, _KEY_PEER_REQUESTS_MAX
         )
-        return self._requests.hold(request.owner, quotas)
+        return self._requests.reserve(request.owner, quotas)
 
     async def _send_large(self, request: Request, body: bytes) -> web.StreamResponse:
         """Send a large response in chunks, with backpressure. Raises `ProblemError` or ConnectionError."""
@@ -338,7 +340,7 @@ class Dispatcher:
             request.is_session_inactive = True
             request.owner = request.caller
         else:
-            request.owner = quota_owner_of(service.machine.state, request.user)
+            request.owner = resolve_quota_owner(service.machine.state, request.user)
             self._on_authenticated(request)
         # `claim` is set if this node runs on a user's device. Record that someone else has reached it.
         if service.claim is not None and request.user != service.claim.user:
@@ -351,7 +353,7 @@ class Dispatcher:
             # The first limit is per user, or per peer of an access key. The second is for the key as a whole.
             self._changes.take(request.device)
             if request.is_access_key:
-                service.key_peers.count_change(request.user)
+                service.key_peers.charge_write(request.user)
 
     async def _verify_session(self, request: Request) -> SessionClaims:
         """Return the claims of the request's session. Raises `ProblemError`.
@@ -424,7 +426,7 @@ class Dispatcher:
     def _encode(self, result: ApiResponse) -> bytes:
         document = msgspec.to_builtins(result)
         # The envelope has the fields of every response, such as the node's id and its current revision.
-        document.update(self._service.envelope())
+        document.update(self._service.response_envelope())
         if result.revision:  # A write reports the revision at which it was applied.
             document["revision"] = result.revision
         return orjson.dumps(document)
@@ -439,14 +441,14 @@ class Dispatcher:
             headers["Allow"] = problem.allow
         return web.Response(
             status=problem.kind.status,
-            body=orjson.dumps(problem.document(self._service.envelope())),
+            body=orjson.dumps(problem.document(self._service.response_envelope())),
             content_type=PROBLEM_JSON,
             headers=headers,
         )
 
 
 def _quotas(request: Request, user_max: int, key_max: int, key_peer_max: int) -> dict[str, int]:
-    """Return the quotas for `Pool.hold`: the most that may be held under each name.
+    """Return the quotas for `Pool.reserve`: the most that may be held under each name.
 
     For an access key they are nested: all keys of one creator (`owner`), one key (`user`), and one peer of
     that key (`device`). Any other caller has only `user_max`.
@@ -462,7 +464,7 @@ def _hold_bytes(pool: Pool, request: Request, size_bytes: int) -> AbstractContex
     A larger size is charged as exactly that quarter, because it could otherwise never be admitted.
     """
     share = pool.size // 4
-    return pool.hold(request.owner, _quotas(request, share, share, share), min(size_bytes, share))
+    return pool.reserve(request.owner, _quotas(request, share, share, share), min(size_bytes, share))
 
 
 async def _send_small(request: Request, body: bytes) -> web.StreamResponse:

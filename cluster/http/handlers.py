@@ -35,7 +35,9 @@ def handler(function: _Handler) -> _Handler:
     _service, _request, annotation, response_type = get_type_hints(function).values()
     for operation in get_args(annotation) or [annotation]:
         route = operation.route
-        assert route.answer in (None, response_type), f"the handler of {route.name} returns the wrong type"
+        assert route.response_type in (None, response_type), (
+            f"the handler of {route.name} returns the wrong type"
+        )
         HANDLERS[route.name] = function
     return function
 
@@ -45,4 +47,6 @@ async def execute_command(service: Service, request: Request, command: Any) -> A
     # `writes` means that the request has an Idempotency-Key. Other commands must be safe to repeat.
     write = service.write if request.route.writes else service.write_for
     outcome = await write(request, command)
-    return msgspec.convert((outcome.value or {}) | {"revision": outcome.revision}, request.route.answer)
+    return msgspec.convert(
+        (outcome.value or {}) | {"revision": outcome.revision}, request.route.response_type
+    )

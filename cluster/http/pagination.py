@@ -50,7 +50,7 @@ def paginate(
     """
     cost = min(len(rows), PAGE_ROWS_MAX) + len(rows) // SCANNED_PER_ROW
     if is_urgent:
-        service.row_rate.owe(request, cost)
+        service.row_rate.charge_after(request, cost)
     else:
         service.row_rate.take(request, cost)
     after = cursor_key(request)
@@ -75,7 +75,7 @@ def paginate(
     else:
         cursor = ""  # No limit was reached, so this is the last page.
     # Charge what the views cost beyond the estimate. A negative amount is ignored.
-    service.row_rate.owe(request, (METER.accesses - accesses_before) // ACCESSES_PER_ROW - cost)
+    service.row_rate.charge_after(request, (METER.accesses - accesses_before) // ACCESSES_PER_ROW - cost)
     return views, cursor
 
 

@@ -30,7 +30,7 @@ from cluster.api.network.acceptor import (
     ConnectionSlots,
     HandshakeRateLimiter,
     accept_with_tls,
-    network_of,
+    client_network,
 )
 from cluster.api.network.server_log import server_log
 from cluster.api.tokens import SessionClaims
@@ -118,7 +118,7 @@ class LimitedSite(web.BaseSite):
             return
         server = self._runner.server
         assert server is not None
-        wait_for_turn = partial(self._pace.wait_for_turn, client, network_of(address))
+        wait_for_turn = partial(self._pace.wait_for_turn, client, client_network(address))
         await accept_with_tls(server, client, self._tls, _HANDSHAKE_SECONDS, wait_for_turn)
 
 
@@ -147,7 +147,7 @@ class _Server(web.Server):
         if session is not None and not self._service.sessions.is_active(session):
             del self._sessions[connection]
             if self._users.release(connection):
-                self._close(self._unauthenticated.take(connection, network_of(http_request.remote or "")))
+                self._close(self._unauthenticated.take(connection, client_network(http_request.remote or "")))
         # User names cannot contain "/", so a network never collides with a quota owner.
         owner = self._users.owner_of(connection) or f"/{self._unauthenticated.owner_of(connection)}"
         return await self._dispatcher.handle(http_request, owner)
@@ -165,7 +165,7 @@ class _Server(web.Server):
         transport.set_write_buffer_limits(SLICE_BYTES)  # The default for TLS is eight times as large.
         self._awaiting_request[handler] = self._service.monotonic()
         address = transport.get_extra_info("peername")
-        self._close(self._unauthenticated.take(handler, network_of(str(address[0])) if address else ""))
+        self._close(self._unauthenticated.take(handler, client_network(str(address[0])) if address else ""))
 
     def connection_lost(self, handler: web.RequestHandler, exc: BaseException | None = None) -> None:
         self._awaiting_request.pop(handler, None)

@@ -38,7 +38,7 @@ LOG_LEVELS = ("debug", "info", "warning", "error")
 _HOST = re.compile(r"[0-9A-Za-z_.:-]{1,253}")
 _NODE_ID = re.compile(r"[a-z0-9][a-z0-9-]{0,62}")
 # The top-level keys that `node.toml` may contain. A new setting also needs a field in `NodeConfig`, parsing
-# in `_build_config`, and a line in `render`. Without an entry in `_DEFAULTS`, a setting is required.
+# in `_build_config`, and a line in `render_node_toml`. Without an entry in `_DEFAULTS`, a setting is required.
 _SETTINGS = (
     "node_id",
     "http",
@@ -134,7 +134,7 @@ def parse_config(
     return _build_config(folder, _Sources(flags, environment or {}, {}, folder.settings))
 
 
-def render(config: NodeConfig) -> str:
+def render_node_toml(config: NodeConfig) -> str:
     """Return the text of `node.toml` for these settings. `peers` is not written."""
     settings: dict[str, object] = {
         "node_id": config.node_id,

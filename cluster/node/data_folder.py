@@ -44,7 +44,7 @@ DATA_FORMAT: Final = 3
 
 
 class DataFolder:
-    """The paths of the files in a data folder. Only `outside_url` does I/O."""
+    """The paths of the files in a data folder. Only `external_url` does I/O."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -55,8 +55,8 @@ class DataFolder:
         self.lock = path / "lock"
         self.raft = path / "raft"
         self.owner = path / "owner.json"
-        self.outside = path / "outside.txt"
-        self.reached = path / "reached"
+        self.external_url_file = path / "outside.txt"
+        self.last_contact_file = path / "reached"
         self.device = path / "device.txt"
         self.new_device_marker = path / "new-device"
         self.ca = path / "ca.pem"
@@ -68,13 +68,13 @@ class DataFolder:
         self.operator = path / "operator" / "operator.pem"
         self.operator_key = path / "operator" / "operator.key"
 
-    def outside_url(self) -> str | None:
+    def external_url(self) -> str | None:
         """Return the external URL, "" if the router provided none, or None if it was not asked.
 
         Raises OSError.
         """
         try:
-            return self.outside.read_text(encoding="utf-8")
+            return self.external_url_file.read_text(encoding="utf-8")
         except FileNotFoundError:
             return None
 
@@ -132,7 +132,7 @@ class ClusterIdentity(msgspec.Struct, frozen=True, kw_only=True):
             raise ConfigError(f"{folder.cluster} is damaged: {error}", field="data_dir") from error
 
 
-def load_claim(folder: DataFolder) -> ClaimTracker | None:
+def load_tracker_owner(folder: DataFolder) -> ClaimTracker | None:
     """Read the owner of an embedded tracker. Return None for a standalone node. Raises `ConfigError`."""
     try:
         return msgspec.json.decode(folder.owner.read_bytes(), type=ClaimTracker)

@@ -41,7 +41,7 @@ OPERATOR_DAYS: Final = 90
 _CA_DAYS: Final = 730
 
 
-class State(StrEnum):
+class Severity(StrEnum):
     """The severity of a finding. The position of a member is the exit code of `tracker doctor`."""
 
     OK = "fine"
@@ -54,7 +54,7 @@ class Finding:
     """The result of one check. `hint` gives the next step, and is empty if the check passed."""
 
     name: str
-    state: State
+    state: Severity
     detail: str
     hint: str = ""
 
@@ -72,12 +72,12 @@ def certificate_finding(name: str, ends: datetime, now: datetime, soon_days: int
     """Check a certificate that expires at `ends`. Warn if fewer than `soon_days` days are left."""
     title = f"certificate: {name}"
     if ends <= now:
-        return Finding(title, State.BROKEN, f"expired on {format_time(ends)}", advice)
+        return Finding(title, Severity.BROKEN, f"expired on {format_time(ends)}", advice)
     days = (ends - now).days
     detail = f"{format_count(days, 'day')} left"
     if days < soon_days:
-        return Finding(title, State.WARNING, detail, advice)
-    return Finding(title, State.OK, detail)
+        return Finding(title, Severity.WARNING, detail, advice)
+    return Finding(title, Severity.OK, detail)
 
 
 def _check_certificates(folder: DataFolder, now: datetime) -> Iterator[Finding]:
@@ -92,7 +92,7 @@ def _check_certificates(folder: DataFolder, now: datetime) -> Iterator[Finding]:
         except CertificateError as error:
             yield Finding(
                 f"certificate: {name}",
-                State.BROKEN,
+                Severity.BROKEN,
                 str(error),
                 f"Replace this node: {command_line('cluster remove', 'NODE')}",
             )
@@ -108,7 +108,7 @@ def _check_keys(folder: DataFolder) -> Finding:
             if ClusterAuthority.load(folder.ca, folder.ca_key).pem != folder.ca.read_text():
                 return Finding(
                     "keys",
-                    State.WARNING,
+                    Severity.WARNING,
                     "a rotation of the CA is not finished",
                     command_line("cluster rotate-ca"),
                 )
@@ -120,23 +120,26 @@ def _check_keys(folder: DataFolder) -> Finding:
             certified_key = certificates.load_certificate(certificate).public_key()
             actual_key = certificates.load_key(key).public_key()
         except CertificateError as error:
-            return Finding("keys", State.BROKEN, str(error), "Restore the file from a backup.")
+            return Finding("keys", Severity.BROKEN, str(error), "Restore the file from a backup.")
         if certificates.spki(certified_key) != certificates.spki(actual_key):
             return Finding(
-                "keys", State.BROKEN, f"{key} is not the key of {certificate}", "Restore the matching file."
+                "keys",
+                Severity.BROKEN,
+                f"{key} is not the key of {certificate}",
+                "Restore the matching file.",
             )
         if stat.S_IMODE(key.stat().st_mode) & 0o077:
             return Finding(
-                "keys", State.BROKEN, f"other users can read {key}", shell_line("chmod", "600", key)
+                "keys", Severity.BROKEN, f"other users can read {key}", shell_line("chmod", "600", key)
             )
     if not folder.ca_key.exists():
         return Finding(
             "keys",
-            State.WARNING,
+            Severity.WARNING,
             "this node does not have the CA key, so it cannot invite nodes or renew its certificates",
             f"Copy ca/ca.key from another node to {folder.ca_key}",
         )
-    return Finding("keys", State.OK, "all present and private")
+    return Finding("keys", Severity.OK, "all present and private")
 
 
 def _check_free_space(folder: DataFolder) -> Finding:
@@ -146,8 +149,8 @@ def _check_free_space(folder: DataFolder) -> Finding:
     needed = max(_LOG_BYTES, largest) + 3 * largest
     detail = f"{format_size(free)} free, and the node needs up to {format_size(needed)}"
     if free >= 4 * needed:
-        return Finding("disk space", State.OK, detail)
-    state = State.BROKEN if free < needed else State.WARNING
+        return Finding("disk space", Severity.OK, detail)
+    state = Severity.BROKEN if free < needed else Severity.WARNING
     return Finding("disk space", state, detail, f"Free up space on the disk of {folder.path}")
 
 
@@ -167,12 +170,12 @@ def _check_fsync_latency(folder: Path) -> Finding:
             path.unlink()
     except OSError as error:
         return Finding(
-            "sync", State.BROKEN, f"{folder} cannot be written: {error.strerror}", "Check the disk."
+            "sync", Severity.BROKEN, f"{folder} cannot be written: {error.strerror}", "Check the disk."
         )
     latency = median(seconds)
     detail = f"{latency * 1000:.1f} ms"
     if latency <= _SLOW_SYNC_SECONDS:
-        return Finding("sync", State.OK, detail)
-    state = State.BROKEN if latency > _BROKEN_SYNC_SECONDS else State.WARNING
+        return Finding("sync", Severity.OK, detail)
+    state = Severity.BROKEN if latency > _BROKEN_SYNC_SECONDS else Severity.WARNING
     advice = "Every write waits for an fsync. Use a faster disk, or reduce other load on this one."
     return Finding("sync", state, detail, advice)

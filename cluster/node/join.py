@@ -27,7 +27,7 @@ from cluster.api import certificates
 from cluster.api import types as t
 from cluster.api.certificate_authority import PeerAuthority
 from cluster.api.certificates import CertificateError, SSLInfo
-from cluster.api.invite_links import pin_of
+from cluster.api.invite_links import ca_pin_from_pem
 from cluster.consensus import Consensus, MembershipError, NodeInfo
 from cluster.node.certificates import authority as tls
 from cluster.node.config import certificate_hosts, host_port, http_url
@@ -103,11 +103,11 @@ class NodeAuthority:
     def names(self) -> list[str]:
         return list(self._names)
 
-    def operator_of(self, connection: SSLInfo) -> Operator | None:
-        return tls.operator_of(connection, *self._authorities)
+    def authenticated_operator(self, connection: SSLInfo) -> Operator | None:
+        return tls.authenticated_operator(connection, *self._authorities)
 
-    def node_key_of(self, connection: SSLInfo) -> str | None:
-        return tls.node_key_of(connection, *self._authorities)
+    def node_key_fingerprint(self, connection: SSLInfo) -> str | None:
+        return tls.node_key_fingerprint(connection, *self._authorities)
 
     def _read_authorities(self) -> list[Certificate]:
         """Return the CAs whose operator and node certificates this node accepts.
@@ -116,7 +116,7 @@ class NodeAuthority:
         entry. Afterwards, this node's certificate chain follows: one certificate for each rotation, newest
         first, and finally the cluster's first CA. The published CA's key then appears twice.
         """
-        chain = certificates.certificates_in(self._folder.certificate.read_bytes())[1:]
+        chain = certificates.parse_certificates(self._folder.certificate.read_bytes())[1:]
         return [certificates.parse_certificate(self._ca_pem), *chain]
 
     async def certify_operator(self, csr_pem: str, name: str) -> tuple[str, str, int]:
@@ -154,7 +154,7 @@ class NodeAuthority:
 
     async def signing_pin(self) -> str:
         """Return the key hash of the CA that this node signs with, which may not be published yet."""
-        return pin_of((await asyncio.to_thread(tls.load_cluster_authority, self._folder)).pem)
+        return ca_pin_from_pem((await asyncio.to_thread(tls.load_cluster_authority, self._folder)).pem)
 
     async def certify_node(self, body: t.JoinBody) -> t.JoinNodeResponse:
         """Return a joining node's certificates and the CA's private key. Check the invite first."""
@@ -164,7 +164,7 @@ class NodeAuthority:
     def _certify_node(self, body: t.JoinBody, members: list[NodeInfo]) -> t.JoinNodeResponse:
         authority = tls.load_cluster_authority(self._folder)
         try:
-            fingerprint = certificates.key_fingerprint(certificates.request_key(body.csr_pem))
+            fingerprint = certificates.key_fingerprint(certificates.verify_csr(body.csr_pem))
             http = http_url(body.http, insecure=False, source="http")
             hosts = certificate_hosts(http, body.raft)
         except CertificateError as error:
@@ -199,7 +199,7 @@ class NodeAdmission:
         self._service = service
         self._consensus = service.consensus
 
-    async def keep_admitting(self) -> None:
+    async def run_admission_loop(self) -> None:
         """Poll for nodes to admit until cancelled."""
         while True:
             await asyncio.sleep(RETRY_SECONDS)
@@ -214,14 +214,14 @@ class NodeAdmission:
         removal.
         """
         machine = self._service.machine
-        for invite in list(machine.state.invites_of(TrackerGrant).values()):
+        for invite in list(machine.state.invites_in_scope(TrackerGrant).values()):
             # An invite that no node has redeemed yet has nothing to admit.
             if (used := invite.grant.used_by) is None:
                 continue
             node = NodeInfo(used.node_id, used.raft, used.http, used.key_fingerprint)
             if not await self._is_listening(node):
                 continue
-            if invite.secret_hash not in machine.state.invites_of(TrackerGrant):
+            if invite.secret_hash not in machine.state.invites_in_scope(TrackerGrant):
                 continue  # The invite was revoked during the connection attempt.
             if await self._add(node):
                 await self._service.write_idempotent(RevokeInvite("tracker", invite.id))
@@ -251,7 +251,7 @@ class NodeAdmission:
                 )
         except (OSError, TimeoutError):  # OSError includes TLS errors.
             return False
-        certificate = certificates.certificate_of(writer.get_extra_info("ssl_object"))
+        certificate = certificates.remote_certificate(writer.get_extra_info("ssl_object"))
         writer.transport.abort()
         return (
             certificate is not None

@@ -241,7 +241,7 @@ class LocalCluster:
         async with TrackerClient([url], ca=self.ca, insecure=config.insecure) as client:
             while True:
                 with suppress(TrackerError):
-                    if (await client.within(2.0).status(at=url)).ready:
+                    if (await client.with_timeout(2.0).status(at=url)).ready:
                         return
                 process = self._processes[node.id]
                 if process.returncode is not None:

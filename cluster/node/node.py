@@ -9,7 +9,7 @@ flight, and finally stops Raft.
 
 A tracker stores users, groups, permissions and file lists, and coordinates the peers that hold the files.
 `Service` is the layer between HTTP and Raft. `authority` issues certificates, and is None with `--insecure`.
-An embedded tracker runs on a user's device: `load_claim` names that user, and `AddressMonitor` follows the
+An embedded tracker runs on a user's device: `load_tracker_owner` names that user, and `AddressMonitor` follows the
 device's changing addresses. A clone is a second process that runs from a copy of this node's data folder.
 """
 
@@ -40,7 +40,7 @@ from cluster.http.server import LimitedSite, make_runner
 from cluster.node.certificates import authority as tls
 from cluster.node.certificates.renewal import CertificateRenewal, renew_if_due
 from cluster.node.config import HostPort, NodeConfig, load_config, raft_settings, service_settings
-from cluster.node.data_folder import ClusterIdentity, DataFolder, load_claim
+from cluster.node.data_folder import ClusterIdentity, DataFolder, load_tracker_owner
 from cluster.node.errors import ConfigError, NodeConflictError, NodeError
 from cluster.node.join import NodeAdmission, NodeAuthority
 from cluster.node.metrics import FolderMetrics
@@ -144,13 +144,18 @@ async def open_node(config: NodeConfig, on_fatal: Callable[[str], None]) -> Asyn
             consensus=consensus,
         )
     service = Service(
-        consensus, machine, service_settings(config, cluster.cluster_id), authority, claim=load_claim(folder)
+        consensus,
+        machine,
+        service_settings(config, cluster.cluster_id),
+        authority,
+        claim=load_tracker_owner(folder),
     )
     service.metrics.register(FolderMetrics(folder))
     # The hub sends each change to the event streams. When a snapshot replaces the state, it closes them, and
     # the new state is excluded from garbage collection. Subscribe before Raft starts to apply entries.
     machine.subscribe(
-        on_change=service.hub.publish, on_restore=lambda: freeze_restored_state(service.hub.restored)
+        on_change=service.hub.publish,
+        on_restore=lambda: freeze_restored_state(service.hub.on_snapshot_restored),
     )
     runner = make_runner(service)
     listener = _listen(config.http_listen)
@@ -166,7 +171,7 @@ async def open_node(config: NodeConfig, on_fatal: Callable[[str], None]) -> Asyn
         raise NodeError(str(error)) from error
     # While this node leads, `admission_task` adds invited nodes to the membership. Only `member_urls_task`
     # keeps running during the leadership transfer at shutdown. Put new tasks into `background_tasks`.
-    admission_task = asyncio.create_task(NodeAdmission(folder, service).keep_admitting())
+    admission_task = asyncio.create_task(NodeAdmission(folder, service).run_admission_loop())
     member_urls_task = asyncio.create_task(_save_member_urls(folder, consensus))
     background_tasks: list[asyncio.Task[None]] = []
     moves: AddressMonitor | None = None
@@ -188,7 +193,7 @@ async def open_node(config: NodeConfig, on_fatal: Callable[[str], None]) -> Asyn
                 await moves.refresh_addresses()
                 config = moves.config
                 background_tasks.append(asyncio.create_task(moves.monitor_addresses()))
-            background_tasks += [asyncio.create_task(check.keep_checking()) for check in (renewal, operators)]
+            background_tasks += [asyncio.create_task(check.run()) for check in (renewal, operators)]
         background_tasks.append(asyncio.create_task(_propose_addresses(credentials.node, moves, consensus)))
         site = LimitedSite(runner, listener, credentials.https, service)
         await site.start()
@@ -306,7 +311,7 @@ class _Credentials:
                 except AuthorityError as error:
                     _log.warning("this node's certificate does not name its new address: %s", error)
             certificate = certificates.load_certificate(folder.certificate)
-            certified_id = certificates.identity_of(certificate, certificates.NODE_URI)
+            certified_id = certificates.identity_in_certificate(certificate, certificates.NODE_URI)
             if certified_id != config.node_id:
                 raise NodeError(f"{folder.certificate} is for node {certified_id}, not for {config.node_id}")
             if certificate.not_valid_after_utc <= utc_now():

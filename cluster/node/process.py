@@ -24,7 +24,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
-from cluster.api.safe_logs import without_secrets
+from cluster.api.safe_logs import redact_secrets
 from cluster.node.data_folder import ClusterIdentity, DataFolder
 from cluster.node.errors import NodeConflictError, NodeError
 
@@ -178,10 +178,10 @@ class _JsonLines(logging.Formatter):
             "timestamp": datetime.fromtimestamp(record.created, UTC).isoformat(),
             "level": record.levelname.lower(),
             "logger": record.name,
-            "event": without_secrets(record.getMessage()),
+            "event": redact_secrets(record.getMessage()),
         }
         if record.exc_info:
-            line["exception"] = without_secrets(self.formatException(record.exc_info))
+            line["exception"] = redact_secrets(self.formatException(record.exc_info))
         return json.dumps(line)
 
 

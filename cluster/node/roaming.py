@@ -23,11 +23,11 @@ from typing import Final
 
 from cluster.api.certificates import CertificateError
 from cluster.api.durable_files import write_durably
-from cluster.api.network.own_addresses import LOOPBACK, own_hosts
+from cluster.api.network.own_addresses import LOOPBACK, local_ip_addresses
 from cluster.api.tasks import cancel_and_wait
 from cluster.client.address_updates import TrackerUrls, call_daemon
 from cluster.node.certificates.renewal import CertificateRenewal
-from cluster.node.config import HostPort, NodeConfig, http_address, load_config, render
+from cluster.node.config import HostPort, NodeConfig, http_address, load_config, render_node_toml
 from cluster.node.errors import ConfigError
 from cluster.node.join import NodeAuthority
 from cluster.service.service import Service
@@ -90,9 +90,9 @@ class AddressMonitor:
         others = [http_address(node.http).host for node in nodes if node.node_id != config.node_id]
         try:
             # Addresses with a route to the other nodes come first, so `hosts[0]` is the primary address.
-            hosts = await asyncio.to_thread(own_hosts, others)
+            hosts = await asyncio.to_thread(local_ip_addresses, others)
             # The URL of the router's port mapping. It is "" or None if there is no mapping.
-            external_url = await asyncio.to_thread(config.folder.outside_url)
+            external_url = await asyncio.to_thread(config.folder.external_url)
         except OSError as error:
             _log.warning("cannot read this device's addresses: %s", error)
             return False
@@ -108,7 +108,7 @@ class AddressMonitor:
             await asyncio.to_thread(self._save_host, hosts[0])
         # Reissue the certificate for all of the addresses, because browsers and curl check the host name. The
         # extra names stay out of `self.config`, so that old addresses do not accumulate.
-        await self._renewal.follow(
+        await self._renewal.reconfigure(
             replace(config, names=(*config.names, *(http_address(url).host for url in urls)))
         )
         self._service.addresses = urls
@@ -118,13 +118,13 @@ class AddressMonitor:
         """Save the new host in `node.toml`, where operator commands read the node's address."""
         try:
             saved = _at_host(load_config(self.config.data_dir, environment={}), host)
-            write_durably(saved.folder.settings, render(saved).encode(), mode=0o600)
+            write_durably(saved.folder.settings, render_node_toml(saved).encode(), mode=0o600)
         except (ConfigError, OSError) as error:
             _log.warning("the new address cannot be saved: %s", error)
 
     def _save_last_contact(self) -> None:
         """Record when a user other than the owner last sent a request, for `trimaran status`."""
-        reached_ms, file = self._service.reached_ms, self.config.folder.reached
+        reached_ms, file = self._service.reached_ms, self.config.folder.last_contact_file
         if reached_ms != self._saved_contact_ms:
             with suppress(OSError):  # If the disk is full, the next poll retries.
                 file.touch()

@@ -57,13 +57,13 @@ class Authority(Protocol):
     def names(self) -> list[str]:
         """Return the additional host names under which clients reach this node."""
 
-    def operator_of(self, connection: SSLInfo) -> Operator | None:
+    def authenticated_operator(self, connection: SSLInfo) -> Operator | None:
         """Return the operator named in a verified client certificate, or None for any other client.
 
         The caller must still check in the replicated state that the operator is registered and not revoked.
         """
 
-    def node_key_of(self, connection: SSLInfo) -> str | None:
+    def node_key_fingerprint(self, connection: SSLInfo) -> str | None:
         """Return the hex SHA-256 of the key in a verified node certificate, or None for any other client."""
 
     async def certify_operator(self, csr_pem: str, name: str) -> tuple[str, str, int]:

@@ -21,7 +21,7 @@ from cluster.api import problems as kinds
 from cluster.service.problems import ProblemError
 from state_machine.commands import AnyCommand, ExpirePeers, Prune, RemoveKeyPeers, RenewPeers
 from state_machine.machine import StateMachine
-from state_machine.rules.sweeps import next_sweep, tombstone_of
+from state_machine.rules.sweeps import next_sweep, sweep_tombstone
 
 Write = Callable[[AnyCommand], Awaitable[object]]
 """Proposes a command. Raises `ProblemError` unless it was applied."""
@@ -102,5 +102,5 @@ class Sweeper:
             except ProblemError as problem:
                 if problem.kind is not kinds.INTERNAL:
                     return
-                self._failed.add(tombstone_of(command))
+                self._failed.add(sweep_tombstone(command))
             await asyncio.sleep(0)

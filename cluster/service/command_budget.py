@@ -24,7 +24,7 @@ from weakref import WeakValueDictionary
 
 from cluster.api import problems as kinds
 from cluster.service.problems import ProblemError
-from cluster.service.rate_limits import ROWS_BURST_SECONDS, RateLimit, creator_quota, quota_owner_of
+from cluster.service.rate_limits import ROWS_BURST_SECONDS, RateLimit, creator_quota, resolve_quota_owner
 from cluster.service.settings import ServiceSettings
 from state_machine import commands as c
 from state_machine import limits
@@ -55,7 +55,7 @@ def is_small(state: State, command: c.AnyCommand) -> bool:
             )
         case c.PutKeyPeer():  # A key at its peer limit scans all its peers to find one to evict.
             # The creator's peers include this key's, so their number is an upper bound.
-            peers = state.key_peers_by_creator.get(state.creator_of(command.user), ())
+            peers = state.key_peers_by_creator.get(state.key_creator(command.user), ())
             return len(peers) + _KEY_PEERS_HEADROOM < limits.PEERS_PER_KEY_MAX
         case _:
             return False
@@ -87,10 +87,12 @@ class CommandBudget:
         """
         if user and accesses > _FREE_ACCESSES_MAX:
             for account, bucket in self._accounts(user, command_type):
-                bucket.owe(account, accesses // _ACCESSES_PER_ROW)
+                bucket.charge_after(account, accesses // _ACCESSES_PER_ROW)
 
     @asynccontextmanager
-    async def turn(self, user: str, command_type: type[c.Command], *, is_small: bool) -> AsyncIterator[None]:
+    async def wait_for_turn(
+        self, user: str, command_type: type[c.Command], *, is_small: bool
+    ) -> AsyncIterator[None]:
         """Wait until the user's earlier commands of this type are finished and paid for.
 
         Later commands wait until the `with` block exits. A small command skips the queue unless the user is
@@ -99,7 +101,7 @@ class CommandBudget:
         """
         accounts = self._accounts(user, command_type) if user else []
         # Owing 0 charges nothing, and returns the current debt in seconds.
-        if is_small and not any(bucket.owe(account, 0) for account, bucket in accounts):
+        if is_small and not any(bucket.charge_after(account, 0) for account, bucket in accounts):
             yield
             return
         deadline = asyncio.get_running_loop().time() + WAIT_SECONDS_MAX
@@ -110,7 +112,7 @@ class CommandBudget:
                         await held.enter_async_context(self._queues.setdefault(account, asyncio.Lock()))
                 except TimeoutError:
                     raise _overloaded(1.0) from None
-                if debt_seconds := bucket.owe(account, 0):
+                if debt_seconds := bucket.charge_after(account, 0):
                     if asyncio.get_running_loop().time() + debt_seconds > deadline:
                         raise _overloaded(debt_seconds)
                     await asyncio.sleep(debt_seconds)
@@ -118,7 +120,7 @@ class CommandBudget:
 
     def _accounts(self, user: str, command_type: type[c.Command]) -> list[tuple[str, RateLimit]]:
         """Return the name and bucket of each account to charge, in locking order: a key's own account first."""
-        owner, prefix = quota_owner_of(self._machine.state, user), command_type.__name__
+        owner, prefix = resolve_quota_owner(self._machine.state, user), command_type.__name__
         if owner == user:  # Only an access key has a quota owner other than itself.
             return [(f"{prefix} {user}", self._per_user)]
         return [(f"{prefix} {user}", self._per_key), (f"{prefix} {owner}", self._per_creator)]

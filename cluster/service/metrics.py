@@ -60,29 +60,29 @@ class Metrics:
         )
         ProcessCollector(registry=self._registry)  # Exports memory, file descriptors and CPU time on Linux.
 
-    def request(self, route: str, status: int, seconds: float) -> None:
+    def record_request(self, route: str, status: int, seconds: float) -> None:
         """Record a finished HTTP request. `route` is the route's name, which keeps the label set small."""
         self._requests(route, status).inc()
         self._request_seconds(route).observe(seconds)
 
-    def proposal(self, result: str) -> None:
+    def record_proposal(self, result: str) -> None:
         """Count a Raft proposal. `result` is "applied", "rule_error", "rejected" or "unknown"."""
         self._proposals(result).inc()
 
-    def internal_error(self) -> None:
+    def record_internal_error(self) -> None:
         self._internal_errors.inc()
 
-    def diverged(self) -> None:
+    def record_divergence(self) -> None:
         self._divergences.inc()
 
-    def log_written(self, seconds: float) -> None:
+    def record_log_write(self, seconds: float) -> None:
         self._log_writes.observe(seconds)
 
     def register(self, collector: Collector) -> None:
         """Add a collector. Its `collect` method runs in a worker thread on every scrape."""
         self._registry.register(collector)
 
-    def text(self) -> bytes:
+    def render(self) -> bytes:
         """Return all metrics in the Prometheus text format. Blocks, because collectors may read files."""
         return generate_latest(self._registry)
 

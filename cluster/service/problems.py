@@ -5,7 +5,7 @@ Handlers and the service raise `ProblemError`, and the dispatcher sends it as a 
 
 A write can fail in three ways, which clients must be able to tell apart. A *rule* of the state machine
 rejected the committed command and rolled it back, or Raft rejected the proposal before it had any effect, or
-the outcome is unknown. A `Kind` defines the HTTP status, the outcome and whether clients retry.
+the outcome is unknown. A `ProblemType` defines the HTTP status, the outcome and whether clients retry.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from typing import Any
 
 from cluster import consensus
 from cluster.api import problems as kinds
-from cluster.api.problems import Kind
+from cluster.api.problems import ProblemType
 from state_machine.errors import Code
 from state_machine.outcomes import RuleRejection
 
@@ -28,7 +28,7 @@ class ProblemError(Exception):
 
     def __init__(
         self,
-        kind: Kind,
+        kind: ProblemType,
         detail: str,
         *,
         field: str = "",
@@ -62,7 +62,7 @@ class ProblemError(Exception):
         } | envelope
 
 
-_KIND_BY_CODE: dict[Code, Kind] = {
+_KIND_BY_CODE: dict[Code, ProblemType] = {
     Code.MALFORMED: kinds.INVALID,
     Code.INVALID: kinds.INVALID,
     Code.OVER_LIMIT: kinds.OVER_LIMIT,
@@ -75,7 +75,7 @@ _KIND_BY_CODE: dict[Code, Kind] = {
 }
 assert _KIND_BY_CODE.keys() == set(Code), "every state machine error maps to a problem kind"
 
-_KIND_BY_REJECTION: dict[consensus.RejectionReason, Kind] = {
+_KIND_BY_REJECTION: dict[consensus.RejectionReason, ProblemType] = {
     consensus.RejectionReason.NO_LEADER: kinds.UNAVAILABLE,
     consensus.RejectionReason.DISK_FULL: kinds.DISK_FULL,
     consensus.RejectionReason.OVERLOADED: kinds.OVERLOADED,

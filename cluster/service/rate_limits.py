@@ -1,7 +1,7 @@
 """Rate limits (token buckets) and resource pools that share a node fairly between callers.
 
 Rates are limited per user, per access key, and for all keys of one creator together. Pools are divided
-between quota owners (see `quota_owner_of`), so creating more keys or devices does not increase a user's
+between quota owners (see `resolve_quota_owner`), so creating more keys or devices does not increase a user's
 share.
 
 All state is in memory and local to one node. Use these classes only on the event loop.
@@ -35,13 +35,13 @@ ROWS_BURST_SECONDS: Final = 10  # Burst size of the row rate limits, in seconds 
 _RESERVE_SHARE_DIVISOR: Final = 256  # An owner that holds at most 1/256 of a pool may use the pool's reserve.
 
 
-def quota_owner_of(state: State, user: str) -> str:
+def resolve_quota_owner(state: State, user: str) -> str:
     """Return the quota owner of a user or access key: the name under which its use of a `Pool` is counted.
 
     All access keys of one creator share one owner. The creator is a separate owner, so that overloaded keys
     cannot prevent the creator from revoking them.
     """
-    creator = state.creator_of(user)  # For a person, this is the user itself.
+    creator = state.key_creator(user)  # For a person, this is the user itself.
     return user if creator == user else f"{creator}/keys"
 
 
@@ -61,7 +61,7 @@ class RateLimit:
         # Monotonic seconds by caller, in LRU order.
         self._full_at: OrderedDict[str, float] = OrderedDict()
 
-    def take(self, caller: str, times: int = 1, kind: kinds.Kind = kinds.RATE_LIMITED) -> None:
+    def take(self, caller: str, times: int = 1, kind: kinds.ProblemType = kinds.RATE_LIMITED) -> None:
         """Take `times` tokens, capped at one burst. Raises a `ProblemError` of `kind` if too few are left."""
         now = self._monotonic()
         full_at = self._full_at_after(caller, times, now)
@@ -74,7 +74,7 @@ class RateLimit:
             )
         self._store(caller, full_at)
 
-    def owe(self, caller: str, times: int) -> float:
+    def charge_after(self, caller: str, times: int) -> float:
         """Take tokens for work that is already done, and go into debt if necessary.
 
         Returns the seconds until the debt is repaid. The debt is capped at one burst. With `times=0`, this
@@ -111,11 +111,11 @@ class KeyRateLimit:
         what: str,
         burst_max: int,
         per_second: int,
-        creator_of: Callable[[str], str],
+        key_creator: Callable[[str], str],
         monotonic: Callable[[], float],
     ) -> None:
         self._burst_max = burst_max
-        self._creator_of = creator_of
+        self._creator_of = key_creator
         self._per_key = RateLimit(f"{what} by this access key", burst_max, per_second, monotonic)
         self._per_creator = RateLimit(
             f"{what} by the access keys of this key's creator",
@@ -124,7 +124,7 @@ class KeyRateLimit:
             monotonic,
         )
 
-    def take(self, user: str, times: int, kind: kinds.Kind) -> None:
+    def take(self, user: str, times: int, kind: kinds.ProblemType) -> None:
         """Take tokens from the key's bucket and from its creator's bucket. See `RateLimit.take`.
 
         Both are charged at most the key's burst. The key's tokens stay taken if the creator has too few.
@@ -132,10 +132,10 @@ class KeyRateLimit:
         self._per_key.take(user, times, kind)
         self._per_creator.take(self._creator_of(user), min(times, self._burst_max), kind)
 
-    def owe(self, user: str, times: int) -> float:
-        """Charge both buckets, and return the larger debt in seconds. See `RateLimit.owe`."""
-        creator_debt = self._per_creator.owe(self._creator_of(user), min(times, self._burst_max))
-        return max(creator_debt, self._per_key.owe(user, times))
+    def charge_after(self, user: str, times: int) -> float:
+        """Charge both buckets, and return the larger debt in seconds. See `RateLimit.charge_after`."""
+        creator_debt = self._per_creator.charge_after(self._creator_of(user), min(times, self._burst_max))
+        return max(creator_debt, self._per_key.charge_after(user, times))
 
 
 class RowRateLimit:
@@ -145,14 +145,14 @@ class RowRateLimit:
         self,
         per_second: int,
         key_per_second: int,
-        creator_of: Callable[[str], str],
+        key_creator: Callable[[str], str],
         monotonic: Callable[[], float],
     ) -> None:
         self._per_user = RateLimit(
             "large requests by this caller", ROWS_BURST_SECONDS * per_second, per_second, monotonic
         )
         self._per_key = KeyRateLimit(
-            "large requests", ROWS_BURST_SECONDS * key_per_second, key_per_second, creator_of, monotonic
+            "large requests", ROWS_BURST_SECONDS * key_per_second, key_per_second, key_creator, monotonic
         )
 
     def _limit_for(self, request: Request) -> RateLimit | KeyRateLimit:
@@ -170,11 +170,11 @@ class RowRateLimit:
         """
         self._limit_for(request).take(request.caller, 0, kinds.OVERLOADED)
 
-    def owe(self, request: Request, rows: int) -> float:
+    def charge_after(self, request: Request, rows: int) -> float:
         """Charge for rows that were already read. Returns the seconds to wait before reading more."""
         if rows <= _FREE_ROWS_MAX:
             return 0.0
-        return self._limit_for(request).owe(request.caller, rows)
+        return self._limit_for(request).charge_after(request.caller, rows)
 
 
 class Pool:
@@ -192,7 +192,7 @@ class Pool:
         self._held = Counter[str]()  # The amount held by each owner and each quota name.
 
     @contextmanager
-    def hold(self, owner: str, quotas: Mapping[str, int], amount: int = 1) -> Iterator[None]:
+    def reserve(self, owner: str, quotas: Mapping[str, int], amount: int = 1) -> Iterator[None]:
         """Hold `amount` during the `with` block. Raises `ProblemError` (`overloaded`) if it is not available.
 
         `quotas` maps a name, such as an access key, to the maximum that the name may hold. The amount counts

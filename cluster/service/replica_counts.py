@@ -47,7 +47,7 @@ async def in_slices(
 
     def charge(rows: int) -> float:
         """Charge the payer, and return the seconds that it must wait."""
-        return service.row_rate.owe(payer, rows) if payer else 0
+        return service.row_rate.charge_after(payer, rows) if payer else 0
 
     if group not in service.machine.state.groups:
         return
@@ -106,7 +106,9 @@ async def replication_metrics(service: Service) -> list[Metric]:
         async for copy_counter, name, history in file_histories(service, group, payer=None):
             file = history[-1]  # Only the newest version counts.
             at_risk += copy_counter.is_at_risk(name, file)
-            under_replicated += copy_counter.kept(name, file) < copy_counter.wanted_for(name, file)
+            under_replicated += copy_counter.replica_count(name, file) < copy_counter.target_replica_count(
+                name, file
+            )
     return [
         gauge_by("state", "trimaran_replicas", "Replicas in all groups, by state", replicas_by_state),
         gauge(

@@ -19,7 +19,7 @@ import orjson
 from aiohttp import web
 
 from cluster.api import problems as kinds
-from cluster.api.network.acceptor import network_of
+from cluster.api.network.acceptor import client_network
 from cluster.api.tokens import SessionClaims
 from cluster.service.authority import Operator
 from cluster.service.problems import ProblemError
@@ -43,7 +43,7 @@ class Request:
     http_request: web.BaseRequest
     route: Route
     params: dict[str, str]
-    # The quota owner (see `quota_owner_of`). For an unauthenticated client, "/" followed by its network.
+    # The quota owner (see `resolve_quota_owner`). For an unauthenticated client, "/" followed by its network.
     owner: str = ""
     session: SessionClaims = NO_SESSION
     operator: Operator = NO_OPERATOR
@@ -65,7 +65,7 @@ class Request:
     @property
     def network(self) -> str:
         """The client's IPv4 address or IPv6 network, which identifies unauthenticated clients in rate limits."""
-        return network_of(self.http_request.remote or "")
+        return client_network(self.http_request.remote or "")
 
     @property
     def caller(self) -> str:

@@ -16,7 +16,7 @@ from msgspec import Meta, Struct
 
 from cluster.api import types as t
 from cluster.api.openapi import query_parameters
-from cluster.api.problems import KINDS, Kind
+from cluster.api.problems import KINDS, ProblemType
 from cluster.api.routes import ROUTES
 from state_machine import events, limits
 from state_machine.schema.operations import Access, Route
@@ -92,7 +92,7 @@ def write(folder: Path) -> None:
 def _http() -> str:
     parts = [
         _INTRODUCTION.format(
-            cached_writes=limits.REQUESTS_KEPT_MAX, cached_mib=limits.REQUESTS_KEPT_BYTES_MAX >> 20
+            cached_writes=limits.CACHED_REQUESTS_MAX, cached_mib=limits.CACHED_REQUESTS_BYTES_MAX >> 20
         ),
         "## Routes\n",
         "| method | path | access | key | |\n|---|---|---|---|---|",
@@ -129,7 +129,7 @@ def _route(route: Route) -> str:
     body = (
         "no body" if route.body is None else f"{_link(route.body)}, up to {route.body_bytes_max >> 10:,} KiB"
     )
-    response = "not JSON" if route.answer is None else _link(route.answer)
+    response = "not JSON" if route.response_type is None else _link(route.response_type)
     lines.append(f"Body: {body}. Response: {response}.\n")
     return "\n".join(lines)
 
@@ -142,7 +142,7 @@ def _types() -> list[type[Struct]]:
     """Return all request and response types, including nested ones, sorted by name."""
     found: set[type[Struct]] = set()
     pending: list[Any] = [t.Page, t.Problem]
-    pending += [shape for route in ROUTES for shape in (route.body, route.answer, route.stream_of)]
+    pending += [shape for route in ROUTES for shape in (route.body, route.response_type, route.stream_of)]
     while pending:
         shape = pending.pop()
         pending += typing.get_args(shape)
@@ -215,7 +215,7 @@ def _events() -> str:
     return "\n".join(line for line in text.splitlines() if line.startswith("|")) + "\n"
 
 
-def _problem_row(kind: Kind) -> str:
+def _problem_row(kind: ProblemType) -> str:
     retry = "yes" if kind.retry else "no"
     return f"| `{kind.code}` | {kind.status} | {kind.outcome} | {retry} | {kind.about} | {kind.advice} |\n"
 

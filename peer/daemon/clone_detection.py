@@ -29,10 +29,10 @@ from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePrivateKey
 from cluster.api import certificates
 from cluster.api import types as t
 from cluster.api.durable_files import write_durably
-from cluster.api.invite_links import hash_of, new_secret
+from cluster.api.invite_links import hash_secret, new_secret
 from cluster.api.tasks import cancel_and_wait
 from cluster.client.errors import TrackerError
-from peer.embedded_tracker.clones import set_aside_if_it_runs_twice
+from peer.embedded_tracker.clones import disable_if_duplicate
 from peer.home.account import Account
 from peer.home.device_invites import new_device_body
 from peer.home.home import KEY_FILE, SESSION_FILE
@@ -86,7 +86,7 @@ class CloneDetector:
         if self._is_clone:
             # A clone may have a copy of the embedded tracker too, which must not run as a second Raft node.
             # The trackers may detect that duplicate only later, so try again with every check.
-            await set_aside_if_it_runs_twice(self._host.home.folder)
+            await disable_if_duplicate(self._host.home.folder)
         if session.engine is None:
             return
         if answer.revision < self._run:
@@ -114,7 +114,7 @@ class CloneDetector:
         log.warning("this home is a clone of a running home, and is getting its own key")
         home = self._host.home
         self._is_clone = True
-        await set_aside_if_it_runs_twice(home.folder)
+        await disable_if_duplicate(home.folder)
         staging = home.next_identity
         login, certificate_pem = await self._register_new_device(session, account)
         await asyncio.to_thread(write_durably, staging / home.certificate_file.name, certificate_pem.encode())
@@ -144,11 +144,11 @@ class CloneDetector:
         # Invite the new device with the cloned login, then redeem the invite and log in as that device.
         secret = new_secret()
         grant = t.DeviceGrantBody(peer_id=session.identity.peer_id, is_for_copy=True)
-        await trackers.create_invite(grant, hash_of(secret), INVITE_SECONDS, saved_password)
+        await trackers.create_invite(grant, hash_secret(secret), INVITE_SECONDS, saved_password)
         device = new_device_body(secret, credentials, key)
         await trackers.redeem_device_invite(device)
         login = await trackers.login(credentials.user, credentials.password)
-        peer = await trackers.as_session(login.session).put_peer(device.peer_id, device.csr_pem)
+        peer = await trackers.with_session(login.session).put_peer(device.peer_id, device.csr_pem)
         return login, peer.certificate_pem
 
 

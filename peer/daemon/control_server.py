@@ -5,7 +5,7 @@ and `Data` messages, and then a `Result` or a `Failure`. A client cancels its ca
 access control is the socket's file mode, 0600.
 
 A *home* is the directory with one device's keys, settings and database, and has at most one daemon. `Host` is
-the daemon as RPC handlers see it. Each call carries the caller's options, which `Host.adopt` merges into the
+the daemon as RPC handlers see it. Each call carries the caller's options, which `Host.merge_options` merges into the
 daemon's, and a build id: client and daemon must be the same build. `EXIT` skips that check, so that an
 upgraded client can stop an old daemon.
 """
@@ -27,7 +27,7 @@ from cluster.api.tasks import TaskSet, cancel_and_wait
 from peer.rpc.dispatch import dispatch
 from peer.rpc.errors import user_error
 from peer.rpc.host import Host
-from trimaran.errors import ErrorDocument, TrimaranError, interrupted
+from trimaran.errors import ErrorDocument, TrimaranError, interrupted_error
 from trimaran.protocol import (
     EXIT,
     LENGTH,
@@ -38,18 +38,18 @@ from trimaran.protocol import (
     Event,
     Failure,
     Result,
-    build,
-    daemon_stopped,
+    build_id,
+    daemon_stopped_error,
     encode_message,
-    other_version,
     short_path,
+    version_mismatch_error,
 )
 from trimaran.settings import HomeOptions
 
 UNSENT_BYTES_MAX: Final = 1 << 20  # Progress events are dropped while a client has this much unread.
 DATA_BYTES_MAX: Final = 1 << 20  # Per `Data` message. This bounds the memory that a slow client costs.
 BACKLOG: Final = 1024
-ANSWER_SECONDS_MAX: Final = 0.2  # How long a stopping server waits for running calls.
+RESPONSE_SECONDS_MAX: Final = 0.2  # How long a stopping server waits for running calls.
 
 
 class ControlServer:
@@ -61,7 +61,9 @@ class ControlServer:
     def __init__(self, host: Host, on_exit_request: Callable[[bool], bool]) -> None:
         self._host = host
         self._on_exit_request = on_exit_request
-        self._build = build()  # Read now, because an upgrade may replace the files while this process runs.
+        self._build = (
+            build_id()
+        )  # Read now, because an upgrade may replace the files while this process runs.
         self._listening: tuple[asyncio.Server, Path] | None = None
         self._is_stopped = False
         self.calls = TaskSet()  # The running calls.
@@ -98,7 +100,7 @@ class ControlServer:
         """Stop accepting calls, and cancel the running ones. Their clients get the error `peer-stopped`."""
         self.stop_accepting()
         if self.calls:  # One of the calls may have caused the shutdown, and still has to send its response.
-            await asyncio.wait(self.calls, timeout=ANSWER_SECONDS_MAX)
+            await asyncio.wait(self.calls, timeout=RESPONSE_SECONDS_MAX)
         await cancel_and_wait(*self.calls)
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -140,10 +142,10 @@ class ControlServer:
                     # Wait only between messages, so that a `Failure` can follow a cancellation.
                     await writer.drain()
                 except ConnectionError:
-                    raise interrupted() from None
+                    raise interrupted_error() from None
 
         if call.build != self._build:
-            send(failure_of(other_version(call.build, self._build)))
+            send(failure_message(version_mismatch_error(call.build, self._build)))
         else:
             send(Accepted())
             # With a large send buffer, most `Data` goes straight to the kernel without being buffered here.
@@ -152,14 +154,14 @@ class ControlServer:
                     socket.SOL_SOCKET, socket.SO_SNDBUF, DATA_BYTES_MAX
                 )
             try:
-                await self._host.adopt(
+                await self._host.merge_options(
                     msgspec.convert(call.options, HomeOptions), is_alone=len(self.calls) == 1
                 )
                 send(Result(await dispatch(self._host, call.method, call.arguments, send_event, send_data)))
             except Exception as error:  # This includes errors from encoding the result.
-                send(failure_of(user_error(error, self._host.options.home_folder)))
+                send(failure_message(user_error(error, self._host.options.home_folder)))
             except asyncio.CancelledError:
-                send(failure_of(daemon_stopped()))
+                send(failure_message(daemon_stopped_error()))
                 raise
         with contextlib.suppress(ConnectionError):
             await writer.drain()
@@ -178,6 +180,6 @@ async def _wait_for_end(reader: asyncio.StreamReader) -> None:
         await reader.read(1)
 
 
-def failure_of(error: TrimaranError) -> Failure:
+def failure_message(error: TrimaranError) -> Failure:
     """Convert an error to the message that reports it to a client."""
-    return Failure(**asdict(ErrorDocument.of(error)), exit_code=error.exit_code)
+    return Failure(**asdict(ErrorDocument.from_error(error)), exit_code=error.exit_code)

@@ -9,10 +9,10 @@ unless `start` has made it persistent. A foreground daemon runs until it is sign
 - The *engine* transfers files for the logged-in user. `LocalSession` is the open home that owns the engine,
   and is unrelated to the login session that the trackers issue.
 - An *access key* is a group's credential for unattended devices. It logs in as a pseudo-user (`is_key_user`).
-- Two marker files in the home outlive the process. `is_kept_running` tests the one that exists between
+- Two marker files in the home outlive the process. `is_started` tests the one that exists between
   `start` and `stop`. `RESUME` exists if an on-demand daemon started its engine and did not exit idle.
 
-The base class `Host` documents `serve`, `resume`, `run_tracker` and `open_page`, and `SessionEvents` the
+The base class `Host` documents `serve`, `resume`, `run_tracker` and `open_web_ui`, and `SessionEvents` the
 callbacks.
 """
 
@@ -41,7 +41,7 @@ from peer.home.home import Home, HomeInUseError, discovered_trackers
 from peer.home.identity import load_sign_in
 from peer.home.saved_credentials import sign_in_if_needed
 from peer.rpc.admin.accounts import load_saved_password
-from peer.rpc.admin.groups import list_groups, waiting_requests
+from peer.rpc.admin.groups import list_groups, pending_join_requests
 from peer.rpc.admin.replication import start_approved_tracker
 from peer.rpc.host import Host
 from peer.session.local import LocalSession
@@ -51,9 +51,9 @@ from state_machine.schema.names import is_key_user
 from trimaran.daemon.connection import ACCEPT_SECONDS_MAX, ask_to_exit
 from trimaran.errors import ConflictError, DeniedError, TrimaranError
 from trimaran.hints import command_line
-from trimaran.home import CONTROL_SOCKET, RESUME, has_tracker, is_kept_running
+from trimaran.home import CONTROL_SOCKET, RESUME, has_tracker, is_started
 from trimaran.reports import PendingRequest
-from trimaran.settings import HomeOptions, is_cluster_of_home, options_of_home
+from trimaran.settings import HomeOptions, is_cluster_of_home, load_home_options
 
 log = logging.getLogger("trimaran.peer")
 
@@ -69,7 +69,7 @@ class Daemon(Host):
     def __init__(self, options: HomeOptions, *, is_on_demand: bool = False) -> None:
         super().__init__(options, is_on_demand=is_on_demand)
         self.control = ControlServer(self, self._on_exit_request)
-        self.page = WebUiServer(self)  # The web UI.
+        self.web_ui = WebUiServer(self)  # The web UI.
         self.on_note: Callable[[str], None] = lambda text: print(text, file=sys.stderr)
         self._clone_detector = CloneDetector(self)
         self._signing_in: asyncio.Task[None] | None = None
@@ -87,13 +87,13 @@ class Daemon(Host):
         """Accept calls on the control socket. The home must be locked."""
         await self.control.listen(self.home.folder / CONTROL_SOCKET)
 
-    async def open_page(self, operator_until: float | None = None) -> str:
+    async def open_web_ui(self, operator_until: float | None = None) -> str:
         await self.engine()
-        return await self.page.open(operator_until)
+        return await self.web_ui.open(operator_until)
 
     # --- options --------------------------------------------------------------------------------
 
-    async def adopt(self, caller: HomeOptions, *, is_alone: bool) -> None:
+    async def merge_options(self, caller: HomeOptions, *, is_alone: bool) -> None:
         """Merge the caller's options. Raises `ConflictError` if they point to a different cluster.
 
         An otherwise idle on-demand daemon adopts all of them. Any other daemon only adds new tracker addresses.
@@ -108,7 +108,7 @@ class Daemon(Host):
             await self.reconfigure(
                 replace(own, trackers=caller.trackers, ca=caller.ca, insecure=caller.insecure)
             )
-        elif options_of_home(home).trackers and is_cluster_of_home(own) and is_cluster_of_home(caller):
+        elif load_home_options(home).trackers and is_cluster_of_home(own) and is_cluster_of_home(caller):
             # The caller knows new addresses of the home's own cluster. The first condition is needed because
             # `is_cluster_of_home` accepts anything for a home without a cluster.
             urls = dict.fromkeys([*caller.tracker_urls, *own.tracker_urls])
@@ -140,7 +140,7 @@ class Daemon(Host):
         if not self.is_on_demand or not is_cluster_of_home(self.options):
             return
         try:
-            if is_kept_running(self.home.folder):
+            if is_started(self.home.folder):
                 await self.serve()
             elif (self.home.folder / RESUME).exists():
                 await (await self._signed_in_session()).start_engine(resume=True)
@@ -203,10 +203,10 @@ class Daemon(Host):
         return True
 
     def _is_idle(self) -> bool:
-        is_used = self.control.calls or self.page.has_tabs or time.monotonic() < self.needed_until
+        is_used = self.control.calls or self.web_ui.has_tabs or time.monotonic() < self.needed_until
         has_work = self.open_session is not None and self.open_session.has_work()
         # The other members need the embedded tracker even while this home's user is logged out.
-        keeps_tracker = self._tracker_maps_port is not None and is_kept_running(self.home.folder)
+        keeps_tracker = self._tracker_maps_port is not None and is_started(self.home.folder)
         return not (is_used or has_work or keeps_tracker or self.is_persistent)
 
     def _exit(self) -> None:
@@ -218,7 +218,7 @@ class Daemon(Host):
         await cancel_and_wait(self._signing_in, self._watching_groups)
         await self._clone_detector.stop()
         await self.control.stop()
-        await self.page.stop()
+        await self.web_ui.stop()
 
     async def close(self) -> None:
         try:
@@ -237,12 +237,12 @@ class Daemon(Host):
         self._requests_changed.set()
 
     def access_ended(self) -> None:
-        self.page.revoke_access()
+        self.web_ui.revoke_access()
         if self._signing_in is not None and self._signing_in is not asyncio.current_task():
             self._signing_in.cancel()  # A user who logs out stays logged out.
 
     def session_rejected(self, rejection: Exception | None) -> None:
-        self.page.revoke_access()
+        self.web_ui.revoke_access()
         if self._signing_in is None or self._signing_in.done():
             self._signing_in = asyncio.create_task(self._recover_session(rejection))
 
@@ -297,7 +297,7 @@ class Daemon(Host):
             try:
                 if engine := self.running_engine:
                     engine.agent.watch_groups(await list_groups(self, own=True))
-                waiting = await waiting_requests(self)
+                waiting = await pending_join_requests(self)
                 await start_approved_tracker(self)
             except (TrimaranError, NodeError, OSError) as error:
                 # Usually no tracker is reachable, or the user has logged out.
@@ -319,9 +319,9 @@ async def running_daemon(options: HomeOptions, *, is_on_demand: bool) -> AsyncIt
 
     A foreground daemon replaces an on-demand one, and raises `TrimaranError` if it cannot serve as the logged-in user.
     """
-    if is_on_demand and is_kept_running(options.home_folder) and not is_cluster_of_home(options):
+    if is_on_demand and is_started(options.home_folder) and not is_cluster_of_home(options):
         # A caller's wrong options must not keep the daemon from resuming.
-        options = options_of_home(options.home_folder)
+        options = load_home_options(options.home_folder)
     daemon = Daemon(options, is_on_demand=is_on_demand)
     if is_on_demand:
         daemon.home.lock()

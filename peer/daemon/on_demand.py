@@ -20,7 +20,7 @@ from typing import NoReturn
 
 import msgspec
 
-from peer.daemon.control_server import failure_of
+from peer.daemon.control_server import failure_message
 from peer.daemon.lifecycle import running_daemon
 from peer.daemon.log import log_to_home
 from peer.home.home import HomeInUseError
@@ -50,7 +50,7 @@ async def _run(options: HomeOptions) -> None:
     except HomeInUseError:  # Another daemon won the race, and will serve the client.
         _report(Result(None))
     except Exception as error:
-        _report(failure_of(user_error(error, options.home_folder)))
+        _report(failure_message(user_error(error, options.home_folder)))
         traceback.print_exc()
 
 

@@ -11,7 +11,7 @@ SILENT_SECONDS: Final = 30.0  # The time without new bytes after which even a co
 
 
 class Activity:
-    """Tracks when a download last made progress. Call `note` regularly."""
+    """Tracks when a download last made progress. Call `record_progress` regularly."""
 
     def __init__(self, stall_seconds: float) -> None:
         self._stall_seconds = stall_seconds
@@ -22,7 +22,7 @@ class Activity:
         self._moved_at = time.monotonic()
         self._limit_seconds = stall_seconds
 
-    def note(self, progress: Progress) -> None:
+    def record_progress(self, progress: Progress) -> None:
         has_new_bytes = (
             progress.done_bytes != self._done_bytes or progress.arriving_bytes > self._arriving_bytes
         )

@@ -108,8 +108,8 @@ class Download:
             done_bytes = self.size_bytes - self.staging.missing_bytes
             if driver.is_held and driver.has_source:
                 state = State.QUEUED
-            elif driver.waiting is not None:
-                state, code, reason = State.WAITING, _WAIT_CODES[driver.waiting], driver.wait_message
+            elif driver.wait_reason is not None:
+                state, code, reason = State.WAITING, _WAIT_CODES[driver.wait_reason], driver.wait_message
                 if code == "no-peers" and driver.swarm.banned and not driver.scheduler.has_listed_peers:
                     code = "wrong-pieces"
         elif self._read_bytes:
@@ -157,13 +157,13 @@ class Download:
         except UnfinishedError as error:
             raise errors.stalled(self._code or error.code, self._reason or NO_PEER_ONLINE) from error
         # Local files may belong to a withdrawn version, and must not be reused before the trackers were asked.
-        await context.offers.settled(self.group)
+        await context.offers.wait_for_withdrawals(self.group)
         if self.account:
             await context.downloads.manifest_quota.store(
                 self.group, self.account, manifest, version.shared_by, self._quota_bytes
             )
         self.manifest = manifest
-        await context.offers.hold(self.group, version, manifest)
+        await context.offers.offer(self.group, version, manifest)
         return manifest
 
     async def fetch_files(self, numbers: Sequence[int]) -> bool:
@@ -197,7 +197,9 @@ class Download:
                 await asyncio.to_thread(require_space, total_bytes)
         context.store.pinned_lists[id(self)] = frozenset(file.file_hash for file in large)
         try:
-            await self._fetcher(context.timings.give_up_seconds).lists(manifest, numbers, is_pinned=True)
+            await self._fetcher(context.timings.give_up_seconds).chunk_lists(
+                manifest, numbers, is_pinned=True
+            )
             while True:
                 await self.check_files(prepare)
                 self.done_bytes = self.size_bytes - staging.missing_bytes
@@ -245,10 +247,11 @@ class Download:
             missing = staging.missing_pieces()
             # Others are not invited to ask for a piece that is on its way, unless it may never arrive.
             have = without(
-                context.store.holding(self.group, manifest, staged=staging.needed_hashes)[0], missing[0]
+                context.store.available_pieces(self.group, manifest, staged=staging.needed_hashes)[0],
+                missing[0],
             )
             if self._has_met_gap:
-                have |= context.store.holding(self.group, manifest)[0]
+                have |= context.store.available_pieces(self.group, manifest)[0]
             return missing, have
 
         missing, have = await asyncio.to_thread(find_pieces)
@@ -285,10 +288,10 @@ class Download:
             if driver.done.done():
                 driver.done.result()
                 return True
-            if driver.received_bytes != received_bytes or driver.waiting is None:
+            if driver.received_bytes != received_bytes or driver.wait_reason is None:
                 continue
             self._raise_if_hopeless(driver)
-            if driver.waiting is not WaitReason.PIECES_MISSING:
+            if driver.wait_reason is not WaitReason.PIECES_MISSING:
                 continue
             key = self.group, self.version.manifest_id
             others = context.downloads.active

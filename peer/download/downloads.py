@@ -15,7 +15,7 @@ from peer.download.context import DownloadContext
 from peer.download.download import Download
 from peer.download.manifest_quota import ManifestQuota
 from peer.download.queue import DownloadQueue
-from peer.errors import is_unanswered, translate_tracker_error
+from peer.errors import is_unreachable_or_unknown, translate_tracker_error
 from peer.home.records import GroupKey
 from peer.manifest import Manifest, ManifestError
 from peer.sharing.fetcher import Fetcher, FetchRequest, quick_client
@@ -57,7 +57,7 @@ class Downloads:
         self.active.add(download)
         try:
             on_queued(download)
-            async with self._queue.admission(download, has_failed=has_failed):
+            async with self._queue.wait_for_slot(download, has_failed=has_failed):
                 yield download
         finally:
             self.active.remove(download)
@@ -96,11 +96,11 @@ class Downloads:
             await agent.ensure_token(group)
             return (await quick_client(self._context).show_file(group, name, version=number)).file
         except TrackerError as error:
-            if not is_unanswered(error):
+            if not is_unreachable_or_unknown(error):
                 raise translate_tracker_error(error) from error
             if agent.credentials.token(group) is None:
-                raise errors.no_token(group, group in agent.rights.tokens, error) from error
-            view = agent.views.named(group)
+                raise errors.no_token(group, group in agent.permissions.tokens, error) from error
+            view = agent.views.by_name(group)
             cached = view.by_name(name) if view is not None else None
             if cached is None or number not in (None, cached.version):
                 raise errors.file_unknown() from error

@@ -37,7 +37,7 @@ from peer.strategy.scheduler import PieceScheduler
 from peer.swarm.client import Endpoint, FetchError, PeerClient, Request, Response
 from peer.swarm.connections import SwarmConnections
 from peer.swarm.messages import RANGES_MAX, NextBody, PieceBody, Range, swarm_path
-from peer.swarm.pieces import PieceError, merged, response_bytes_max, unpack
+from peer.swarm.pieces import PieceError, merge_ranges, response_bytes_max, unpack
 from peer.swarm.swarm import Swarm
 from trimaran.formatting import format_names
 
@@ -216,7 +216,7 @@ class DownloadDriver:
         source.address = addresses[0] if addresses else ""
         self.feed(ev.Connected(peer_id, have, addresses))
 
-    def note_device(self, peer: t.SwarmPeer) -> None:
+    def record_device_name(self, peer: t.SwarmPeer) -> None:
         if peer.device:
             self._source(peer.peer_id).device = peer.device
 
@@ -224,24 +224,24 @@ class DownloadDriver:
         """Request the first pieces from seeders that just sent the manifest, without waiting for a connection to them."""
         for seeder in seeders:
             addresses = tuple(seeder.addresses)
-            self.note_device(seeder)
+            self.record_device_name(seeder)
             self.on_connected(seeder.peer_id, addresses, self.swarm.all_pieces, seeder.user)
             self._connections.open(self.swarm, self.group, Endpoint(seeder.peer_id, addresses))
 
     @property
-    def waiting(self) -> WaitReason | None:
+    def wait_reason(self) -> WaitReason | None:
         """Why no piece arrives; None while pieces arrive."""
         return self.scheduler.wait_reason
 
     @property
     def has_source(self) -> bool:
         """Whether a connected peer has a missing piece."""
-        return self.waiting in (None, WaitReason.BUSY, WaitReason.REJECTED)
+        return self.wait_reason in (None, WaitReason.BUSY, WaitReason.REJECTED)
 
     @property
     def wait_message(self) -> str:
         """Why no piece arrives, for the user; "" while pieces arrive."""
-        reason = self.waiting
+        reason = self.wait_reason
         if reason is None:
             return ""
         if reason is WaitReason.NO_PEERS and not self.scheduler.has_listed_peers:
@@ -346,7 +346,7 @@ class DownloadDriver:
 
     def _missing_ranges(self, index: int) -> tuple[list[Missing], list[Range] | None]:
         missing = self._sink.missing_in(index)
-        ranges = merged((each.start, each.start + each.chunk.length) for each in missing)
+        ranges = merge_ranges((each.start, each.start + each.chunk.length) for each in missing)
         return missing, ranges if len(ranges) <= RANGES_MAX else None
 
     async def _ask(
@@ -371,7 +371,7 @@ class DownloadDriver:
         def received(count: int) -> None:
             self.feed(ev.BytesArrived(action.request, count))
 
-        endpoint = Endpoint(action.peer_id, self.scheduler.addresses_of(action.peer_id))
+        endpoint = Endpoint(action.peer_id, self.scheduler.peer_addresses(action.peer_id))
         path = swarm_path(self.swarm.manifest_id, resource)
         request = Request(path, token, buffer, msgspec.msgpack.encode(body), received, self._limiters)
         arrived_bytes = 0
@@ -417,7 +417,7 @@ class DownloadDriver:
         else:
             self._in_part |= 1 << index
             self.has_met_changed_file = True
-            self.feed(ev.PieceFailed(action.request, Failure.PART_HELD))
+            self.feed(ev.PieceFailed(action.request, Failure.CHUNKS_MISSING))
         self._on_answer(index, is_complete)
 
     async def _sync_regularly(self) -> None:
@@ -450,7 +450,7 @@ def _rejection(answer: Response) -> FetchError:
         case 401 | 403:
             return FetchError(Failure.REJECTED)
         case 404:
-            return FetchError(Failure.NOT_HELD)
+            return FetchError(Failure.PIECE_MISSING)
         case 429 | 503:
             try:
                 seconds = msgspec.json.decode(answer.body, type=RetryAfter)

@@ -77,7 +77,7 @@ def over_quota(trash_bytes: int) -> TrimaranError:
 
 def bad_manifest(file: t.FileView | Entry, error: ValueError) -> TrimaranError:
     return IntegrityError(
-        f"The manifest of {name_of(file)} cannot be used: {error}.",
+        f"The manifest of {share_label(file)} cannot be used: {error}.",
         code="bad-manifest",
         hint="Nothing was written. Ask the member who shared the file to share it again.",
     )
@@ -96,9 +96,11 @@ def not_readable(group: str, name: str, reason: str) -> TrimaranError:
 
 def no_such_file(entry: Entry) -> TrimaranError:
     return NotFoundError(
-        f"{name_of(entry)} has no file {entry.path!r}." if entry.path else f"{name_of(entry)} is a folder.",
+        f"{share_label(entry)} has no file {entry.path!r}."
+        if entry.path
+        else f"{share_label(entry)} is a folder.",
         code="no-such-path",
-        hint=f"To list its files: {command_line('ls', name_of(entry))}",
+        hint=f"To list its files: {command_line('ls', share_label(entry))}",
     )
 
 
@@ -130,6 +132,6 @@ def reading_stopped() -> TrimaranError:
     return UnfinishedError("The daemon stopped during the read.", code="unfinished", hint="Read it again.")
 
 
-def name_of(file: t.FileView | Entry) -> str:
+def share_label(file: t.FileView | Entry) -> str:
     """Return GROUP/NAME, or only the name for the share of a send link, which is in no group."""
     return f"{file.group}/{file.name}" if file.group else file.name

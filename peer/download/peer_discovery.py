@@ -90,7 +90,7 @@ class PeerDiscovery:
         left, is_whole = set(search.named), True
         for name in driver.swarm.known_names:
             client = (
-                self._client.within(self._agent.timings.peer_lookup_seconds)
+                self._client.with_timeout(self._agent.timings.peer_lookup_seconds)
                 if self._agent.trackers_unreachable
                 else self._client
             )
@@ -119,7 +119,7 @@ class PeerDiscovery:
         for peer in peers:
             if peer.peer_id != self._peer_id and not peer.banned:
                 search.named.add(peer.peer_id)
-                driver.note_device(peer)
+                driver.record_device_name(peer)
                 driver.feed(ev.PeerJoined(peer.peer_id, tuple(peer.addresses), peer.complete))
 
     def report(self, driver: DownloadDriver, peer_id: str, fault: ev.Fault) -> None:
@@ -129,7 +129,7 @@ class PeerDiscovery:
         task.add_done_callback(self._reports.discard)
 
     async def _report(self, driver: DownloadDriver, peer_id: str, fault: ev.Fault) -> None:
-        client = self._client if fault is ev.Fault.BAD_PIECE else self._client.within(OUTDATED_SECONDS)
+        client = self._client if fault is ev.Fault.BAD_PIECE else self._client.with_timeout(OUTDATED_SECONDS)
         for name in driver.swarm.known_names:
             with contextlib.suppress(TrackerError):
                 await client.report_peer(driver.group, name, driver.swarm.manifest_id, peer_id, fault.value)

@@ -52,7 +52,7 @@ class DownloadQueue:
         self._next_round: asyncio.TimerHandle | None = None
 
     @asynccontextmanager
-    async def admission(self, download: Download, *, has_failed: bool) -> AsyncIterator[None]:
+    async def wait_for_slot(self, download: Download, *, has_failed: bool) -> AsyncIterator[None]:
         """Wait until a download may start. Small ones go first, and those that have failed before go last."""
         try:
             await self._enqueue(download, has_failed=has_failed).wait()
@@ -78,7 +78,7 @@ class DownloadQueue:
     def _run_round(self) -> None:
         """Take the slots of stalled downloads, queue those that could continue, and hand out the free slots."""
         for download, since in self._open.items():
-            download.activity.note(download.progress())
+            download.activity.record_progress(download.progress())
             if download.is_stalled:
                 self._open[download] = None
             elif since is None and download not in self._waiting:

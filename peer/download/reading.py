@@ -16,7 +16,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final
 
-from peer.bitfield import mask_of
+from peer.bitfield import mask_from_indices
 from peer.chunks import Chunk, ChunkList, is_hole
 from peer.download import errors
 from peer.download.context import DownloadContext
@@ -26,7 +26,7 @@ from peer.manifest import FileEntry, Manifest
 from peer.sharing.fetcher import Responders
 from peer.storage.cache import CHUNK_BYTES_MIN
 from peer.storage.staging import Missing, checked_chunks
-from peer.storage.store import existing
+from peer.storage.store import existing_locations
 from peer.strategy import events as ev
 from peer.swarm.swarm import Swarm
 from trimaran.errors import TrimaranError
@@ -235,12 +235,14 @@ class Reading:
         left: Sequence[Chunk] = [chunk for chunk in chunks if not is_hole(chunk, entry.size_bytes)]
         if left and buffer is not None:
             left = store.cache.read(group, left, buffer[left[0].offset - base :])
-        if left and (places := existing(store.places(group, [entry.file_hash]).get(entry.file_hash, ()))):
+        if left and (
+            places := existing_locations(store.locations(group, [entry.file_hash]).get(entry.file_hash, ()))
+        ):
             if buffer is None:
                 buffer = _buffer_for(chunks)
             left = store.read(places, left, buffer[left[0].offset - base :], may_lack=True)
         absent = dict.fromkeys(left)
-        for chunk, data in store.read_from_others(group, entry.file_hash, left):
+        for chunk, data in store.read_from_other_files(group, entry.file_hash, left):
             if buffer is not None:
                 buffer[chunk.offset - base : chunk.offset - base + chunk.length] = data
             del absent[chunk]
@@ -249,7 +251,7 @@ class Reading:
     def _find_absent(self, entry: FileEntry, chunks: ChunkList, start: int, end: int) -> list[Chunk]:
         cache, absent = self._context.store.cache, []
         for at in range(start, end, 2 * BLOCK_BYTES_MAX):
-            listed = (chunks[index] for index in chunks.beginning_in(at, min(end, at + 2 * BLOCK_BYTES_MAX)))
+            listed = (chunks[index] for index in chunks.starting_in(at, min(end, at + 2 * BLOCK_BYTES_MAX)))
             if block := [chunk for chunk in listed if not cache.has(self.swarm.group, chunk)]:
                 absent += self._read_here(entry, block, None)
         return absent
@@ -270,7 +272,7 @@ class Reading:
             return
         drivers = self._context.drivers
         if self._driver is None:
-            needed = mask_of(missing), self.swarm.all_pieces
+            needed = mask_from_indices(missing), self.swarm.all_pieces
             self._driver = drivers.start(self.swarm, self, needed, {}, self.answered, self._on_answer)
         self._driver.feed(ev.Wanted(tuple(sorted(distances, key=distances.__getitem__))))
         drivers.hold(self._driver, is_held=not missing)

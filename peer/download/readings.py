@@ -219,7 +219,7 @@ class Readings:
                     key[0], name, key[1], lambda *_: reading.check(), context.timings.give_up_seconds
                 )
                 fetcher = Fetcher(context, asked, reading.answered)
-                await self._once((key, number), lambda: fetcher.lists(reading.manifest, [number]))  # noqa: B023
+                await self._once((key, number), lambda: fetcher.chunk_lists(reading.manifest, [number]))  # noqa: B023
         raise ChunkListError("a chunk list in the home is corrupt")
 
     # --- access ---------------------------------------------------------------------------------
@@ -256,7 +256,7 @@ class Readings:
 
     # --- closing --------------------------------------------------------------------------------
 
-    async def keep_tidying(self) -> None:
+    async def run_cleanup(self) -> None:
         while True:
             await asyncio.sleep(TIDY_SECONDS)
             self.tidy()

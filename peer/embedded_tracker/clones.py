@@ -31,15 +31,15 @@ from trimaran.home import has_tracker, lock_holder, tracker_folder
 
 log = logging.getLogger("trimaran.background")
 
-ANSWER_SECONDS_MAX: Final = 2.0
+RESPONSE_SECONDS_MAX: Final = 2.0
 
 
-def set_aside_folder(home: Path) -> Path:
+def disabled_clone_folder(home: Path) -> Path:
     """Return where a cloned tracker's data folder is moved to. Later copies get "-next" appended."""
     return home / "tracker-copy"
 
 
-async def set_aside_if_it_runs_elsewhere(home: Path) -> None:
+async def disable_if_running_elsewhere(home: Path) -> None:
     """Set the home's tracker aside if its node id is already running elsewhere. Call this before starting it.
 
     This probes the node's last address, the other known trackers, and the address that they list for the node.
@@ -62,7 +62,7 @@ async def set_aside_if_it_runs_elsewhere(home: Path) -> None:
         fcntl.flock(lock, fcntl.LOCK_UN)
 
 
-async def set_aside_if_it_runs_twice(home: Path) -> None:
+async def disable_if_duplicate(home: Path) -> None:
     """Kill the running tracker and set it aside if it reports a duplicate. Call this once the home is known to be a
     clone.
     """
@@ -95,7 +95,7 @@ async def _ask(config: NodeConfig, urls: set[str]) -> list[StatusResponse]:
     async def status_at(url: str) -> StatusResponse | None:
         with suppress(TrackerError):
             async with TrackerClient([url], ca=config.folder.ca) as client:
-                return await client.within(ANSWER_SECONDS_MAX).status(at=url)
+                return await client.with_timeout(RESPONSE_SECONDS_MAX).status(at=url)
         return None
 
     answers = await asyncio.gather(*map(status_at, urls))
@@ -103,7 +103,7 @@ async def _ask(config: NodeConfig, urls: set[str]) -> list[StatusResponse]:
 
 
 def _set_aside(home: Path) -> None:
-    folder = set_aside_folder(home)
+    folder = disabled_clone_folder(home)
     log.warning("this home's tracker runs on another device; moving the local copy to %s", folder)
     while folder.exists():  # An earlier copy was set aside under this name.
         folder = folder.with_name(f"{folder.name}-next")

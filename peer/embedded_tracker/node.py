@@ -8,7 +8,7 @@ port forwarding on the router.
 
 The *home* is the directory with the device's keys and settings. A tracker is a Raft node that also stores the
 cluster's accounts and groups. The daemon and the node communicate through files in the node's data folder
-(`DataFolder`): the daemon writes `owner`, `outside` and `device`, and the node touches `reached` when a
+(`DataFolder`): the daemon writes `owner`, `external_url_file` and `device`, and the node touches `last_contact_file` when a
 member contacts it. The *owner* is the user on whose device the node runs, and the *founder* is the node that
 created the cluster.
 """
@@ -29,8 +29,8 @@ import msgspec
 from cluster.api import certificates
 from cluster.api.device import device_name, machine_id
 from cluster.api.durable_files import write_durably
-from cluster.api.invite_links import InviteLink, hash_of
-from cluster.api.network.own_addresses import LOOPBACK, own_hosts
+from cluster.api.invite_links import InviteLink, hash_secret
+from cluster.api.network.own_addresses import LOOPBACK, local_ip_addresses
 from cluster.api.network.ports import free_port
 from cluster.api.types import NewAccount
 from cluster.node.config import NodeConfig, http_address, load_config, parse_config
@@ -38,9 +38,9 @@ from cluster.node.data_folder import ClusterIdentity, DataFolder
 from cluster.node.errors import NodeConflictError, NodeError
 from cluster.node.init import create_cluster, join_cluster
 from cluster.node.local_cluster import RAFT_PORT_OFFSET, LocalCluster
-from peer.embedded_tracker.clones import set_aside_if_it_runs_elsewhere
-from peer.errors import not_signed_in
-from peer.home.home import KEY_FILE, user_of_home
+from peer.embedded_tracker.clones import disable_if_running_elsewhere
+from peer.errors import not_signed_in_error
+from peer.home.home import KEY_FILE, last_signed_in_user
 from peer.home.saved_credentials import saved_credentials
 from peer.router.port_mapping import PortMapping
 from state_machine.commands import ClaimTracker
@@ -71,11 +71,11 @@ def create_tracker(options: HomeOptions, port: int | None) -> HomeOptions:
 
     Without `port` or a configured base port, the first free port from `FIRST_PORT` is used.
     """
-    config = _new_node(options, _node_id("1"), own_hosts(), port)
+    config = _new_node(options, _node_id("1"), local_ip_addresses(), port)
     create_cluster([config])
     write_durably(saved_ca_path(options.home_folder), config.folder.ca.read_bytes())
     record_data_folder(options.home_folder, config.data_dir)
-    return replace(options, trackers=own_url(config))
+    return replace(options, trackers=tracker_loopback_url(config))
 
 
 async def join_as_tracker(
@@ -86,14 +86,16 @@ async def join_as_tracker(
     `account`, if given, is registered in the same request. The cluster admits the node once it runs. Raises
     `ConfigError` and `TrackerError`, after which the call can be retried.
     """
-    node_id = _node_id(hash_of(link.secret)[:4])
-    config = _new_node(options, node_id, own_hosts([http_address(link.tracker).host]), port)
+    node_id = _node_id(hash_secret(link.secret)[:4])
+    config = _new_node(options, node_id, local_ip_addresses([http_address(link.tracker).host]), port)
     assert options.ca_file is not None, "the link's pin was compared with it"
     await join_cluster(
         config, inviter=link.tracker, ca_pem=options.ca_file.read_text(), secret=link.secret, account=account
     )
     record_data_folder(options.home_folder, config.data_dir)
-    return replace(options, trackers=",".join(dict.fromkeys([*options.tracker_urls, own_url(config)])))
+    return replace(
+        options, trackers=",".join(dict.fromkeys([*options.tracker_urls, tracker_loopback_url(config)]))
+    )
 
 
 def _node_id(suffix: str) -> str:
@@ -126,26 +128,26 @@ def _new_node(options: HomeOptions, node_id: str, hosts: list[str], port: int | 
     return parse_config(tracker_folder(options.home_folder), flags=flags)
 
 
-def own_url(config: NodeConfig) -> str:
+def tracker_loopback_url(config: NodeConfig) -> str:
     """Return the loopback URL of the home's tracker, which works in any network and offline."""
     return f"https://{LOOPBACK}:{config.http_listen.port}"
 
 
-def node_id_of(home: Path) -> str | None:
+def tracker_node_id(home: Path) -> str | None:
     """Return the node id of the home's tracker, or None if the home has no tracker."""
     return load_config(tracker_folder(home), environment={}).node_id if has_tracker(home) else None
 
 
-def outside_url(home: Path) -> str | None:
+def tracker_external_url(home: Path) -> str | None:
     """Return the URL that the router forwards to the home's tracker, or None."""
-    return DataFolder(tracker_folder(home)).outside_url() or None
+    return DataFolder(tracker_folder(home)).external_url() or None
 
 
-def reached_at(home: Path) -> datetime | None:
+def tracker_last_contact(home: Path) -> datetime | None:
     """Return when another member last contacted the home's tracker, or None if none has."""
     try:
         return datetime.fromtimestamp(
-            int(DataFolder(tracker_folder(home)).reached.stat().st_mtime)
+            int(DataFolder(tracker_folder(home)).last_contact_file.stat().st_mtime)
         ).astimezone()
     except FileNotFoundError:
         return None
@@ -157,17 +159,17 @@ def tracker_report(home: Path, *, is_alone: bool) -> str:
     `is_alone` means that the tracker is running and is the cluster's only node.
     """
     folder = DataFolder(tracker_folder(home))
-    if (last := reached_at(home)) is None:
+    if (last := tracker_last_contact(home)) is None:
         sentences = ["No other member has contacted this device's tracker yet."]
     else:
         sentences = [f"Members last contacted this device's tracker on {format_time(last)}."]
-    if not own_hosts():
+    if not local_ip_addresses():
         sentences.append("This device has no network connection.")
     elif is_alone and folder.new_device_marker.exists():
         sentences.append(
             f"It was moved from another device, so it does not contact members. If the move is permanent, send a member a new invite: {command_line('invite create', 'GROUP')}"
         )
-    elif folder.outside_url() == "":  # The router was asked and provided no port. None means not asked.
+    elif folder.external_url() == "":  # The router was asked and provided no port. None means not asked.
         sentences.append("The router forwards no port to it, so invites work only in this network.")
     elif is_alone and last is not None and datetime.now(UTC) - last > SILENCE:
         sentences.append(
@@ -185,13 +187,13 @@ def _write_claim(home: Path, config: NodeConfig, *, is_founder: bool) -> None:
     """
     if config.folder.owner.exists():
         return
-    user, invite_hash = user_of_home(home), None
+    user, invite_hash = last_signed_in_user(home), None
     if user is None and (account := saved_credentials(home)) is not None:
         user = account.user
-        invite_hash = hash_of(account.password) if is_founder else None
+        invite_hash = hash_secret(account.password) if is_founder else None
     if user is None:
-        raise not_signed_in()
-    peer_id = certificates.peer_id_of_key(certificates.load_or_make_key(home / KEY_FILE).public_key())
+        raise not_signed_in_error()
+    peer_id = certificates.peer_id_from_key(certificates.load_or_make_key(home / KEY_FILE).public_key())
     claim = ClaimTracker(config.node_id, user, is_founder, invite_hash, peer_id)
     write_durably(config.folder.owner, msgspec.json.encode(claim), mode=0o600)
 
@@ -202,7 +204,7 @@ def _note_device(folder: DataFolder) -> None:
     if before != machine_id():
         if before is not None:
             write_durably(folder.new_device_marker, b"")
-            folder.reached.unlink(missing_ok=True)
+            folder.last_contact_file.unlink(missing_ok=True)
         write_durably(folder.device, machine_id().encode())
 
 
@@ -234,12 +236,12 @@ async def _start(home: Path) -> LocalCluster:
 async def running_tracker(home: Path, *, map_port: bool) -> AsyncIterator[None]:
     """Run the home's tracker, if it has one, inside the `async with` block."""
     # In a clone of a running home, this moves the tracker's data away, so that the node does not run twice.
-    await set_aside_if_it_runs_elsewhere(home)
+    await disable_if_running_elsewhere(home)
     if not has_tracker(home):
         yield
         return
     # A killed daemon leaves this file behind.
-    DataFolder(tracker_folder(home)).outside.unlink(missing_ok=True)
+    DataFolder(tracker_folder(home)).external_url_file.unlink(missing_ok=True)
     async with _forwarded_port(home) if map_port else nullcontext(), _kept_running(home):
         yield
 
@@ -252,17 +254,17 @@ async def _forwarded_port(home: Path) -> AsyncIterator[None]:
     def note(address: str) -> None:
         url = f"https://{address}" if address else ""  # An empty file records that there is no mapping.
         with suppress(OSError):  # If the disk is full, the next renewal tries again.
-            if url != config.folder.outside_url():
-                write_durably(config.folder.outside, url.encode())
+            if url != config.folder.external_url():
+                write_durably(config.folder.external_url_file, url.encode())
 
     mapping = PortMapping(config.http_listen.port, note, "the tracker")
     await mapping.renew()
-    renewing = asyncio.create_task(mapping.keep_renewing())
+    renewing = asyncio.create_task(mapping.run())
     try:
         yield
     finally:
         renewing.cancel()
-        config.folder.outside.unlink(missing_ok=True)
+        config.folder.external_url_file.unlink(missing_ok=True)
         await mapping.close()
 
 

@@ -16,7 +16,7 @@ from cluster.api.durable_files import write_durably
 from cluster.api.types import CreateOperator, OperatorResponse
 from cluster.client.client import TrackerClient
 from cluster.node.config import load_config
-from peer.embedded_tracker.node import own_url
+from peer.embedded_tracker.node import tracker_loopback_url
 from peer.errors import translated_errors
 from peer.home.account import stored_sign_in, tracker_client
 from trimaran.errors import DeniedError, usage_error
@@ -43,7 +43,7 @@ async def home_operator(options: HomeOptions) -> AsyncIterator[TrackerClient]:
     """
     require_operator(options.home_folder)
     config = load_config(tracker_folder(options.home_folder), environment={})
-    node, options = config.folder, replace(options, trackers=own_url(config))
+    node, options = config.folder, replace(options, trackers=tracker_loopback_url(config))
     with translated_errors():
         if not node.operator.exists():
             await issue_operator_certificate(options, node.path, stored_sign_in(options).user, None)
@@ -74,7 +74,7 @@ async def issue_operator_certificate(
     key = certificates.new_key()
     # `node_id` names the node that stores the key, so that removing the node revokes the operator.
     operation = CreateOperator(
-        name=name, csr_pem=certificates.make_request(key, name), node_id="" if output else config.node_id
+        name=name, csr_pem=certificates.make_csr(key, name), node_id="" if output else config.node_id
     )
     async with tracker_client(options, certificate=(node.certificate, node.key)) as client:
         response = await client.send(operation)

@@ -12,9 +12,9 @@ from __future__ import annotations
 from pathlib import Path
 
 from cluster.api.durable_files import write_durably
-from cluster.api.invite_links import hash_of, new_secret
+from cluster.api.invite_links import hash_secret, new_secret
 from cluster.client.client import TrackerClient
-from cluster.client.link_addresses import new_link
+from cluster.client.link_addresses import new_invite_link
 from peer.embedded_tracker.node import join_as_tracker
 from peer.home.settings_file import replace_trackers
 from trimaran.settings import HomeOptions
@@ -33,7 +33,7 @@ def request_hash(home: Path) -> str:
     """Return the hash of the home's request, and create the request if there is none. Blocks. Raises `OSError`."""
     if not has_request(home):
         write_durably(_secret_file(home), new_secret().encode(), mode=0o600)
-    return hash_of(_secret_file(home).read_text())
+    return hash_secret(_secret_file(home).read_text())
 
 
 def withdraw_request(home: Path) -> None:
@@ -46,5 +46,5 @@ async def join_with_request(options: HomeOptions, trackers: TrackerClient) -> No
     Raises `TrackerError`, `NodeError`, `TrimaranError` and `OSError`, after which the call can be repeated.
     """
     home = options.home_folder
-    link = (await new_link(trackers, "tracker"))._replace(secret=_secret_file(home).read_text())
+    link = (await new_invite_link(trackers, "tracker"))._replace(secret=_secret_file(home).read_text())
     replace_trackers(await join_as_tracker(options, link, account=None, port=None))

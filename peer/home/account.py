@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from cluster.client.client import TrackerClient
-from peer.errors import not_signed_in
+from peer.errors import not_signed_in_error
 from peer.home.home import Home, discovered_trackers
 from peer.home.identity import SignIn, load_sign_in
 from peer.home.pending_writes import PendingWrites
@@ -44,14 +44,14 @@ class Account:
         The key is saved in the home first. If this process is killed, a repeated command reuses the key, and the
         trackers apply the write only once.
         """
-        return await self._pending.once("/".join((self.user, *action)), call)
+        return await self._pending.run_once("/".join((self.user, *action)), call)
 
 
 def stored_sign_in(options: HomeOptions) -> SignIn:
     """Return the login that is saved in the home. Raises `TrimaranError` if no user is logged in."""
     sign_in = load_sign_in(peer_settings(options).home)
     if sign_in is None:
-        raise not_signed_in()
+        raise not_signed_in_error()
     return sign_in
 
 
@@ -62,7 +62,7 @@ async def signed_in(options: HomeOptions) -> AsyncIterator[Account]:
     database = await asyncio.to_thread(StateDatabase, Home(options.home_folder).state_file)
     try:
         async with tracker_client(options) as client:
-            trackers = client.as_session(sign_in.session)
+            trackers = client.with_session(sign_in.session)
             yield Account(sign_in.user, trackers, options.ca_file, PendingWrites(database))
     finally:
         await asyncio.to_thread(database.close)

@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from cluster.api import certificates
 from cluster.api.device import device_name
-from cluster.api.invite_links import hash_of
+from cluster.api.invite_links import hash_secret
 from cluster.api.types import NewDeviceBody
 from peer.home.saved_credentials import SavedCredentials
 
@@ -21,8 +21,8 @@ def new_device_body(secret: str, account: SavedCredentials, key: ec.EllipticCurv
     return NewDeviceBody(
         user=account.user,
         secret=secret,
-        peer_id=certificates.peer_id_of_key(key.public_key()),
-        csr_pem=certificates.peer_request(key),
+        peer_id=certificates.peer_id_from_key(key.public_key()),
+        csr_pem=certificates.make_peer_csr(key),
         name=device_name(),
-        password_hash=hash_of(account.password),
+        password_hash=hash_secret(account.password),
     )

@@ -13,15 +13,15 @@ from pathlib import Path
 import msgspec
 
 from cluster.api.durable_files import write_durably
-from trimaran.home import GROUPS_FILE, groups_of
+from trimaran.home import GROUPS_FILE, routed_groups
 
 
 def add_group_route(home: Path, group: str) -> None:
     """Route a group name to the nested home `home`. Blocks. Raises `OSError`."""
-    write_durably(home / GROUPS_FILE, msgspec.json.encode(sorted({*groups_of(home), group})))
+    write_durably(home / GROUPS_FILE, msgspec.json.encode(sorted({*routed_groups(home), group})))
 
 
 def forget_group(home: Path, group: str) -> None:
     """Remove a group name from the routes to `home`, if it is there. Blocks. Raises `OSError`."""
-    if group in (groups := groups_of(home)):
+    if group in (groups := routed_groups(home)):
         write_durably(home / GROUPS_FILE, msgspec.json.encode([name for name in groups if name != group]))

@@ -197,9 +197,9 @@ def check_home_owner(home: Path, trackers: Sequence[str], user: str) -> None:
         )
 
 
-def check_kind_of_home(home: Path, user: str) -> None:
+def check_home_account_type(home: Path, user: str) -> None:
     """Raise `ConflictError` if an access key would log in on a person's home, or the reverse. Blocks."""
-    owner = user_of_home(home)
+    owner = last_signed_in_user(home)
     if owner is not None:
         is_mixed = is_key_user(owner) != is_key_user(user)
     else:  # No login has completed, but a person may have begun to set up the home.
@@ -213,14 +213,14 @@ def check_kind_of_home(home: Path, user: str) -> None:
         )
 
 
-def owner_of_records(user: str) -> str:
+def record_owner_name(user: str) -> str:
     """Return the owner name in the home's records. All access keys use one name, so that a new key inherits the
     records.
     """
     return ANY_KEY if is_key_user(user) else user
 
 
-def user_of_home(home: Path) -> str | None:
+def last_signed_in_user(home: Path) -> str | None:
     """Return the user who last logged in on this home, or None before the first login."""
     cluster = load_cluster(home)
     return None if cluster is None else cluster.user

@@ -84,7 +84,7 @@ class Identity:
             raise UsageError(
                 f"{problem}.", code="bad-key", hint="Use another home, or restore the file."
             ) from problem
-        self.peer_id = certificates.peer_id_of_key(self.key.public_key())
+        self.peer_id = certificates.peer_id_from_key(self.key.public_key())
         self.sign_in = load_sign_in(home.folder)
         self._certificate = self._load_certificate()
         self._sign_in_lock = threading.Lock()
@@ -132,7 +132,7 @@ class Identity:
 
     def certificate_request(self) -> str:
         """Return a certificate signing request in PEM format, or "" without TLS."""
-        return "" if self.insecure else certificates.peer_request(self.key)
+        return "" if self.insecure else certificates.make_peer_csr(self.key)
 
     @property
     def has_certificate(self) -> bool:
@@ -145,7 +145,7 @@ class Identity:
             certificate = certificates.load_certificate(self._home.certificate_file)
         except certificates.CertificateError:
             return None
-        if certificates.identity_of(certificate, certificates.PEER_URI) != self.peer_id:
+        if certificates.identity_in_certificate(certificate, certificates.PEER_URI) != self.peer_id:
             return None
         return certificate
 
@@ -174,7 +174,7 @@ class Identity:
         for context in (self._server_context, self._client_context):
             if context is not None and self._ca is not None:
                 # After a rotation, only the new chain names the CA that certified the other peers.
-                certificates.trust(context, self._ca, self._home.certificate_file)
+                certificates.trust_cas(context, self._ca, self._home.certificate_file)
                 certificates.load_chain(context, self._home.certificate_file, self._home.key_file)
 
     # --- TLS contexts ---------------------------------------------------------------------------

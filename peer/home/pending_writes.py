@@ -1,6 +1,6 @@
 """Exactly-once tracker writes across crashes, using persistent idempotency keys.
 
-`PendingWrites.once` saves a write's key in the state database until the outcome is known. If the user repeats a
+`PendingWrites.run_once` saves a write's key in the state database until the outcome is known. If the user repeats a
 command after a crash or a timeout, the write reuses the key, and the trackers return the original response instead of
 applying the write again.
 
@@ -21,7 +21,7 @@ from collections.abc import Awaitable, Callable
 from typing import Final, TypeVar
 
 from cluster.client.errors import TrackerError
-from cluster.client.idempotency import new_key
+from cluster.client.idempotency import new_idempotency_key
 from peer.home.state_db import StateDatabase
 
 log = logging.getLogger("trimaran.peer.writes")
@@ -41,7 +41,7 @@ class PendingWrites:
     def __init__(self, database: StateDatabase) -> None:
         self._database = database
 
-    async def once(self, intent: str, write: Callable[[str], Awaitable[A]], *, body: bytes = b"") -> A:
+    async def run_once(self, intent: str, write: Callable[[str], Awaitable[A]], *, body: bytes = b"") -> A:
         """Call `write` with an idempotency key, and return its result. Raises what `write` raises.
 
         `intent` and `body` identify the write. `intent` must name the user. Both are saved on the disk, so they must
@@ -54,7 +54,7 @@ class PendingWrites:
             except TrackerError as error:
                 if error.code not in _KEY_REJECTED_CODES:
                     raise
-        key = new_key()
+        key = new_idempotency_key()
         try:
             await asyncio.to_thread(self._database.put_pending, intent, key, body)
         except (sqlite3.Error, OSError) as error:  # A full disk must not prevent the write.
@@ -86,4 +86,4 @@ class PendingWrites:
     def _settle(self, intent: str) -> None:
         # If the deletion fails, the key expires after `KEY_SECONDS_MAX`.
         with contextlib.suppress(sqlite3.Error, OSError):
-            self._database.settle(intent)
+            self._database.delete_pending(intent)

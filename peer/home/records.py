@@ -155,7 +155,7 @@ class WorkingCopy(Struct, kw_only=True, eq=False):
     """One share at one local path. Its rows in the index are the base of each path for three-way merges."""
 
     id: int
-    user: str  # From `owner_of_records`. Never compare this with a user name from the trackers.
+    user: str  # From `record_owner_name`. Never compare this with a user name from the trackers.
     group: GroupKey
     name: str  # The share's last known name.
     path: str

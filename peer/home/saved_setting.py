@@ -33,7 +33,7 @@ def write_rate_pause(size_bytes: int) -> float:
 
 
 class SavedSetting:
-    """A value that `keep_saving` writes in the background after each `mark_changed`. For the event loop only.
+    """A value that `run_autosave` writes in the background after each `mark_changed`. For the event loop only.
 
     `encode` returns the current value as MessagePack. `pause_seconds(size_bytes)` returns the delay after a write of
     that size, which limits the write rate.
@@ -64,7 +64,7 @@ class SavedSetting:
         """Report that the content has changed, so that it is saved soon."""
         self._changed.set()
 
-    async def keep_saving(self) -> None:
+    async def run_autosave(self) -> None:
         """Save the content whenever it has changed, until cancelled."""
         while True:
             await self._changed.wait()

@@ -17,7 +17,7 @@ import tomlkit
 
 from cluster.api.durable_files import write_durably
 from trimaran.home import CONFIG_FILE, saved_ca_path
-from trimaran.settings import HomeOptions, options_of_home, saved_settings
+from trimaran.settings import HomeOptions, load_home_options, saved_settings
 
 _HEADING = "# Written by Trimaran. Options and environment variables override this file.\n"
 _writing = threading.Lock()
@@ -60,7 +60,7 @@ def replace_trackers(options: HomeOptions) -> None:
 
 def save_new_addresses(options: HomeOptions) -> bool:
     """Add the addresses in `options` to the settings file if they are new and have the same CA. Return whether so."""
-    saved = options_of_home(options.home_folder).tracker_urls
+    saved = load_home_options(options.home_folder).tracker_urls
     ca, saved_ca = options.ca_file, saved_ca_path(options.home_folder)
     is_same_cluster = ca is not None and saved_ca.exists() and ca.read_bytes() == saved_ca.read_bytes()
     if not is_same_cluster or set(options.tracker_urls) <= set(saved):

@@ -35,11 +35,11 @@ CREATE TABLE IF NOT EXISTS held (
     PRIMARY KEY (user, group_key, share_id, manifest_id));
 CREATE TABLE IF NOT EXISTS files (
     copy INT, is_pending INT, path TEXT, content BLOB, size INT, mtime INT, inode INT, ctime INT,
-    executable INT, status INT, listing INT, PRIMARY KEY (copy, is_pending, path)) WITHOUT ROWID;
+    executable INT, status INT, scope INT, PRIMARY KEY (copy, is_pending, path)) WITHOUT ROWID;
 CREATE INDEX IF NOT EXISTS files_by_content ON files (content);
 CREATE TABLE IF NOT EXISTS trash (
     stored TEXT PRIMARY KEY, group_key TEXT, share_id INT, name TEXT, folder TEXT, path TEXT, reason TEXT,
-    version INT, trashed_at REAL, content BLOB, size INT, mtime INT, inode INT, listing INT);
+    version INT, trashed_at REAL, content BLOB, size INT, mtime INT, inode INT, scope INT);
 CREATE INDEX IF NOT EXISTS trash_by_content ON trash (content);
 CREATE INDEX IF NOT EXISTS trash_by_share ON trash (group_key, share_id);
 CREATE TABLE IF NOT EXISTS lists (
@@ -147,7 +147,7 @@ class StateDatabase:
     def put_pending(self, intent: str, request_id: str, body: bytes) -> None:
         self.write("INSERT OR REPLACE INTO pending VALUES (?, ?, ?)", (intent, request_id, body))
 
-    def settle(self, intent: str) -> None:
+    def delete_pending(self, intent: str) -> None:
         """Delete a pending write whose outcome is known."""
         self.write("DELETE FROM pending WHERE intent=?", (intent,))
 

@@ -120,7 +120,7 @@ class PublicLinks:
         self._is_saved = True
         self._save_lock = asyncio.Lock()
         self.on_change: Callable[[], None] = lambda: None
-        context.agent.views.subscribe(lambda view, share_ids: self.check())
+        context.agent.views.subscribe(lambda view, share_ids: self.delete_invalid())
 
     def __iter__(self) -> Iterator[PublicLink]:
         return iter(self._links.values())
@@ -135,7 +135,7 @@ class PublicLinks:
         link = self._links.get(secret)
         return None if link is None or self._is_revoked(link) else link
 
-    def served(self, link: PublicLink) -> GroupKey | None:
+    def group_if_servable(self, link: PublicLink) -> GroupKey | None:
         """Return the link's group if the link may be served now, and otherwise None.
 
         None can be temporary, for example while the grant is unconfirmed.
@@ -147,15 +147,16 @@ class PublicLinks:
         # Without a fresh token, the user may no longer be a member.
         if link.secret in self._unconfirmed or not credentials.has_fresh_token(link.group):
             return None
-        if not offers.knows((group, link.manifest_id)) or offers.rejection(link.key):
+        if not offers.is_offered((group, link.manifest_id)) or offers.rejection_reason(link.key):
             return None
         return group
 
     def _is_revoked(self, link: PublicLink) -> bool:
         """Return whether the link is permanently invalid, which includes expiry."""
-        view = self._context.agent.views.named(link.group)
+        view = self._context.agent.views.by_name(link.group)
         if view is not None and (
-            view.lost_reason or link.name not in self._context.offers.names((view.key, link.manifest_id))
+            view.lost_reason
+            or link.name not in self._context.offers.share_names((view.key, link.manifest_id))
         ):
             return True
         return (
@@ -164,7 +165,7 @@ class PublicLinks:
             or self._context.agent.credentials.session_error is not None
         )
 
-    def check(self) -> None:
+    def delete_invalid(self) -> None:
         """Delete the invalid links.
 
         The engine calls this about once a second and after permission changes.
@@ -192,7 +193,7 @@ class PublicLinks:
         self._to_confirm.update(link.secret for link in links)
         self._is_confirmation_due.set()
 
-    async def keep_confirming(self) -> None:
+    async def run_revalidation(self) -> None:
         """Confirm the queued links' grants with the trackers, one at a time, until cancelled."""
         while True:
             await self._is_confirmation_due.wait()
@@ -219,7 +220,7 @@ class PublicLinks:
 
     # --- creation and revocation ----------------------------------------------------------------
 
-    async def make(self, group: str, name: str, valid_seconds: int) -> PublicLink:
+    async def create(self, group: str, name: str, valid_seconds: int) -> PublicLink:
         """Create and save a link to the current version of a share. Raises TrimaranError.
 
         The group must allow public links, and this device must have a complete, unmodified copy of the
@@ -274,7 +275,7 @@ class PublicLinks:
         if not await self._save():
             raise _disk_full("No link was created.")
 
-    async def end(self, reference: str) -> PublicLink:
+    async def revoke(self, reference: str) -> PublicLink:
         """Revoke the link with this ID, secret or URL, and abort its transfers. Raises TrimaranError."""
         segments = reference.split("/")
         link = next((link for link in self if link.link_id == reference or link.secret in segments), None)
@@ -294,7 +295,7 @@ class PublicLinks:
         return link
 
     async def _save(self) -> bool:
-        """Save all links, and return whether that succeeded. After a failure, `check` tries again."""
+        """Save all links, and return whether that succeeded. After a failure, `delete_invalid` tries again."""
         async with self._save_lock:
             self._is_saved = True
             body = msgspec.msgpack.encode(_Saved(list(self), self.address, self.url))
@@ -318,7 +319,7 @@ class PublicLinks:
 
     def report(self, link: PublicLink) -> PublicLinkInfo:
         """Describe a link for the user. The result's `reason` is empty if the link is fully available."""
-        if not self.served(link):
+        if not self.group_if_servable(link):
             reason = "it is temporarily unavailable"
         elif not _has_intact_copy(self._context, link.key):
             reason = "the local copy has changed; only the data that this device still has is available"
@@ -329,11 +330,11 @@ class PublicLinks:
 
 def _has_intact_copy(context: PublicLinkContext, key: ShareKey) -> bool:
     """Return whether this peer has a complete and unmodified copy of the version."""
-    view = context.agent.views.named(key.group)
+    view = context.agent.views.by_name(key.group)
     if view is None:
         return False
     swarm_key = view.key, key.manifest_id
-    return key.name in context.offers.names(swarm_key) and context.offers.is_whole(swarm_key)
+    return key.name in context.offers.share_names(swarm_key) and context.offers.is_whole(swarm_key)
 
 
 def saved_public_links(database: StateDatabase) -> list[PublicLinkInfo]:

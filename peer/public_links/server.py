@@ -10,7 +10,7 @@ with the daemon if there are saved links. `PublicLinks` authorizes every request
 aborted as soon as its link may no longer be served.
 
 A *public link* is a secret URL for one version of a group's file or folder. `PublicLinks.find` returns None
-for a link that is permanently invalid (404), and `served` returns None for one that may only be suspended
+for a link that is permanently invalid (404), and `group_if_servable` returns None for one that may only be suspended
 (503). The version's *manifest* lists its files. The data comes from the user's own files, which can change at
 any time, so it must be read through the store, which verifies hashes.
 """
@@ -30,7 +30,7 @@ from urllib.parse import quote, unquote, urlsplit
 from aiohttp import web
 from msgspec.structs import replace
 
-from cluster.api.network.acceptor import network_of
+from cluster.api.network.acceptor import client_network
 from peer.home.records import GroupKey
 from peer.manifest import FileEntry, Manifest
 from peer.public_links import pages
@@ -80,7 +80,7 @@ class PublicLinkServer:
                 await self._listen()
             await self._save_address()
 
-    async def keep_open(self) -> None:
+    async def run(self) -> None:
         """Start the server if there were links at startup. Retry after a failure while any link remains."""
         should_open = self._had_links  # Even if the links have expired since, their clients get a 404 page.
         while should_open:
@@ -149,7 +149,7 @@ class PublicLinkServer:
     def _abort_invalid_transfers(self) -> None:
         """Reset the connections whose link may no longer be served."""
         for transport, link in list(self._transfers.items()):
-            if self._links.served(link) is None:
+            if self._links.group_if_servable(link) is None:
                 reset(transport)
 
     # --- requests -------------------------------------------------------------------------------
@@ -168,8 +168,8 @@ class PublicLinkServer:
             return _not_found()
         assert self._http is not None
         # A valid secret authenticates the connection for the purpose of the connection limits.
-        self._http.prove(request.protocol, network_of(request.remote or ""))
-        group = self._links.served(link)  # The link's group, or None while the link is suspended.
+        self._http.mark_authenticated(request.protocol, client_network(request.remote or ""))
+        group = self._links.group_if_servable(link)  # The link's group, or None while the link is suspended.
         manifest = await asyncio.to_thread(self._context.store.manifest, link.manifest_id)
         if group is None or manifest is None:
             return _plain(
@@ -265,7 +265,7 @@ class PublicLinkServer:
                     start,
                     min(end, start + BLOCK_BYTES),
                 )
-                if read is None or self._links.served(link) is None:
+                if read is None or self._links.group_if_servable(link) is None:
                     return False
                 block = read
             count = await self._uploads.wait_for_limit(len(block))  # The bytes that may be sent now.

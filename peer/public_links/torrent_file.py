@@ -39,7 +39,7 @@ async def write_torrent(
             code="target-exists",
             hint="Choose another file name.",
         )
-    group = links.served(link)
+    group = links.group_if_servable(link)
     manifest = await asyncio.to_thread(context.store.manifest, link.manifest_id)
     if group is None or manifest is None:
         raise _source_changed_error(link)

@@ -21,7 +21,7 @@ from msgspec import Struct
 from cluster.api import types as t
 from cluster.api.tasks import cancel_and_wait
 from cluster.client.errors import TrackerError
-from peer.chunks import hash_of
+from peer.chunks import blake3_digest
 from peer.download.context import DownloadContext
 from peer.download.download import Download
 from peer.download.space import free_disk_bytes, require_quota
@@ -108,7 +108,7 @@ class ReplicaDownloads:
         self._resumable: set[Path] = set()  # The staging directories of versions that are still wanted.
         self._quota_lock = asyncio.Lock()
 
-    def jobs_of(self, share_id: int) -> list[Job]:
+    def jobs_for_share(self, share_id: int) -> list[Job]:
         return [job for job in self.jobs.values() if job.version.file_id == share_id]
 
     # --- Planning ---
@@ -118,7 +118,9 @@ class ReplicaDownloads:
         planned = []
         for version in missing:
             lane = f"{version.shared_by}/{version is head}".encode()
-            staging_path = self._inventory.folder / staging_name(f"{head.file_id:016x}{hash_of(lane).hex()}")
+            staging_path = self._inventory.folder / staging_name(
+                f"{head.file_id:016x}{blake3_digest(lane).hex()}"
+            )
             self._resumable.add(staging_path)
             if not self._is_due(version):
                 continue
@@ -132,7 +134,7 @@ class ReplicaDownloads:
                 self.backlog[version.shared_by].add(version.name)
                 continue
             # Most files of a known share may be here already. Its job finds out whether the rest fits.
-            is_new = head.file_id not in self._inventory.shares and not self.jobs_of(head.file_id)
+            is_new = head.file_id not in self._inventory.shares and not self.jobs_for_share(head.file_id)
             needed_bytes = disk_bytes(version.size_bytes) if is_new else 0
             if (problem := await self._why_too_large(version, needed_bytes)) is not None:
                 self.too_large[version.name] = problem
@@ -148,26 +150,26 @@ class ReplicaDownloads:
             planned.append(job)
         return planned
 
-    def failure_of(self, version: t.FileView) -> Failure | None:
+    def last_failure(self, version: t.FileView) -> Failure | None:
         """Return the last failure of a version, unless a rename may have caused it."""
         failure = self.failures.get(version.file_id, {}).get(version.manifest_id)
         return failure if failure is not None and failure.name == version.name else None
 
     def _is_due(self, version: t.FileView) -> bool:
         """Whether a version may be available, is not being downloaded, and has not failed recently."""
-        if (failure := self.failure_of(version)) is not None and failure.retry_at > time.monotonic():
+        if (failure := self.last_failure(version)) is not None and failure.retry_at > time.monotonic():
             if failure.problem.code in ("over-quota", "no-space"):
                 self.too_large[version.name] = OVER_QUOTA
             return False
         # Several peers together may have a version that none of them has whole.
         has_peers = version.seeders + version.leechers > 0
         return has_peers and all(
-            job.version.manifest_id != version.manifest_id for job in self.jobs_of(version.file_id)
+            job.version.manifest_id != version.manifest_id for job in self.jobs_for_share(version.file_id)
         )
 
     async def _why_too_large(self, version: t.FileView, needed_bytes: int) -> Problem | None:
         context = self._context
-        is_offered = context.offers.knows((self._inventory.group, version.manifest_id))
+        is_offered = context.offers.is_offered((self._inventory.group, version.manifest_id))
         swarm_count = context.agent.announcer.offered_count + len(self.jobs)
         if not is_offered and swarm_count >= limits.SWARM_ENTRIES_PER_PEER_MAX:
             return TOO_MANY_VERSIONS
@@ -287,7 +289,7 @@ class ReplicaDownloads:
             job.staging_path,
             account="replica",
             quota_bytes=self._quota_bytes,
-            has_failed=self.failure_of(version) is not None,
+            has_failed=self.last_failure(version) is not None,
         ) as job.download:
             manifest = await job.download.fetch_manifest()
             share = await inventory.add_version(version, manifest, job.head, response)
@@ -311,7 +313,7 @@ class ReplicaDownloads:
 
     def _overlaps(self, job: Job, sizes: dict[bytes, int]) -> bool:
         """Whether a job should wait, because another job of its share is fetching some of the same files."""
-        for other in self.jobs_of(job.version.file_id):
+        for other in self.jobs_for_share(job.version.file_id):
             common_bytes = sum(sizes[file_hash] for file_hash in sizes.keys() & other.fetching.keys())
             patience_seconds = common_bytes / OVERLAP_BYTES_PER_SECOND
             if not other.is_stalled and time.monotonic() - other.fetching_since < patience_seconds:

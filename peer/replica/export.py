@@ -6,11 +6,11 @@ import os
 import shutil
 from pathlib import Path
 
-from peer.chunks import cut
+from peer.chunks import chunk_file
 from peer.manifest import FileEntry, Manifest
 from peer.replica.directory import ShareDirectory, ShareRecord, read_owner, read_records
 from peer.replica.rules import StoredVersion
-from peer.storage.atomic import PROCESS_UMASK, At, Tree
+from peer.storage.atomic import PROCESS_UMASK, DirEntryRef, Tree
 from trimaran.errors import ConflictError, IntegrityError, NotFoundError
 from trimaran.formatting import format_count, format_names
 from trimaran.hints import command_line
@@ -100,7 +100,7 @@ def _write_version(directory: ShareDirectory, manifest: Manifest, output: Path) 
     return damaged
 
 
-def _copy_file(directory: ShareDirectory, entry: FileEntry, target: At) -> bool:
+def _copy_file(directory: ShareDirectory, entry: FileEntry, target: DirEntryRef) -> bool:
     """Copy an object to a new file, and return whether the copy has the expected hash."""
     source_path = Path(directory.object_path(entry.file_hash))
     if not source_path.is_file():
@@ -111,7 +111,7 @@ def _copy_file(directory: ShareDirectory, entry: FileEntry, target: At) -> bool:
         shutil.copyfileobj(source, copy)
         size_bytes = copy.tell()
         copy.seek(0)
-        is_intact = cut(copy, size_bytes).file_hash == entry.file_hash
+        is_intact = chunk_file(copy, size_bytes).file_hash == entry.file_hash
         if entry.mtime_ns:
             os.utime(descriptor, ns=(entry.mtime_ns, entry.mtime_ns))
     return is_intact

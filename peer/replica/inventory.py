@@ -20,14 +20,14 @@ from cluster.api import types as t
 from cluster.api.tasks import finish_in_thread
 from peer.home.records import GroupKey
 from peer.manifest import Manifest
-from peer.paths import fold
+from peer.paths import fold_case
 from peer.replica import plain_files
 from peer.replica.directory import PlainFiles, ShareRecord
 from peer.replica.objects import ObjectStore, StoredShare
-from peer.replica.rules import Held, StoredVersion, is_orphaned
+from peer.replica.rules import LocalShareState, StoredVersion, is_orphaned
 from peer.sharing.context import SharingContext
-from peer.storage.index import ContentLocation, Status
-from state_machine.limits import REMOVED_KEPT_MS
+from peer.storage.index import ContentLocation, FileStatus
+from state_machine.limits import REMOVED_RETENTION_MS
 
 T = TypeVar("T")
 
@@ -72,7 +72,7 @@ class Inventory:
         shares = await self.on_disk(self.objects.load)
         self.shares = {share.id: share for share in shares}
         self._plain_names = {
-            fold(share.record.plain.name): share for share in shares if share.record.plain.name
+            fold_case(share.record.plain.name): share for share in shares if share.record.plain.name
         }
         self.is_open = True
         self._context.store.replicas[self.group] = self
@@ -102,13 +102,13 @@ class Inventory:
                 # a moment, during which the versions still count as held.
                 is_settled = head.withdrawn_revision <= share.record.withdrawn_revision
                 if is_settled or (self.is_reconciling and not for_reading):
-                    status = Status.CHANGED if file_hash in share.record.damaged else Status.HELD
+                    status = FileStatus.CHANGED if file_hash in share.record.damaged else FileStatus.UNCHANGED
                     yield file_hash, ContentLocation(None, share.directory.object_path(file_hash), status)
 
     def file_hashes(self) -> Iterable[bytes]:
         return list(self.objects.holders)
 
-    def suspect(self, path: str) -> None:
+    def mark_suspect(self, path: str) -> None:
         if path.startswith(f"{self.folder}/"):
             self.suspects.add(path)
             self._loop.call_soon_threadsafe(self.has_suspects.set)
@@ -141,9 +141,9 @@ class Inventory:
         if not any(version.was_whole and not version.is_orphaned for version in newer):
             # The plain files come first, so that they exist when `share --wait` returns.
             await self._show(share, manifest)
-        await self.on_disk(self.objects.measure, share, manifest.id)
+        await self.on_disk(self.objects.update_completeness, share, manifest.id)
         await self.on_disk(share.save)
-        await self._context.offers.hold(self.group, listed, manifest)
+        await self._context.offers.offer(self.group, listed, manifest)
 
     def record_reverts(
         self, share: StoredShare, history: Sequence[t.FileView], era: int, revision: int
@@ -170,7 +170,7 @@ class Inventory:
 
     async def reconcile(
         self, share: StoredShare, assignment: t.AssignmentView, response: t.AssignmentsResponse
-    ) -> Held:
+    ) -> LocalShareState:
         """Bring a share into line with the history that the trackers list, and return what the replica has of it."""
         record, head = share.record, assignment.versions[-1]
         saved = msgspec.json.encode(record)
@@ -206,7 +206,7 @@ class Inventory:
         if ended or has_withdrawal:
             await self.announce([share.id])
         versions = [version for version in record.versions if is_listed(version)]
-        return Held(
+        return LocalShareState(
             exists=True,
             whole={version.manifest_id for version in versions if version.is_whole},
             was_whole={version.manifest_id for version in versions if version.was_whole},
@@ -231,7 +231,7 @@ class Inventory:
     async def _offer(self, share: StoredShare, history: Sequence[t.FileView]) -> None:
         """Offer the stored versions that the home does not know, as after a revert or the adoption of a directory."""
         context = self._context
-        offered_ids = {held.version_id for held in context.offers.held(self.group, share.id)}
+        offered_ids = {held.version_id for held in context.offers.offered_versions(self.group, share.id)}
         for listed in history:
             if listed.version_id in offered_ids:
                 continue
@@ -240,7 +240,7 @@ class Inventory:
             manifest = await asyncio.to_thread(self.objects.manifest, share, listed.manifest_id)
             if manifest is not None:
                 await asyncio.to_thread(context.home.touch_manifest, manifest)
-                await context.offers.hold(self.group, listed, manifest)
+                await context.offers.offer(self.group, listed, manifest)
 
     # --- Plain files ---
 
@@ -261,7 +261,7 @@ class Inventory:
             return
         if not record.plain.name:
             is_foreign = await asyncio.to_thread(os.path.lexists, self.folder / record.name)
-            if is_foreign or self._plain_names.setdefault(fold(record.name), share) is not share:
+            if is_foreign or self._plain_names.setdefault(fold_case(record.name), share) is not share:
                 return
             # The name is saved first. After a crash, an entry without an owner would be taken for the user's.
             record.plain.name = record.name
@@ -270,7 +270,7 @@ class Inventory:
         def show() -> None:
             if not share.missing_files(manifest):
                 record.plain.manifest_id = ""
-                record.plain = plain_files.show(self.objects, share, manifest, max(self._clocks()))
+                record.plain = plain_files.materialize(self.objects, share, manifest, max(self._clocks()))
                 share.save()
 
         await self.on_disk(show)
@@ -287,7 +287,7 @@ class Inventory:
             share.save()
 
         await self.on_disk(hide)
-        self._plain_names.pop(fold(name), None)
+        self._plain_names.pop(fold_case(name), None)
         self._on_change(name)  # Another share may have that name now.
 
     # --- Shares that leave ---
@@ -332,7 +332,7 @@ class Inventory:
             record.is_orphaned = removal is None
             is_expired = (
                 record.removed_at is not None
-                and min(clocks) - record.removed_at > REMOVED_KEPT_MS / 1000
+                and min(clocks) - record.removed_at > REMOVED_RETENTION_MS / 1000
                 and (removal is None or removal.expired)
             )
             is_purged = removal is not None and removal.purged
@@ -399,7 +399,7 @@ class Inventory:
 
     def _clocks(self) -> tuple[float, float]:
         """Return the Unix time of this device and of the trackers. Either clock may be wrong."""
-        return time.time(), self._context.agent.clock.trackers_seconds() or time.time()
+        return time.time(), self._context.agent.clock.tracker_time_seconds() or time.time()
 
 
 def _record_version(record: ShareRecord, listed: t.FileView, era: int, revision: int) -> StoredVersion:

@@ -15,15 +15,15 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from cluster.api.durable_files import drop_cache, sync_folder
-from peer.chunks import SMALL_BYTES_MAX, cut, hash_of
+from peer.chunks import SMALL_BYTES_MAX, blake3_digest, chunk_file
 from peer.home.records import GroupKey
 from peer.manifest import Manifest
 from peer.paths import PathError, check_name
 from peer.replica.directory import ShareDirectory, ShareRecord, read_records
 from peer.replica.rules import StoredVersion
 from peer.storage.atomic import PROCESS_UMASK, remove_tree
-from peer.storage.index import Reason, Signature, disk_bytes
-from peer.storage.store import NO_RESOURCES, Store, opened
+from peer.storage.index import Signature, TrashReason, disk_bytes
+from peer.storage.store import NO_RESOURCES, Store, open_regular_file
 from peer.storage.threads import OnRead
 from peer.storage.trash import Origin, Trash, location
 
@@ -36,7 +36,7 @@ class Trashed(NamedTuple):
 
     source: str  # Its absolute path.
     path: str  # The path that `trash list` shows, relative to the replica's directory.
-    reason: Reason = Reason.CHANGED
+    reason: TrashReason = TrashReason.CHANGED
     content: bytes = b""  # Its file hash, unless it is a local change.
     version: int = 0
 
@@ -76,7 +76,9 @@ class StoredShare:
         with os.scandir(self.directory.objects) as entries:
             for entry in entries:
                 if _OBJECT_NAME.fullmatch(entry.name):
-                    signatures[bytes.fromhex(entry.name)] = Signature.of(entry.stat(follow_symlinks=False))
+                    signatures[bytes.fromhex(entry.name)] = Signature.from_stat(
+                        entry.stat(follow_symlinks=False)
+                    )
         return signatures
 
     def save(self) -> None:
@@ -111,7 +113,7 @@ class ObjectStore:
         signatures, saved_ns = share.scan(), share.directory.index_file.stat().st_mtime_ns
         large = {file_hash for file_hash, found in signatures.items() if found.size_bytes > SMALL_BYTES_MAX}
         # A large object cannot be served without its chunk list, which a new home lacks. A scrub recomputes the list.
-        if without_list := large - self._store.index.listed(self._group, large):
+        if without_list := large - self._store.index.hashes_with_chunk_lists(self._group, large):
             record.damaged |= without_list
             record.scrubbed_at, record.scrub_position = 0.0, b""
         for file_hash, signature in signatures.items():
@@ -120,7 +122,7 @@ class ObjectStore:
                 signature = replace(signature, mtime_ns=0)
             self.put(share, file_hash, signature)
         if record.object_count != len(signatures) or without_list:
-            self.measure(share)
+            self.update_completeness(share)
         return share
 
     def reassign(self, share: StoredShare, share_id: int) -> StoredShare:
@@ -158,7 +160,7 @@ class ObjectStore:
         """Return a manifest from the home's cache or from the replica, or None if neither has it intact."""
         return self._store.manifest(manifest_id) or share.directory.load_manifest(manifest_id)
 
-    def measure(self, share: StoredShare, manifest_id: str = "") -> None:
+    def update_completeness(self, share: StoredShare, manifest_id: str = "") -> None:
         """Update `is_whole` of the versions with this manifest, or of all versions."""
         for version in share.record.versions:
             if manifest_id in ("", version.manifest_id):
@@ -173,7 +175,7 @@ class ObjectStore:
         for file_hash, source in sources.items():
             with suppress(PermissionError):  # Some file systems do not support modes.
                 source.chmod(READ_ONLY)
-            signature = Signature.of(source.lstat())
+            signature = Signature.from_stat(source.lstat())
             source.rename(share.directory.object_path(file_hash))
             self.put(share, file_hash, signature)
             share.record.damaged.discard(file_hash)
@@ -197,21 +199,23 @@ class ObjectStore:
     def is_intact(self, path: str, file_hash: bytes, on_read: OnRead = lambda count: None) -> bool:
         """Read a file from the disk, and return whether it has this hash. Saves its chunk list if the home lacks it."""
         try:
-            with opened(path, flags=os.O_NOFOLLOW) as descriptor:
+            with open_regular_file(path, flags=os.O_NOFOLLOW) as descriptor:
                 drop_cache(descriptor)  # Otherwise this would verify the page cache, and not the disk.
                 size_bytes = os.fstat(descriptor).st_size
                 if size_bytes == 0:
-                    return file_hash == hash_of(b"")
-                if size_bytes <= SMALL_BYTES_MAX or self._store.index.listed(self._group, [file_hash]):
+                    return file_hash == blake3_digest(b"")
+                if size_bytes <= SMALL_BYTES_MAX or self._store.index.hashes_with_chunk_lists(
+                    self._group, [file_hash]
+                ):
                     return self._store.has_content(self._group, descriptor, file_hash, size_bytes, on_read)
                 with open(descriptor, "rb", closefd=False) as file:
-                    chunks = cut(file, size_bytes, on_read)
+                    chunks = chunk_file(file, size_bytes, on_read)
         except OSError as error:
             if error.errno in NO_RESOURCES:
                 raise
             return False
         if chunks.file_hash == file_hash:
-            self._store.index.put_lists(self._group, [chunks])
+            self._store.index.put_chunk_lists(self._group, [chunks])
         return chunks.file_hash == file_hash
 
     def repair_manifests(self, share: StoredShare) -> None:
@@ -220,7 +224,7 @@ class ObjectStore:
             if share.directory.load_manifest(manifest_id) is None:
                 if (manifest := self._store.manifest(manifest_id)) is not None:
                     share.directory.save_manifest(manifest)
-                self.measure(share, manifest_id)
+                self.update_completeness(share, manifest_id)
 
     # --- Removing objects ---
 
@@ -252,7 +256,7 @@ class ObjectStore:
         files = []
         for file_hash in leaving.keys() & share.objects.keys():
             path, number = leaving[file_hash]
-            reason = Reason.DROPPED if file_hash in unevictable else Reason.REPLACED
+            reason = TrashReason.DROPPED if file_hash in unevictable else TrashReason.REPLACED
             shown_path = f"{_display_name(record)}/{path}".rstrip("/")
             files.append(
                 Trashed(share.directory.object_path(file_hash), shown_path, reason, file_hash, number)
@@ -273,7 +277,7 @@ class ObjectStore:
         origin, rows = Origin(self._group, share.id, share.record.name, self.folder), {}
         for file in files:
             with suppress(FileNotFoundError):
-                row = origin.entry(file.path, Signature.of(os.lstat(file.source)))
+                row = origin.entry(file.path, Signature.from_stat(os.lstat(file.source)))
                 rows[Path(file.source)] = replace(
                     row, reason=file.reason, content=file.content, version=file.version, trashed_at=now
                 )

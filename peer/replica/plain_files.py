@@ -19,7 +19,7 @@ from peer.replica.directory import PlainFiles
 from peer.replica.objects import READ_ONLY, ObjectStore, StoredShare, Trashed
 from peer.storage.atomic import PROCESS_UMASK, Tree
 from peer.storage.index import BLOCK_BYTES, FOLDER, Signature, is_file, link_target
-from peer.storage.plan import Selector, Wanted, wanted_of
+from peer.storage.plan import Selector, TargetEntry, target_entries
 from peer.storage.unsafe_paths import first_unsafe_path, iter_unsafe_paths
 
 
@@ -34,15 +34,15 @@ def is_safe_name(name: str) -> bool:
 
 def overhead_bytes(manifest: Manifest) -> int:
     """Estimate the disk space that the directories and symbolic links of a version take as plain files."""
-    tree = wanted_of(manifest, "share", Selector(Selection()))
+    tree = target_entries(manifest, "share", Selector(Selection()))
     return BLOCK_BYTES * (len(tree) - len(manifest.files))
 
 
-def show(objects: ObjectStore, share: StoredShare, manifest: Manifest, now: float) -> PlainFiles:
+def materialize(objects: ObjectStore, share: StoredShare, manifest: Manifest, now: float) -> PlainFiles:
     """Make the entry `share.record.plain.name` equal to a whole version, and return its new state. Raises OSError."""
     name = share.record.plain.name
     unsafe = {f"{name}/{path}" for path in iter_unsafe_paths("", manifest.paths())}
-    tree = wanted_of(manifest, name, Selector(Selection()))
+    tree = target_entries(manifest, name, Selector(Selection()))
     wanted = {path: entry for path, entry in tree.items() if covering_path(path, unsafe) is None}
     up_to_date = remove_outdated(objects, share, wanted, now)
     # All paths with the same content share one inode, and therefore one mode.
@@ -63,7 +63,7 @@ def show(objects: ObjectStore, share: StoredShare, manifest: Manifest, now: floa
 
 
 def remove_outdated(
-    objects: ObjectStore, share: StoredShare, wanted: Mapping[str, Wanted], now: float
+    objects: ObjectStore, share: StoredShare, wanted: Mapping[str, TargetEntry], now: float
 ) -> dict[str, int]:
     """Remove the plain files of a share that are not `wanted`. Local changes go to the trash. Raises OSError.
 
@@ -74,7 +74,7 @@ def remove_outdated(
     up_to_date, local_changes, directories = {}, [], []
     for path, status in _walk(objects.folder, share.record.plain.name):
         content = wanted[path].content if path in wanted else b""
-        full_path, signature = objects.folder / path, Signature.of(status)
+        full_path, signature = objects.folder / path, Signature.from_stat(status)
         if stat.S_ISDIR(status.st_mode):
             is_current = content == FOLDER
         elif stat.S_ISLNK(status.st_mode):

@@ -24,7 +24,7 @@ from peer.home.records import GroupKey
 from peer.replica.directory import Owner, read_owner
 from peer.replica.downloads import Job, Problem, ReplicaDownloads
 from peer.replica.inventory import Inventory
-from peer.replica.rules import Held, Leave, Take, decide
+from peer.replica.rules import EvictionStep, LocalShareState, StoreVersions, next_replica_action
 from peer.replica.scrub import Scrubber
 from peer.tracker.group_view import GroupView
 from state_machine.limits import CLAIMS_PER_REQUEST_MAX
@@ -329,12 +329,12 @@ class Replica:
         name, head = assignment.name, assignment.versions[-1]
         # Swarms are addressed by name, so a download also ends when its share is renamed.
         listed = {(version.name, version.version_id) for version in assignment.versions}
-        jobs = downloads.jobs_of(head.file_id)
+        jobs = downloads.jobs_for_share(head.file_id)
         await downloads.cancel(
             [job for job in jobs if (job.version.name, job.version.version_id) not in listed]
         )
         share = inventory.shares.get(head.file_id)
-        held = Held() if share is None else await inventory.reconcile(share, assignment, response)
+        held = LocalShareState() if share is None else await inventory.reconcile(share, assignment, response)
         for version in assignment.versions:
             is_replicated = version.manifest_id in held.whole or version.version in assignment.covered
             if (
@@ -344,26 +344,26 @@ class Replica:
                 self._republished_manifests.add(version.manifest_id)
                 if self._full_round_at != math.inf:
                     self.request_full_round()
-            failure = downloads.failure_of(version)
+            failure = downloads.last_failure(version)
             if not version.seeders or (failure is not None and failure.problem.code in _NO_SOURCE_CODES):
                 self._awaited.setdefault(version.manifest_id, {})[head.file_id] = name
 
-        decision = decide(assignment, held)
-        if decision is not Leave.DELETE:
+        decision = next_replica_action(assignment, held)
+        if decision is not EvictionStep.DELETE:
             inventory.over_replicated_since.pop(head.file_id, None)
-        if isinstance(decision, Take):
+        if isinstance(decision, StoreVersions):
             jobs = await downloads.plan(head, decision.first, decision.missing)
             actions.jobs += jobs
             # Renewing a claim keeps other replicas away. After a failure, they should get their chance.
-            has_new_job = any(downloads.failure_of(job.version) is None for job in jobs)
+            has_new_job = any(downloads.last_failure(job.version) is None for job in jobs)
             is_extended = bool(jobs) and decision.first != assignment.first
             is_unclaimed = assignment.first is None and bool(held.whole)
             if has_new_job or is_extended or is_unclaimed:
                 actions.claims[name] = decision.first
-        elif decision is Leave.RELEASE:
+        elif decision is EvictionStep.RELEASE:
             actions.releases.append(name)
-        elif decision is Leave.DELETE and share is not None:
-            await downloads.cancel(downloads.jobs_of(share.id))
+        elif decision is EvictionStep.DELETE and share is not None:
+            await downloads.cancel(downloads.jobs_for_share(share.id))
             await inventory.delete_when_due(share, response)
 
     async def _execute(self, actions: _Actions, response: t.AssignmentsResponse) -> None:
@@ -379,7 +379,7 @@ class Replica:
         for assignment in response.assignments:
             share = self.inventory.shares.get(assignment.versions[-1].file_id)
             if assignment.name in granted.released and share is not None:
-                await self.downloads.cancel(self.downloads.jobs_of(share.id))
+                await self.downloads.cancel(self.downloads.jobs_for_share(share.id))
                 await self.inventory.release(share)
             if assignment.name in granted.claimed:
                 self.mark_dirty(assignment.name)

@@ -37,7 +37,7 @@ class StoredVersion(Struct, kw_only=True):
         return (self.version_id, self.manifest_id) == (listed.version_id, listed.manifest_id)
 
 
-class Held(Struct, frozen=True, kw_only=True):
+class LocalShareState(Struct, frozen=True, kw_only=True):
     """What a replica has of a share."""
 
     exists: bool = False  # The replica has a record of the share.
@@ -47,21 +47,23 @@ class Held(Struct, frozen=True, kw_only=True):
     has_orphans: bool = False
 
 
-class Leave(Enum):
+class EvictionStep(Enum):
     """The two steps by which a replica gives up an over-replicated share."""
 
     RELEASE = auto()  # Ask the trackers to end the claim.
     DELETE = auto()  # The claim has ended. Delete the share after a grace period.
 
 
-class Take(Struct, frozen=True):
+class StoreVersions(Struct, frozen=True):
     """Store the versions from the number `first` on. `missing` are those still to download, newest first."""
 
     first: int
     missing: list[t.FileView]
 
 
-def decide(assignment: t.AssignmentView, held: Held) -> Take | Leave | None:
+def next_replica_action(
+    assignment: t.AssignmentView, held: LocalShareState
+) -> StoreVersions | EvictionStep | None:
     """Return what a replica should do about a share, or None if there is nothing to do."""
     # The trackers know only what this replica has announced, and nothing about the intact parts of a damaged version.
     own_numbers = {
@@ -72,8 +74,8 @@ def decide(assignment: t.AssignmentView, held: Held) -> Take | Leave | None:
     is_needed = held.has_orphans or not own_numbers <= set(assignment.covered)
     if assignment.under_replicated is None and assignment.over_replicated and not is_needed:
         if assignment.first is not None:
-            return Leave.RELEASE
-        return Leave.DELETE if held.exists else None
+            return EvictionStep.RELEASE
+        return EvictionStep.DELETE if held.exists else None
     candidates = [number for number in (assignment.first, assignment.under_replicated) if number is not None]
     if assignment.first is None and not held.is_released:
         # The trackers have lost the claim, because they were restored or the share was deleted for a while.
@@ -88,7 +90,7 @@ def decide(assignment: t.AssignmentView, held: Held) -> Take | Leave | None:
         for version in reversed(assignment.versions)
         if version.version >= first and version.manifest_id not in held.whole
     ]
-    return Take(first, missing)
+    return StoreVersions(first, missing)
 
 
 def is_orphaned(version: StoredVersion, head: t.FileView, response: t.AssignmentsResponse) -> bool:

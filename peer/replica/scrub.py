@@ -166,7 +166,7 @@ class Scrubber:
                 objects.put(share, file_hash, share.objects.get(file_hash, signature))
                 damaged.add(file_hash)
         if has_changed:
-            objects.measure(share)
+            objects.update_completeness(share)
             share.record.plain.manifest_id = (
                 ""  # A repaired object has a new inode, and must be linked again.
             )
@@ -177,6 +177,6 @@ class Scrubber:
 def _signature(path: str) -> Signature | None:
     """Return the signature of a file, or None if it does not exist. Raises OSError."""
     try:
-        return Signature.of(os.lstat(path))
+        return Signature.from_stat(os.lstat(path))
     except FileNotFoundError:
         return None

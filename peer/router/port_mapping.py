@@ -67,7 +67,7 @@ class PortMapping:
         self.report = report
         self._on_address(address)
 
-    async def keep_renewing(self) -> None:
+    async def run(self) -> None:
         """Renew the mapping periodically, until cancelled."""
         while True:
             lease_seconds = self._mapping.seconds if self._mapping is not None else LEASE_SECONDS

@@ -15,18 +15,18 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 from cluster.api.certificates import CertificateError
-from cluster.api.safe_logs import without_secrets
+from cluster.api.safe_logs import redact_secrets
 from cluster.client.errors import TrackerError
 from cluster.node.errors import ConfigError, DataFormatError, NodeConflictError, NodeError, SnapshotError
 from cluster.service.authority import AuthorityError
-from peer.errors import sentence, translate_system_error, translate_tracker_error
+from peer.errors import as_sentence, translate_system_error, translate_tracker_error
 from trimaran.errors import (
     ConflictError,
     DeniedError,
     TrimaranError,
     UsageError,
-    interrupted,
-    not_utf8,
+    interrupted_error,
+    not_utf8_error,
     usage_error,
 )
 from trimaran.hints import command_line
@@ -40,11 +40,11 @@ def user_error(error: BaseException, home: Path) -> TrimaranError:
     if isinstance(error, TrimaranError):
         return error
     if isinstance(error, KeyboardInterrupt | asyncio.CancelledError):
-        return interrupted()
+        return interrupted_error()
     if isinstance(error, TrackerError):
         return translate_tracker_error(error)
     if isinstance(error, UnicodeEncodeError):  # An argument could not be encoded for a tracker or a peer.
-        return not_utf8(error)
+        return not_utf8_error(error)
     if (node_error := _tracker_node_error(error)) is not None:
         return node_error
     if isinstance(error, OSError) and (known := translate_system_error(error)) is not None:
@@ -54,7 +54,7 @@ def user_error(error: BaseException, home: Path) -> TrimaranError:
 
 def _tracker_node_error(error: BaseException) -> TrimaranError | None:
     """Convert an exception from creating, joining or running a tracker node. Return None for any other exception."""
-    message = sentence(str(error))
+    message = as_sentence(str(error))
     if isinstance(error, CertificateError):
         return UsageError(
             message,
@@ -92,7 +92,7 @@ def _tracker_node_error(error: BaseException) -> TrimaranError | None:
 
 def _crashed(error: BaseException, home: Path) -> TrimaranError:
     """Write the traceback to a crash log in `home`, or in /tmp if `home` is not writable, and return the error."""
-    details = without_secrets("".join(traceback.format_exception(error)))
+    details = redact_secrets("".join(traceback.format_exception(error)))
     name = f"crash-{datetime.now(UTC):%Y%m%dT%H%M%S%fZ}.log"
     hint = "No crash log could be written."
     for folder in (home, Path("/tmp")):  # noqa: S108 - see above

@@ -35,7 +35,7 @@ from state_machine.schema.operations import Operation
 from trimaran.client import Client
 from trimaran.daemon.connection import Connection
 from trimaran.daemon.routing import Clusters
-from trimaran.rpc.method import name_of
+from trimaran.rpc.method import rpc_name
 from trimaran.settings import HomeOptions
 
 Port = Annotated[int, Meta(ge=0, le=65_535)]
@@ -54,7 +54,7 @@ def handles(declared: Callable[..., Any]) -> Callable[[Handler], Handler]:
     """
 
     def register(handler: Handler) -> Handler:
-        HANDLERS[name_of(declared)] = handler
+        HANDLERS[rpc_name(declared)] = handler
         return handler
 
     return register
@@ -94,7 +94,7 @@ class Host(SessionEvents, ABC):
         """Whether the daemon serves until it is stopped, because it was started with `start`."""
         return self.open_session is not None and self.open_session.is_serving
 
-    def other(self, options: HomeOptions) -> Self:
+    def for_other_home(self, options: HomeOptions) -> Self:
         """Return a host for the home of a send link. The caller closes it."""
         return type(self)(options)
 
@@ -153,7 +153,7 @@ class Host(SessionEvents, ABC):
     async def read(self, operation: Operation[R], *, timeout_seconds: float | None = None) -> R:
         """Send a query to the trackers as the logged-in user. Raises `TrimaranError`."""
         async with self.account() as account:
-            trackers = account.trackers.within(timeout_seconds) if timeout_seconds else account.trackers
+            trackers = account.trackers.with_timeout(timeout_seconds) if timeout_seconds else account.trackers
             return await trackers.send(operation)
 
     async def write(self, operation: Operation[R]) -> R:
@@ -164,7 +164,7 @@ class Host(SessionEvents, ABC):
         """
         async with self.account() as account:
             return await account.write(
-                (repr(operation),), lambda key: account.trackers.with_key(key).send(operation)
+                (repr(operation),), lambda key: account.trackers.with_idempotency_key(key).send(operation)
             )
 
     @asynccontextmanager
@@ -177,7 +177,7 @@ class Host(SessionEvents, ABC):
                 yield client
 
     @abstractmethod
-    async def adopt(self, caller: HomeOptions, *, is_alone: bool) -> None:
+    async def merge_options(self, caller: HomeOptions, *, is_alone: bool) -> None:
         """Merge the caller's options into the daemon's before a call. `is_alone` means that no other call is running."""
 
     @abstractmethod
@@ -193,7 +193,7 @@ class Host(SessionEvents, ABC):
         """Run the home's tracker, if it has one, until the daemon exits. Raises `NodeError`."""
 
     @abstractmethod
-    async def open_page(self, operator_until: float | None = None) -> str:
+    async def open_web_ui(self, operator_until: float | None = None) -> str:
         """Start the web UI if necessary, and return its URL with a new login code.
 
         `operator_until` is the Unix time until which the tab may act as an operator. None selects the default.

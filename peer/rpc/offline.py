@@ -34,20 +34,20 @@ class CachedState(NamedTuple):
     """The cached tracker state and the saved tokens, presented in the types that the trackers return."""
 
     cache: TrackerCache
-    rights: SavedPermissions
-    view_of: Callable[[str], GroupView | None]  # Takes the name of a group.
+    permissions: SavedPermissions
+    group_view: Callable[[str], GroupView | None]  # Takes the name of a group.
 
     def groups(self) -> list[t.GroupView]:
-        return [group for group in self.cache.groups if group.name in self.rights.tokens]
+        return [group for group in self.cache.groups if group.name in self.permissions.tokens]
 
     def files(self, group: str) -> list[FileInfo]:
-        view = self.view_of(group)
+        view = self.group_view(group)
         names = {head.name for head in view.shares.values()} if view else set()
         files = (self.file(group, name) for name in sorted(names))
         return [file for file in files if file is not None]
 
     def file(self, group: str, name: str) -> FileInfo | None:
-        view, heard_at_ms = self.view_of(group), self.rights.heard_at_ms(group)
+        view, heard_at_ms = self.group_view(group), self.permissions.heard_at_ms(group)
         file = view.by_name(name) if view else None
         if file is None or heard_at_ms is None:
             return None
@@ -59,10 +59,10 @@ class CachedState(NamedTuple):
         return msgspec.convert(fields, FileInfo, from_attributes=True)
 
 
-async def known(host: Host) -> CachedState:
+async def load_cached_state(host: Host) -> CachedState:
     """Return the cached state, from the engine or else from the state database. Does not lock the home."""
     if engine := host.running_engine:
-        return CachedState(engine.agent.cache, engine.agent.rights, engine.agent.views.named)
+        return CachedState(engine.agent.cache, engine.agent.permissions, engine.agent.views.by_name)
 
     def load() -> CachedState:
         user = stored_sign_in(host.options).user
@@ -83,7 +83,7 @@ async def is_outage_confirmed(host: Host) -> bool:
         if agent and agent.is_outage_confirmed:
             seconds /= 3  # An election would be over by now.
         async with host.account() as account:
-            await account.trackers.within(seconds).list_signing_keys()
+            await account.trackers.with_timeout(seconds).list_signing_keys()
     except TrimaranError as error:
         return isinstance(error, UnavailableError)
     return False
@@ -97,11 +97,11 @@ async def query_or_cached(
     An empty result of `recall` counts as a cache miss. Raises `UnavailableError` if the trackers are
     unreachable and the cache has nothing.
     """
-    if await is_outage_confirmed(host) and (recalled := recall(await known(host))):
+    if await is_outage_confirmed(host) and (recalled := recall(await load_cached_state(host))):
         return recalled
     try:
         return await ask()
     except UnavailableError:
-        if recalled := recall(await known(host)):
+        if recalled := recall(await load_cached_state(host)):
             return recalled
         raise

@@ -23,7 +23,7 @@ from cluster.api.network.addresses import host_and_port
 from peer.bencoding import bdecode, bencode
 from peer.send_links.discovery import Found
 from peer.send_links.keys import SendLinkKeys
-from peer.tracker.local_addresses import url_of
+from peer.tracker.local_addresses import peer_url
 
 Address: TypeAlias = tuple[str, int]
 
@@ -54,7 +54,9 @@ class Dht:
         self._first_nodes = first_nodes
         self._on_note = on_note
 
-    async def visit(self, keys: SendLinkKeys, own_addresses: Callable[[], list[str]], found: Found) -> None:
+    async def announce_and_search(
+        self, keys: SendLinkKeys, own_addresses: Callable[[], list[str]], found: Found
+    ) -> None:
         pause_seconds, last_note = PAUSE_SECONDS, ""
         while True:
             # Without an address of its own, this peer only looks up others.
@@ -124,7 +126,7 @@ async def _look_up(
         if answer.token:
             tokens[node] = answer.token
         peers = map(_unpack_address, answer.values[:PEERS_PER_ANSWER_MAX])
-        found([url_of("https", *peer) for peer in peers if peer and _may_name(node, peer)])
+        found([peer_url("https", *peer) for peer in peers if peer and _may_name(node, peer)])
         # Compact node info is a 20-byte id followed by a 6-byte (IPv4) or 18-byte (IPv6) address.
         nodes, size = (answer.nodes, 26) if family == socket.AF_INET else (answer.nodes6, 38)
         for offset in range(0, len(nodes) - size + 1, size):

@@ -18,5 +18,7 @@ Found: TypeAlias = Callable[[Iterable[str]], None]  # Receives the URLs of other
 
 
 class DiscoveryMethod(Protocol):
-    async def visit(self, keys: SendLinkKeys, own_addresses: Callable[[], list[str]], found: Found) -> None:
+    async def announce_and_search(
+        self, keys: SendLinkKeys, own_addresses: Callable[[], list[str]], found: Found
+    ) -> None:
         """Publish this peer's addresses, and call `found` with those of other peers, until cancelled."""

@@ -21,7 +21,7 @@ from zeroconf.asyncio import AsyncServiceBrowser, AsyncServiceInfo, AsyncZerocon
 from cluster.api.network.addresses import host_and_port
 from peer.send_links.discovery import Found
 from peer.send_links.keys import SendLinkKeys
-from peer.tracker.local_addresses import LocalAddresses, url_of
+from peer.tracker.local_addresses import LocalAddresses, peer_url
 
 log = logging.getLogger("trimaran.peer.lan")
 
@@ -35,7 +35,9 @@ NAMES_MAX: Final = 256
 class Lan:
     """Implements `DiscoveryMethod`."""
 
-    async def visit(self, keys: SendLinkKeys, own_addresses: Callable[[], list[str]], found: Found) -> None:
+    async def announce_and_search(
+        self, keys: SendLinkKeys, own_addresses: Callable[[], list[str]], found: Found
+    ) -> None:
         while True:
             try:
                 async with AsyncZeroconf() as mdns:
@@ -71,7 +73,7 @@ async def _visit_until_change(
             while names:
                 other = await mdns.async_get_service_info(SERVICE, names.pop(), ANSWER_MS)
                 if other is not None and other.port:
-                    found([url_of("https", host, other.port) for host in other.parsed_addresses()])
+                    found([peer_url("https", host, other.port) for host in other.parsed_addresses()])
             await asyncio.sleep(POLL_SECONDS)
 
 

@@ -22,7 +22,7 @@ from urllib.parse import quote, unquote
 import msgspec
 from msgspec import Meta, Struct
 
-from cluster.api.invite_links import AROUND, LinkError
+from cluster.api.invite_links import SURROUNDING_CHARS, LinkError
 from cluster.api.network.addresses import host_and_port
 from peer.paths import PathError, check_name
 from state_machine import limits
@@ -74,7 +74,7 @@ class _Content(Struct, frozen=True, array_like=True):
 
 def parse_send_link(text: str) -> SendLink:
     """Parse a link, ignoring the whitespace and punctuation that chat programs add. Raises `LinkError`."""
-    text = "".join(text.split()).strip(AROUND)
+    text = "".join(text.split()).strip(SURROUNDING_CHARS)
     quoted, _, code = text.removeprefix(SCHEME).rpartition("/")
     name = unicodedata.normalize("NFC", unquote(quoted))
     if not text.startswith(SCHEME) or not name or _CODE.fullmatch(code) is None:

@@ -3,7 +3,7 @@
 Each candidate address is probed with a TLS handshake, which proves that the peer has the link and reveals its id.
 
 A *send link* shares one file without a tracker. Only its holders can derive the CA that `context` trusts.
-`places` are the discovery methods.
+`discovery_methods` are the discovery methods.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from cluster.api.certificates import peer_id_of
+from cluster.api.certificates import remote_peer_id
 from cluster.api.network.addresses import host_and_port
 from cluster.api.tasks import cancel_and_wait, wait_for_event
 from cluster.api.types import SwarmPeer
@@ -34,7 +34,7 @@ class PeerSearch:
     own_peer_id: str
     context: Callable[[], ssl.SSLContext]  # Returns the TLS client context, with this peer's certificate.
     link_addresses: Sequence[str]  # The URLs in the link. Unlike discovered ones, they are never dropped.
-    places: Sequence[DiscoveryMethod]
+    discovery_methods: Sequence[DiscoveryMethod]
 
     def __post_init__(self) -> None:
         self.own_addresses: list[str] = []  # The URLs that discovery publishes. The owner keeps them current.
@@ -53,8 +53,10 @@ class PeerSearch:
         """Start the discovery methods, unless they are running."""
         if not self._visits:
             self._visits = [
-                asyncio.create_task(place.visit(self.keys, lambda: self.own_addresses, self.add_addresses))
-                for place in self.places
+                asyncio.create_task(
+                    place.announce_and_search(self.keys, lambda: self.own_addresses, self.add_addresses)
+                )
+                for place in self.discovery_methods
             ]
 
     async def find_first_peer(self) -> None:
@@ -65,7 +67,7 @@ class PeerSearch:
         call gives them up to `SEARCH_SECONDS_MAX`.
         """
         self._probe_unknown()
-        if self.places:
+        if self.discovery_methods:
             await wait_for_event(self._has_ever_found, SEARCH_SECONDS_MAX)
         while not self.peers and self._probes:
             await asyncio.wait(self._probes.values(), return_when=asyncio.FIRST_COMPLETED)
@@ -101,7 +103,7 @@ class PeerSearch:
             host, port = host_and_port(address)
             async with asyncio.timeout(CONNECT_SECONDS_MAX):
                 _, writer = await asyncio.open_connection(host, port, ssl=self.context())
-            peer_id = peer_id_of(writer.get_extra_info("ssl_object"))
+            peer_id = remote_peer_id(writer.get_extra_info("ssl_object"))
             writer.close()
         except (OSError, ValueError, TimeoutError):  # The peer is offline, or does not have the link.
             return
@@ -113,12 +115,12 @@ class PeerSearch:
         known = self.peers.get(peer_id)
         addresses = [*(known.addresses if known else ()), address]
         self.peers[peer_id] = SwarmPeer(
-            peer_id=peer_id, user=user_of(peer_id), addresses=addresses, complete=False
+            peer_id=peer_id, user=token_user_name(peer_id), addresses=addresses, complete=False
         )
         self.found.set()
         self._has_ever_found.set()
 
 
-def user_of(peer_id: str) -> str:
+def token_user_name(peer_id: str) -> str:
     """Return the user name for a peer's tokens. Each peer is a separate user, so that upload slots are shared fairly."""
     return peer_id[:12]

@@ -30,7 +30,7 @@ from peer.manifest import piece_bytes_for
 from peer.send_links.discovery import DiscoveryMethod
 from peer.send_links.keys import SendLinkKeys
 from peer.send_links.link import SendLink
-from peer.send_links.peer_search import ADDRESSES_MAX, PeerSearch, user_of
+from peer.send_links.peer_search import ADDRESSES_MAX, PeerSearch, token_user_name
 from state_machine.commands import PeerFault, PublishVersion
 
 GROUP: Final = ""  # The name is empty, so that commands print only the file name.
@@ -158,7 +158,7 @@ class SendLinkTrackers:
     async def issue_token(self, group: str, peer_id: str) -> t.TokenResponse:
         now_ms = time.time_ns() // 1_000_000
         claims = Claims(
-            user=user_of(peer_id),
+            user=token_user_name(peer_id),
             peer_id=peer_id,
             group=group,
             epoch=1,
@@ -194,7 +194,7 @@ class SendLinkTrackers:
     async def list_bans(self, group: str) -> t.BansResponse:
         return t.BansResponse(peers=[])
 
-    def within(self, seconds: float) -> Self:
+    def with_timeout(self, seconds: float) -> Self:
         return self
 
     def replace_session(self, session: str) -> None:
@@ -229,7 +229,7 @@ def _file_view(link: SendLink) -> t.FileView:
     )
 
 
-def _api_problem(kind: problems.Kind, detail: str) -> ApiProblem:
+def _api_problem(kind: problems.ProblemType, detail: str) -> ApiProblem:
     return ApiProblem(
         t.Problem(
             type=kind.type, title=kind.title, status=kind.status, detail=detail, outcome=kind.outcome, hint=""

@@ -5,7 +5,7 @@ A *home* is the directory with a device's key, login and database, and the track
 to restart them. In the rest of this module, a *session* is the token that a login returns.
 
 An *access key* is a group's credential for unattended devices. It acts as a pseudo-user (`is_key_user`), and
-its text takes the place of the password. `PendingWrites.once` makes a write idempotent across crashes.
+its text takes the place of the password. `PendingWrites.run_once` makes a write idempotent across crashes.
 """
 
 from __future__ import annotations
@@ -24,12 +24,17 @@ from cluster.api.invite_links import LinkError, parse_access_key
 from cluster.api.types import KeySessionBody, KeySessionResponse, SessionResponse, StatusResponse
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
-from peer.errors import is_unanswered, not_signed_in, translate_tracker_error, translated_errors
+from peer.errors import (
+    is_unreachable_or_unknown,
+    not_signed_in_error,
+    translate_tracker_error,
+    translated_errors,
+)
 from peer.home.home import (
     Home,
     HomeCluster,
+    check_home_account_type,
     check_home_owner,
-    check_kind_of_home,
     discovered_trackers,
     home_cluster,
 )
@@ -70,11 +75,11 @@ async def sign_in_with_key(
         raise usage_error(error.message, error.hint, code="bad-key") from None
     body = KeySessionBody(
         secret=parsed.secret,
-        peer_id=certificates.peer_id_of_key(peer_key.public_key()),
-        csr_pem=certificates.peer_request(peer_key),
+        peer_id=certificates.peer_id_from_key(peer_key.public_key()),
+        csr_pem=certificates.make_peer_csr(peer_key),
         name=device_name(),
     )
-    return await trackers.within(KEY_SIGN_IN_SECONDS_MAX).login_with_key(parsed.subject, body)
+    return await trackers.with_timeout(KEY_SIGN_IN_SECONDS_MAX).login_with_key(parsed.subject, body)
 
 
 class AccountSession:
@@ -94,7 +99,7 @@ class AccountSession:
         self._pending_writes = PendingWrites(self.database)
 
     def tracker_client(self) -> TrackerClient:
-        """Return the shared tracker client, which has no session. Derive one with `as_session`."""
+        """Return the shared tracker client, which has no session. Derive one with `with_session`."""
         if self._client is None:
             with translated_errors():
                 self._client = TrackerClient(
@@ -106,7 +111,7 @@ class AccountSession:
                 )
             if self.identity.sign_in is not None and is_key_user(self.identity.sign_in.user):
                 # Try the trackers in random order, because all devices of a fleet have the same list.
-                self._client.spread()
+                self._client.shuffle_trackers()
         return self._client
 
     async def _save_trackers(self, trackers: list[str], status: StatusResponse) -> None:
@@ -127,16 +132,16 @@ class AccountSession:
 
     def _require_sign_in(self) -> SignIn:
         if self.identity.sign_in is None:
-            raise not_signed_in()
+            raise not_signed_in_error()
         return self.identity.sign_in
 
     async def register(self, user: str, password: str, invite: str = "") -> LoginResult:
         """Create an account, without logging in. `invite` is needed if registration is invite-only."""
         check_home_owner(self._home.folder, self._settings.trackers, user)
         with translated_errors():
-            await self._pending_writes.once(
+            await self._pending_writes.run_once(
                 f"register/{user}",
-                lambda key: self.tracker_client().with_key(key).register(user, password, invite),
+                lambda key: self.tracker_client().with_idempotency_key(key).register(user, password, invite),
             )
         return LoginResult(user=user, peer_id=self.identity.peer_id)
 
@@ -147,7 +152,7 @@ class AccountSession:
         placeholder, so only the response has the actual user name.
         """
         # A person and an access key must not share a home.
-        await asyncio.to_thread(check_kind_of_home, self._home.folder, user)
+        await asyncio.to_thread(check_home_account_type, self._home.folder, user)
         with translated_errors():
             answer = await (
                 self._sign_in_with_key(password) if is_key_user(user) else self._sign_in(user, password)
@@ -162,7 +167,7 @@ class AccountSession:
 
     async def _sign_in_with_key(self, key: str) -> SessionResponse:
         # Spread the load, because all devices of a fleet have the same tracker list.
-        self.tracker_client().spread()
+        self.tracker_client().shuffle_trackers()
         answer = await sign_in_with_key(self.tracker_client(), key, self.identity.key)
         await self.identity.set_certificate(answer.certificate_pem)
         return answer
@@ -170,7 +175,7 @@ class AccountSession:
     async def _sign_in(self, user: str, password: str) -> SessionResponse:
         """Get a new session, and bind this peer to it. Raises TrackerError."""
         answer = await self.tracker_client().login(user, password)
-        trackers = self.tracker_client().as_session(answer.session)
+        trackers = self.tracker_client().with_session(answer.session)
         peer = await trackers.put_peer(
             self.identity.peer_id, self.identity.certificate_request(), device_name()
         )
@@ -182,7 +187,7 @@ class AccountSession:
         trackers = self.tracker_client()
         cluster = HomeCluster(user=user, trackers=tuple(trackers.trackers))
         with contextlib.suppress(TrackerError):  # On failure, `_save_trackers` adds the other trackers later.
-            status = await trackers.within(STATUS_SECONDS_MAX).status()
+            status = await trackers.with_timeout(STATUS_SECONDS_MAX).status()
             cluster = _cluster_of(user, trackers.trackers, status)
         await asyncio.to_thread(cluster.save, self._home.folder)
 
@@ -201,9 +206,9 @@ class AccountSession:
             await self._set_sign_in(None)
             return 0
         try:
-            trackers = self.tracker_client().as_session(sign_in.session)
-            done = await self._pending_writes.once(
-                f"{sign_in.user}/logout", lambda key: trackers.with_key(key).logout()
+            trackers = self.tracker_client().with_session(sign_in.session)
+            done = await self._pending_writes.run_once(
+                f"{sign_in.user}/logout", lambda key: trackers.with_idempotency_key(key).logout()
             )
             revision = done.revision
         except TrackerError as error:
@@ -219,10 +224,10 @@ class AccountSession:
         """
         sign_in = self._require_sign_in()
         try:
-            trackers = self.tracker_client().within(WHOAMI_SECONDS_MAX)
-            user = (await trackers.as_session(sign_in.session).whoami()).user
+            trackers = self.tracker_client().with_timeout(WHOAMI_SECONDS_MAX)
+            user = (await trackers.with_session(sign_in.session).whoami()).user
         except TrackerError as error:
-            if not is_unanswered(error):
+            if not is_unreachable_or_unknown(error):
                 raise translate_tracker_error(error) from error
             user = sign_in.user
         return LoginResult(user=user, peer_id=self.identity.peer_id)
@@ -231,10 +236,10 @@ class AccountSession:
         """Change the password, log in with the new one, and return the cluster's revision of the change."""
         sign_in = self._require_sign_in()
         with translated_errors():
-            trackers = self.tracker_client().as_session(sign_in.session)
-            done = await self._pending_writes.once(
+            trackers = self.tracker_client().with_session(sign_in.session)
+            done = await self._pending_writes.run_once(
                 f"{sign_in.user}/passwd",
-                lambda key: trackers.with_key(key).change_password(password, new_password),
+                lambda key: trackers.with_idempotency_key(key).change_password(password, new_password),
             )
             # A password change revokes all sessions, including this one.
             answer = await self._sign_in(sign_in.user, new_password)

@@ -36,8 +36,8 @@ from peer.download.drivers import Drivers
 from peer.download.manifest_fetches import ManifestFetches
 from peer.download.peer_discovery import PeerDiscovery
 from peer.download.readings import Readings
-from peer.errors import not_signed_in, sentence
-from peer.home.home import Home, owner_of_records
+from peer.errors import as_sentence, not_signed_in_error
+from peer.home.home import Home, record_owner_name
 from peer.home.identity import Identity
 from peer.home.records import GroupKey, ShareKey
 from peer.home.state_db import StateDatabase
@@ -60,13 +60,13 @@ from peer.swarm.cluster_clock import ClusterClock
 from peer.swarm.connections import SwarmConnections
 from peer.swarm.swarm import Swarms
 from peer.sync.copies import WorkingCopies
+from peer.sync.exec_hooks.hooks import Hooks
 from peer.sync.folders import Folders
 from peer.sync.gets import Gets
-from peer.sync.hooks import Hooks
 from peer.sync.reconciler import Reconciler
-from peer.sync.rollout import Rollout
 from peer.sync.scanner import Scanner
 from peer.sync.shares import Shares
+from peer.sync.status.rollout import Rollout
 from peer.sync.watcher import Watcher
 from peer.tracker.agent import TrackerAgent
 from peer.tracker.local_addresses import LocalAddresses
@@ -94,14 +94,14 @@ class Engine:
         client: Trackers,
     ) -> None:
         if identity.sign_in is None:
-            raise not_signed_in()
+            raise not_signed_in_error()
         self.settings = settings
         self.timings = settings.timings
         self.home = home
         self.database = database
         self.identity = identity
         self.signed_in_as = identity.sign_in.user
-        self.records_owner = owner_of_records(self.signed_in_as)
+        self.records_owner = record_owner_name(self.signed_in_as)
         self.peer_id = identity.peer_id
         self.client = client
         self.swarms = Swarms()
@@ -144,7 +144,7 @@ class Engine:
             home,
             Index(database),
             self.copies.records,
-            lambda copy_id, path: soon(self.scanner.suspect, copy_id, path),
+            lambda copy_id, path: soon(self.scanner.mark_suspect, copy_id, path),
         )
         self.trash = Trash(self.store, lambda rows: soon(self._trash_deleted, rows))
         self.readings: Readings = Readings(self)
@@ -160,7 +160,7 @@ class Engine:
             store=self.store,
             compress=settings.compress,
             manifest_file=home.manifest_file,
-            on_lack=self.offers.lacks,
+            on_lack=self.offers.recheck_pieces,
             connect=self.connections.accept,
         )
         self.public_links = PublicLinks(self, settings.public_links)
@@ -205,8 +205,8 @@ class Engine:
         self.run_in_background(self.scanner.run(self.folders.scan_top_levels))
         self.run_in_background(Watcher(self, self.folders).run())
         self.run_in_background(self.cleaner.run())
-        self.run_in_background(self.readings.keep_tidying())
-        self.run_in_background(self.public_links.keep_confirming())
+        self.run_in_background(self.readings.run_cleanup())
+        self.run_in_background(self.public_links.run_revalidation())
         await self.agent.start()
         self.reconciler.start()
         if resume:
@@ -219,7 +219,7 @@ class Engine:
             self.reconciler.resume()
             self.run_in_background(self.rollout.run())
             self.replicas.start()
-            self.run_in_background(self.public_link_server.keep_open())
+            self.run_in_background(self.public_link_server.run())
 
     async def _find_addresses(self, host: str, port: int) -> None:
         """Give the announcer the addresses at which other peers can reach this peer."""
@@ -227,13 +227,15 @@ class Engine:
         if self.settings.advertise:
             announcer.own_addresses = list(self.settings.advertise)
         else:
-            await announcer.follow_addresses(LocalAddresses(scheme, host, port, lambda: self.client.trackers))
+            await announcer.use_local_addresses(
+                LocalAddresses(scheme, host, port, lambda: self.client.trackers)
+            )
         if self.settings.map_port:
             self.port_mapping = PortMapping(
                 port, lambda address: announcer.set_mapped_address(address and f"{scheme}://{address}")
             )
             await self.port_mapping.renew()
-            self.run_in_background(self.port_mapping.keep_renewing())
+            self.run_in_background(self.port_mapping.run())
 
     async def _certify(self) -> None:
         """Get the first certificate of this peer from the trackers. Raises TrimaranError."""
@@ -241,7 +243,7 @@ class Engine:
             await self.agent.credentials.certify()
         except TrackerError as error:
             raise UnavailableError(
-                f"This device has no certificate, and the trackers did not issue one: {sentence(error.message)}",
+                f"This device has no certificate, and the trackers did not issue one: {as_sentence(error.message)}",
                 code=error.code,
                 hint=error.hint or f"Check the trackers: {command_line('cluster status')}",
             ) from error
@@ -352,7 +354,7 @@ class Engine:
         self.readings.permissions_changed()
         self.server.recheck()
         self.connections.close_unauthorized()
-        self.public_links.check()
+        self.public_links.delete_invalid()
 
     def session_ended(self) -> None:
         self.permissions_changed()

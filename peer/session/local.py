@@ -5,8 +5,8 @@ read the state database while the engine is stopped.
 
 A *home* is the directory with a device's keys, settings and database, and the *engine* is the set of
 components that transfer files for the logged-in user. A `LocalSession` is a home while it is locked and open.
-It outlives logins, and is not the session token in `SignIn`. In the status queries, `ps` lists transfers,
-`followed` synced folders, and `kept` replicas.
+It outlives logins, and is not the session token in `SignIn`. In the status queries, `list_transfers` lists transfers,
+`followed` synced folders, and `replica_reports` replicas.
 """
 
 from __future__ import annotations
@@ -19,16 +19,16 @@ from msgspec.structs import asdict, replace
 from cluster.api.types import AnnounceResponse
 from cluster.client.address_updates import TRACKERS_PATH
 from cluster.client.client import TrackerClient
-from peer.errors import not_signed_in
+from peer.errors import not_signed_in_error
 from peer.home.account import Account
-from peer.home.home import Home, owner_of_records
+from peer.home.home import Home, record_owner_name
 from peer.home.identity import Identity, SignIn, adopt_next_identity
 from peer.public_links.links import saved_public_links
 from peer.replica.replicas import saved_replica_reports
 from peer.session.accounts import AccountSession
 from peer.session.engine import Engine
 from peer.settings import PeerSettings
-from peer.sync import reports
+from peer.sync.status import reports
 from peer.tracker.saved_permissions import clear_saved_permissions
 from peer.tracker.tracker_search import TrackerSearch
 from peer.tracker.trackers import Trackers
@@ -139,7 +139,7 @@ class LocalSession(AccountSession):
         was_running = self.engine is not None or self.is_serving
         self.events.access_ended()
         if self.engine is not None and sign_in is None:
-            await self.engine.readings.stop(not_signed_in())
+            await self.engine.readings.stop(not_signed_in_error())
         async with self._engine_lock:
             await self._stop_engine()
         await super()._set_sign_in(sign_in)
@@ -190,7 +190,7 @@ class LocalSession(AccountSession):
     def _trackers_for_engine(self) -> Trackers:
         """Return a tracker client for the logged-in user. Raises `TrimaranError` if no user is logged in."""
         session = self._require_sign_in().session
-        self._user_client = self.tracker_client().as_session(session)
+        self._user_client = self.tracker_client().with_session(session)
         return self._user_client
 
     def _search_for_trackers(self, engine: Engine) -> None:
@@ -200,9 +200,9 @@ class LocalSession(AccountSession):
         search = TrackerSearch(
             self._user_client, engine.agent, self.identity, self._home.folder, self._settings.ca
         )
-        engine.server.routes_without_token["GET", TRACKERS_PATH] = search.show
+        engine.server.routes_without_token["GET", TRACKERS_PATH] = search.handle_get
         engine.server.routes_without_token["PUT", TRACKERS_PATH] = search.receive_addresses
-        engine.run_in_background(search.keep_asking())
+        engine.run_in_background(search.run())
 
     async def account(self) -> Account:
         """Return the logged-in account with the engine's client, starting the engine if necessary. Raises
@@ -214,7 +214,7 @@ class LocalSession(AccountSession):
 
     # --- status, also while the engine is stopped -------------------------------------------------
 
-    async def ps(self) -> list[Transfer]:
+    async def list_transfers(self) -> list[Transfer]:
         if (engine := self.engine) is not None:
             return reports.transfer_rows(engine, engine.serving_report())
         return await asyncio.to_thread(reports.saved_transfer_rows, self.database)
@@ -240,10 +240,10 @@ class LocalSession(AccountSession):
     async def synced_folders(self) -> list[SyncFolder]:
         if (engine := self.engine) is not None:
             return [await reports.folder_report(engine, folder) for folder in engine.folders.all()]
-        user = owner_of_records(self._require_sign_in().user)
+        user = record_owner_name(self._require_sign_in().user)
         return await asyncio.to_thread(reports.saved_folder_reports, self.database, user)
 
-    async def kept(self) -> list[LocalReplica]:
+    async def replica_reports(self) -> list[LocalReplica]:
         if self.engine is not None:
             return await self.engine.replicas.reports()
         return await asyncio.to_thread(saved_replica_reports, self.database, self._require_sign_in().user)
@@ -270,7 +270,8 @@ class LocalSession(AccountSession):
                 for live in engine.copies
             )
             or any(
-                download.driver and download.driver.waiting is None for download in engine.downloads.active
+                download.driver and download.driver.wait_reason is None
+                for download in engine.downloads.active
             )
             or any(True for _ in engine.public_links)
             or bool(engine.copies.folders)

@@ -24,7 +24,7 @@ from peer.home.identity import SignIn
 from peer.send_links.discovery import DiscoveryMethod
 from peer.send_links.keys import SendLinkKeys
 from peer.send_links.link import SendLink
-from peer.send_links.peer_search import user_of
+from peer.send_links.peer_search import token_user_name
 from peer.send_links.trackers import SendLinkTrackers
 from peer.session.engine import Engine
 from peer.session.local import LocalSession, SessionEvents
@@ -60,7 +60,7 @@ class LinkSession(LocalSession):
         write_durably(ca, keys.authority.pem.encode())
         super().__init__(replace(settings, ca=ca), home, events)
         # The engine requires a login. This one exists only in memory, and its session is never sent.
-        self.identity.sign_in = SignIn(user_of(self.identity.peer_id), session="")
+        self.identity.sign_in = SignIn(token_user_name(self.identity.peer_id), session="")
 
         def context() -> ssl.SSLContext:
             return certificates.mutual_context(

@@ -30,7 +30,7 @@ class Cleaner:
         """Clean up periodically until cancelled."""
         await asyncio.sleep(self._context.timings.rescan_seconds / 2)
         while True:
-            await self.clean(self._context.agent.clock.trackers_seconds())
+            await self.clean(self._context.agent.clock.tracker_time_seconds())
             await asyncio.sleep(CLEAN_SECONDS)
 
     async def note_fetched_lists(self, size_bytes: int) -> None:

@@ -22,7 +22,7 @@ from msgspec import Struct
 from cluster.api import types as t
 from cluster.api.tasks import cancel_and_wait, wait_for_event
 from cluster.client.errors import TrackerError
-from peer.chunks import SMALL_BYTES_MAX, ChunkList, hash_of_list, list_bytes_max
+from peer.chunks import SMALL_BYTES_MAX, ChunkList, hash_chunk_list, list_bytes_max
 from peer.errors import banned_error, is_rejection, translate_tracker_error
 from peer.home.records import GroupKey
 from peer.manifest import MANIFEST_BYTES_MAX, Manifest, ManifestMismatchError
@@ -30,7 +30,7 @@ from peer.sharing.context import SharingContext
 from peer.strategy import head_start
 from peer.strategy.events import WaitReason
 from peer.swarm.client import Endpoint, FetchError, Request, Response
-from peer.swarm.connection_errors import rejection
+from peer.swarm.connection_errors import describe_rejection
 from peer.swarm.messages import LISTS_MAX, ListsBody, swarm_path
 from peer.swarm.pieces import LISTS_BYTES
 from peer.tracker.trackers import Trackers
@@ -93,7 +93,7 @@ class Responders(Struct):
 def quick_client(context: SharingContext) -> Trackers:
     """Return the tracker client, with a short timeout while the trackers are considered unreachable."""
     return (
-        context.client.within(UNREACHABLE_SECONDS_MAX)
+        context.client.with_timeout(UNREACHABLE_SECONDS_MAX)
         if context.agent.trackers_unreachable
         else context.client
     )
@@ -121,7 +121,7 @@ class Fetcher:
         context, group, manifest_id = self._context, self._asked.group, self._asked.manifest_id
         # The home stores the manifests of all groups, so a saved manifest counts only if it came from this group.
         key = group, manifest_id
-        is_known = context.offers.knows(key) or key in context.store.fetched
+        is_known = context.offers.is_offered(key) or key in context.store.fetched
         load = context.store.touch_manifest if saves else context.store.manifest
         manifest = await asyncio.to_thread(load, manifest_id) if is_known else None
 
@@ -141,7 +141,9 @@ class Fetcher:
             context.store.fetched.append(key)
         return manifest
 
-    async def lists(self, manifest: Manifest, numbers: Sequence[int], *, is_pinned: bool = False) -> None:
+    async def chunk_lists(
+        self, manifest: Manifest, numbers: Sequence[int], *, is_pinned: bool = False
+    ) -> None:
         """Fetch the missing chunk lists of the files at the indexes `numbers`, and save them in the index.
 
         `is_pinned` means that the caller has put them in `Store.pinned_lists`. Raises `ChunkListError` for an invalid
@@ -153,7 +155,7 @@ class Fetcher:
             for number in numbers
             if manifest.files[number].size_bytes > SMALL_BYTES_MAX
         }
-        listed = await asyncio.to_thread(index.listed, group, large) if large else set()
+        listed = await asyncio.to_thread(index.hashes_with_chunk_lists, group, large) if large else set()
         left = [number for file_hash, number in large.items() if file_hash not in listed]
         while left:
             batch = left[:LISTS_MAX]
@@ -166,13 +168,13 @@ class Fetcher:
                 return {
                     number: ChunkList.decode(encoded, manifest.files[number].size_bytes)
                     for number, encoded in answers
-                    if hash_of_list(encoded) == manifest.files[number].file_hash
+                    if hash_chunk_list(encoded) == manifest.files[number].file_hash
                 } or None
 
             longest = max(list_bytes_max(manifest.files[number].size_bytes) for number in batch)
             body = msgspec.msgpack.encode(ListsBody(batch))
             found = await self._from_any_peer("lists", body, LISTS_BYTES + longest + 8 * LISTS_MAX, decode)
-            await asyncio.to_thread(index.put_lists, group, found.values(), is_pinned=is_pinned)
+            await asyncio.to_thread(index.put_chunk_lists, group, found.values(), is_pinned=is_pinned)
             await self._context.cleaner.note_fetched_lists(
                 sum(len(chunks.encoded) for chunks in found.values())
             )
@@ -208,7 +210,7 @@ class Fetcher:
             if answer.status == 429 and patience_seconds is not None:
                 patience_seconds = max(patience_seconds, BUSY_SECONDS)
             if answer.status != 200:
-                failures[peer.user] = rejection(answer.status)
+                failures[peer.user] = describe_rejection(answer.status)
                 return None
             self.answered.peer_ids.add(peer.peer_id)
             failures[peer.user] = "invalid response"

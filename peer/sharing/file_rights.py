@@ -20,7 +20,7 @@ from trimaran.reports import SharedFile
 ASK_SECONDS_MAX: Final = 5.0
 
 
-class FileRights(Struct, frozen=True):
+class FilePermissions(Struct, frozen=True):
     """The permissions of one user in one group. `role` and the group's setting `editors` are None if unknown."""
 
     user: str
@@ -28,8 +28,8 @@ class FileRights(Struct, frozen=True):
     editors: t.EDITORS | None = None
 
     @classmethod
-    async def ask(cls, trackers: Trackers, group: str, user: str) -> FileRights:
-        quick = trackers.within(ASK_SECONDS_MAX)
+    async def fetch(cls, trackers: Trackers, group: str, user: str) -> FilePermissions:
+        quick = trackers.with_timeout(ASK_SECONDS_MAX)
         try:
             return cls(
                 user,
@@ -50,7 +50,7 @@ class FileRights(Struct, frozen=True):
         is_open = self.editors != "sharers" or file.editors == "all" or is_key_user(self.user)
         return self.role != "reader" and (is_open or self.may_manage(file))
 
-    def name_taken(self, file: t.FileView, outcome: str) -> TrimaranError:
+    def name_taken_error(self, file: t.FileView, outcome: str) -> TrimaranError:
         """Return the error for other content under the name of this file, with advice that can work."""
         if self.may_replace(file):
             return ConflictError(

@@ -18,7 +18,7 @@ from peer.home.state_db import StateDatabase
 from peer.swarm.swarm import SwarmKey
 
 
-class HeldState(StrEnum):
+class OfferState(StrEnum):
     """What the trackers last said about a held manifest. A withdrawn or pruned manifest has no row at all."""
 
     LISTED = "listed"
@@ -26,7 +26,7 @@ class HeldState(StrEnum):
     ORPHANED = "orphaned"  # The trackers lost it when they were restored from a snapshot.
 
 
-class HeldManifest(Struct, kw_only=True, eq=False):
+class OfferedManifest(Struct, kw_only=True, eq=False):
     """One manifest of one share."""
 
     group: GroupKey
@@ -39,7 +39,7 @@ class HeldManifest(Struct, kw_only=True, eq=False):
     file_count: int
     changed_at: float  # The Unix time at which the manifest was received, or `state` last changed.
     have: bytes  # The bitfield of the pieces of which this device has any data.
-    state: HeldState = HeldState.LISTED
+    state: OfferState = OfferState.LISTED
     is_whole: bool = False  # This device has every file, unmodified.
 
     @property
@@ -59,17 +59,20 @@ class HeldManifest(Struct, kw_only=True, eq=False):
         return self.group, self.manifest_id
 
 
-def load_held(database: StateDatabase, user: str) -> list[HeldManifest]:
+def load_offered(database: StateDatabase, user: str) -> list[OfferedManifest]:
     rows = database.read("SELECT body FROM held WHERE user=?", (user,))
-    return [msgspec.msgpack.decode(body, type=HeldManifest) for (body,) in rows]
+    return [msgspec.msgpack.decode(body, type=OfferedManifest) for (body,) in rows]
 
 
-def save_held(
-    database: StateDatabase, user: str, saved: Iterable[HeldManifest], deleted: Iterable[HeldManifest] = ()
+def save_offered(
+    database: StateDatabase,
+    user: str,
+    saved: Iterable[OfferedManifest],
+    deleted: Iterable[OfferedManifest] = (),
 ) -> None:
     """Delete and save rows in one transaction. Raises OSError if the disk is full."""
 
-    def key(held: HeldManifest) -> tuple[str, str, int, str]:
+    def key(held: OfferedManifest) -> tuple[str, str, int, str]:
         return user, str(held.group), held.share_id, held.manifest_id
 
     with database.transaction() as sql:
@@ -83,6 +86,6 @@ def save_held(
         )
 
 
-def held_manifest_ids(database: StateDatabase) -> set[str]:
+def offered_manifest_ids(database: StateDatabase) -> set[str]:
     """Return the ids of the manifests that any user of the home holds."""
     return {manifest_id for (manifest_id,) in database.read("SELECT manifest_id FROM held", ())}

@@ -20,9 +20,9 @@ from typing import Any, Final
 
 from aiohttp import web
 
-from cluster.api.certificates import peer_id_of
+from cluster.api.certificates import remote_peer_id
 from cluster.api.network.abort import abort
-from cluster.api.network.acceptor import Acceptor, ConnectionSlots, accept_with_tls, network_of
+from cluster.api.network.acceptor import Acceptor, ConnectionSlots, accept_with_tls, client_network
 from cluster.api.network.server_log import server_log
 
 log = logging.getLogger("trimaran.peer.listener")
@@ -39,7 +39,7 @@ DESCRIPTORS: Final = 4 * CONNECTIONS_MAX
 
 
 class LimitedServer(web.Server):
-    """An aiohttp server with connection limits. Call `prove` for each request with a valid token. For the event loop
+    """An aiohttp server with connection limits. Call `mark_authenticated` for each request with a valid token. For the event loop
     only.
     """
 
@@ -107,10 +107,10 @@ class LimitedServer(web.Server):
         """Give a new connection an unauthenticated slot. aiohttp calls this after the handshake."""
         super().connection_made(handler, transport)
         if self._tls is not None:
-            self._peer_ids[handler] = peer_id_of(transport.get_extra_info("ssl_object")) or ""
+            self._peer_ids[handler] = remote_peer_id(transport.get_extra_info("ssl_object")) or ""
         address, *_ = transport.get_extra_info("peername") or ("",)
         address = self._relayed.get(handler, address)
-        _close(self._unauthenticated.take(handler, network_of(str(address))))
+        _close(self._unauthenticated.take(handler, client_network(str(address))))
         self._deadlines[handler] = asyncio.get_running_loop().call_later(
             UNAUTHENTICATED_SECONDS_MAX, _close, handler
         )
@@ -123,11 +123,11 @@ class LimitedServer(web.Server):
         self._unauthenticated.release(handler)
         self._users.release(handler)
 
-    def peer_id_of(self, connection: web.RequestHandler) -> str | None:
+    def remote_peer_id(self, connection: web.RequestHandler) -> str | None:
         """Return the remote peer's id, "" if its certificate is not a peer certificate, or None without TLS."""
         return self._peer_ids.get(connection, "") if self._tls is not None else None
 
-    def prove(self, connection: web.RequestHandler, user: str, *, is_link: bool = False) -> None:
+    def mark_authenticated(self, connection: web.RequestHandler, user: str, *, is_link: bool = False) -> None:
         """Move a connection to the authenticated pool, or refresh its age there. `is_link` marks a swarm connection."""
         if self._unauthenticated.release(connection) or self._users.release(connection):
             self._end_deadline(connection)

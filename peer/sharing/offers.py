@@ -6,7 +6,7 @@ those pieces up in the index. `_sync_swarm` then makes the swarm and the announc
 other class adds or removes a swarm.
 
 When a held version leaves its share's history, serving stops at once. In the background, the files that only this
-version had are marked `UNLISTED` in the index, so that they are neither served nor reused for another version. A
+version had are marked `WITHDRAWN` in the index, so that they are neither served nor reused for another version. A
 member who publishes the same manifest again therefore gets nothing back.
 """
 
@@ -23,18 +23,18 @@ from cluster.api import types as t
 from cluster.api.tasks import finish_in_thread
 from cluster.client.errors import TrackerError
 from peer.bitfield import PieceSet, from_wire, full_mask, to_wire, without
-from peer.errors import is_unanswered, translate_tracker_error
+from peer.errors import is_unreachable_or_unknown, translate_tracker_error
 from peer.home.records import GroupKey, ShareKey
 from peer.manifest import Manifest
 from peer.sharing.context import SharingContext
 from peer.sharing.held import (
-    HeldManifest,
-    HeldState,
-    held_manifest_ids,
-    load_held,
-    save_held,
+    OfferedManifest,
+    OfferState,
+    load_offered,
+    offered_manifest_ids,
+    save_offered,
 )
-from peer.storage.index import Listing
+from peer.storage.index import ContentScope
 from peer.swarm.swarm import Swarm, SwarmKey
 from peer.tracker.group_view import GroupView
 from state_machine import limits
@@ -48,7 +48,7 @@ MEASURE_PAUSE_FACTOR: Final = 20  # The pause is at least this many times as lon
 LACK_SECONDS: Final = 10.0  # The shortest interval between measurements that a missing chunk triggers.
 EXPIRY_SECONDS: Final = 3600.0  # The interval between searches for rows that are no longer needed.
 # Without a working copy, how long the row of a deleted share stays, and how long a row without pieces stays.
-UNLISTED_KEPT_SECONDS: Final = limits.REMOVED_KEPT_MS / 1000
+UNLISTED_KEPT_SECONDS: Final = limits.REMOVED_RETENTION_MS / 1000
 EMPTY_KEPT_SECONDS: Final = 86_400.0
 
 
@@ -60,8 +60,10 @@ class Offers:
         self._views = context.agent.views
         # Takes a group, a share id and a manifest id. Whether this device's replica stores the whole version.
         self.is_replicated: Callable[[GroupKey, int, str], bool] = lambda group, share_id, manifest_id: False
-        self._held: dict[GroupKey, dict[int, dict[str, HeldManifest]]] = {}  # By share id and manifest id.
-        self._by_swarm: dict[SwarmKey, list[HeldManifest]] = {}  # Several shares can have the same manifest.
+        self._held: dict[GroupKey, dict[int, dict[str, OfferedManifest]]] = {}  # By share id and manifest id.
+        self._by_swarm: dict[
+            SwarmKey, list[OfferedManifest]
+        ] = {}  # Several shares can have the same manifest.
         self._rejections: dict[ShareKey, str] = {}  # Why the trackers have dropped an announcement.
         self._fetching: set[SwarmKey] = set()
         self._lacking: set[SwarmKey] = set()
@@ -73,7 +75,7 @@ class Offers:
     async def load(self) -> None:
         """Offer what was offered when the daemon last ran. Call this before the tracker agent starts."""
         context = self._context
-        for held in await asyncio.to_thread(load_held, context.database, context.records_owner):
+        for held in await asyncio.to_thread(load_offered, context.database, context.records_owner):
             self._add(held)
         for key in list(self._by_swarm):
             self._sync_swarm(key)
@@ -82,7 +84,7 @@ class Offers:
 
     # --- queries --------------------------------------------------------------------------------
 
-    def held(self, group: GroupKey, share_id: int) -> list[t.FileView]:
+    def offered_versions(self, group: GroupKey, share_id: int) -> list[t.FileView]:
         """Return the held versions of a share, oldest first.
 
         They include the versions of a deleted share and those that the trackers lost in a restore, but no withdrawn
@@ -91,12 +93,12 @@ class Offers:
         versions = (version for held in self._of_share(group, share_id) for version in held.versions)
         return sorted(versions, key=lambda version: version.version_id)
 
-    def knows(self, key: SwarmKey) -> bool:
+    def is_offered(self, key: SwarmKey) -> bool:
         """Return whether a manifest is held, and its group still lists it."""
         return bool(self._listed(key))
 
-    def names(self, key: SwarmKey) -> set[str]:
-        """Return the names of the shares for which `knows` is true."""
+    def share_names(self, key: SwarmKey) -> set[str]:
+        """Return the names of the shares for which `is_offered` is true."""
         return {self._share_key(held).name for held in self._listed(key)}
 
     def is_whole(self, key: SwarmKey) -> bool:
@@ -104,18 +106,18 @@ class Offers:
         swarm = self._context.swarms.get(key)
         return swarm is not None and bool(swarm.names) and swarm.is_whole
 
-    def rejection(self, key: ShareKey) -> str:
+    def rejection_reason(self, key: ShareKey) -> str:
         """Return why the trackers have dropped the announcement of a version, or "" if they have not."""
         return self._rejections.get(key, "")
 
     def needed_manifests(self) -> set[str]:
         """Return the ids of the manifests that must stay in the home. May be called from any thread."""
-        return held_manifest_ids(self._context.database)
+        return offered_manifest_ids(self._context.database)
 
-    async def settled(self, group: GroupKey) -> None:
+    async def wait_for_withdrawals(self, group: GroupKey) -> None:
         """Wait until the withdrawals that this peer has missed are applied, or no tracker responds."""
         self._context.agent.join_group(group.name)
-        await self._context.authorizer.wait_while_held(group.name)
+        await self._context.authorizer.wait_until_unblocked(group.name)
         await self._wait_for_writes(group)
 
     async def flush(self) -> None:
@@ -123,20 +125,20 @@ class Offers:
         try:
             await self._context.agent.announcer.flush()
         except TrackerError as error:
-            if not is_unanswered(error):
+            if not is_unreachable_or_unknown(error):
                 raise translate_tracker_error(error) from error
             log.warning("not announced yet, because no tracker is reachable: %s", error.message)
 
     # --- local changes --------------------------------------------------------------------------
 
-    async def hold(self, group: GroupKey, version: t.FileView, manifest: Manifest) -> None:
+    async def offer(self, group: GroupKey, version: t.FileView, manifest: Manifest) -> None:
         """Record that a manifest came from its group or was published here, and offer the local pieces of it.
 
         The manifest must be saved in the home. Holding a version again measures it again. Raises OSError if the disk
         is full.
         """
         view, share_id = self._views.get(group), version.file_id
-        if self.knows((group, manifest.id)):
+        if self.is_offered((group, manifest.id)):
             # The earlier version with this manifest may have been withdrawn, and this one must not take its place.
             await self._views.wait_for_histories(group, [share_id])
         # A withdrawal that was seen earlier must not unlist what the caller lists after this call.
@@ -144,7 +146,7 @@ class Offers:
         held = self._held.get(group, {}).get(share_id, {}).get(manifest.id)
         era = view.era if view.is_listed else version.era
         if held is None:
-            held = HeldManifest(
+            held = OfferedManifest(
                 group=group,
                 versions=[version],
                 era=era,
@@ -155,9 +157,9 @@ class Offers:
             )
             self._add(held)
         elif not _have_common_version(held.versions, [version]):
-            listed = held.versions if held.state is HeldState.LISTED else []
+            listed = held.versions if held.state is OfferState.LISTED else []
             held.versions = sorted([*listed, version], key=lambda known: known.version_id)
-            held.state, held.era = HeldState.LISTED, era
+            held.state, held.era = OfferState.LISTED, era
         self._rejections.pop(self._share_key(held), None)
         self._compare_with_history(view, share_id)  # The version may have been withdrawn meanwhile.
         await self._measure(held, must_save=True)
@@ -169,7 +171,7 @@ class Offers:
         """
         budget = FILES_MEASURED_AT_ONCE
         for held in reversed(self._of_share(group, share_id)):
-            if held.state is not HeldState.LISTED:
+            if held.state is not OfferState.LISTED:
                 continue
             if budget <= 0 and not is_thorough:
                 self._measure_later(group, [share_id])
@@ -180,7 +182,7 @@ class Offers:
             except OSError as error:
                 log.warning("not saved: %s/%s: %s", group.name, held.newest.name, error.strerror)
 
-    async def release(self, group: GroupKey, share_id: int) -> None:
+    async def withdraw_share(self, group: GroupKey, share_id: int) -> None:
         """Stop holding a share whose last working copy is gone, except for the versions that the replica stores."""
         released = [
             held
@@ -194,7 +196,7 @@ class Offers:
         def write() -> None:
             with self._context.database.transaction():
                 # This peer would not notice any more that a version in the trash is withdrawn.
-                self._context.store.index.disown_trash(group, share_id)
+                self._context.store.index.mark_trash_local(group, share_id)
                 self._save([], released)
 
         self._write_later(group, share_id, write)
@@ -223,7 +225,7 @@ class Offers:
                 self._save_changes(group, share_id, deleted=dropped, unlisted=dropped)
         await self._wait_for_writes(group)
 
-    def lacks(self, swarm: Swarm) -> None:
+    def recheck_pieces(self, swarm: Swarm) -> None:
         """Measure a version again, because a chunk that a peer asked for was not found."""
 
         async def measure() -> None:
@@ -240,8 +242,8 @@ class Offers:
 
     def reject(self, key: ShareKey, reason: str) -> None:
         """Stop offering a version whose announcement the trackers have dropped, until its share changes."""
-        view = self._views.named(key.group)
-        if view is not None and key.name in self.names((view.key, key.manifest_id)):
+        view = self._views.by_name(key.group)
+        if view is not None and key.name in self.share_names((view.key, key.manifest_id)):
             self._rejections[key] = reason
             self._sync_swarm((view.key, key.manifest_id))
 
@@ -264,7 +266,7 @@ class Offers:
             await self._views.wait_for_histories(group)
             await self._wait_for_writes(group)
 
-        self._context.authorizer.hold_until(group.name, done)
+        self._context.authorizer.block_until(group.name, done)
         self._context.run_in_background(wait()).add_done_callback(lambda _: done.set())
 
     def _compare_with_history(self, view: GroupView, share_id: int) -> None:
@@ -277,7 +279,7 @@ class Offers:
             self._sync_swarm(held.swarm_key)
 
     def _update_rows(
-        self, view: GroupView, share_id: int, rows: Sequence[HeldManifest], history: Sequence[t.FileView]
+        self, view: GroupView, share_id: int, rows: Sequence[OfferedManifest], history: Sequence[t.FileView]
     ) -> None:
         by_manifest: dict[str, list[t.FileView]] = {}
         for version in history:
@@ -291,12 +293,12 @@ class Offers:
                 withdrawn.append(held)
                 continue
             if state is not held.state:
-                if state is HeldState.REMOVED:
+                if state is OfferState.REMOVED:
                     unlisted.append(held)
-                elif held.state is HeldState.REMOVED and state is HeldState.LISTED:
+                elif held.state is OfferState.REMOVED and state is OfferState.LISTED:
                     relisted.append(held)
                 held.state, held.changed_at = state, time.time()
-            if state is HeldState.LISTED and _have_common_version(held.versions, listed):
+            if state is OfferState.LISTED and _have_common_version(held.versions, listed):
                 held.versions, held.era = listed, view.era
             if (held.state, held.era, _labels(held.versions)) != before:
                 changed.append(held)
@@ -308,17 +310,17 @@ class Offers:
         self,
         group: GroupKey,
         share_id: int,
-        saved: Sequence[HeldManifest] = (),
-        deleted: Sequence[HeldManifest] = (),
-        unlisted: Sequence[HeldManifest] = (),
-        relisted: Sequence[HeldManifest] = (),
+        saved: Sequence[OfferedManifest] = (),
+        deleted: Sequence[OfferedManifest] = (),
+        unlisted: Sequence[OfferedManifest] = (),
+        relisted: Sequence[OfferedManifest] = (),
     ) -> None:
         """Save rows in the background, and in the same transaction mark the files of `unlisted` and `relisted`."""
         store = self._context.store
         remaining = [
-            held.manifest_id for held in self._of_share(group, share_id) if held.state is HeldState.LISTED
+            held.manifest_id for held in self._of_share(group, share_id) if held.state is OfferState.LISTED
         ]
-        # A version that is published here can prune another one before the publisher calls `hold`.
+        # A version that is published here can prune another one before the publisher calls `offer`.
         head = self._views.get(group).shares.get(share_id)
         if head is not None and self._is_own(head):
             remaining.append(head.manifest_id)
@@ -339,8 +341,8 @@ class Offers:
                     lost.difference_update(hashes_of(manifest_id))
             regained = {file_hash for held in relisted for file_hash in hashes_of(held.manifest_id)}
             with self._context.database.transaction():
-                store.index.set_listing(group, share_id, lost, Listing.UNLISTED)
-                store.index.set_listing(group, share_id, regained, Listing.LISTED)
+                store.index.set_scope(group, share_id, lost, ContentScope.WITHDRAWN)
+                store.index.set_scope(group, share_id, regained, ContentScope.GROUP)
                 self._save(saved, deleted)
 
         task = self._write_later(group, share_id, write)
@@ -349,15 +351,15 @@ class Offers:
 
     # --- rows -----------------------------------------------------------------------------------
 
-    def _of_share(self, group: GroupKey, share_id: int) -> list[HeldManifest]:
+    def _of_share(self, group: GroupKey, share_id: int) -> list[OfferedManifest]:
         """Return the rows of a share, oldest first."""
         rows = self._held.get(group, {}).get(share_id, {}).values()
         return sorted(rows, key=lambda held: held.newest.version_id)
 
-    def _listed(self, key: SwarmKey) -> list[HeldManifest]:
-        return [held for held in self._by_swarm.get(key, ()) if held.state is HeldState.LISTED]
+    def _listed(self, key: SwarmKey) -> list[OfferedManifest]:
+        return [held for held in self._by_swarm.get(key, ()) if held.state is OfferState.LISTED]
 
-    def _share_key(self, held: HeldManifest) -> ShareKey:
+    def _share_key(self, held: OfferedManifest) -> ShareKey:
         view = self._views.get(held.group)
         head = view.shares.get(held.share_id) if view.is_listed else None
         return ShareKey(held.group.name, (head or held.newest).name, held.manifest_id)
@@ -365,22 +367,22 @@ class Offers:
     def _is_own(self, version: t.FileView) -> bool:
         return version.shared_by == self._context.signed_in_as
 
-    def _is_replicated(self, held: HeldManifest) -> bool:
+    def _is_replicated(self, held: OfferedManifest) -> bool:
         return self.is_replicated(held.group, held.share_id, held.manifest_id)
 
-    def _is_in_use(self, held: HeldManifest) -> bool:
+    def _is_in_use(self, held: OfferedManifest) -> bool:
         return self._is_replicated(held) or held.swarm_key in self._fetching
 
-    def _is_current(self, held: HeldManifest) -> bool:
+    def _is_current(self, held: OfferedManifest) -> bool:
         return held in self._by_swarm.get(held.swarm_key, ())
 
-    def _add(self, held: HeldManifest) -> None:
+    def _add(self, held: OfferedManifest) -> None:
         self._held.setdefault(held.group, {}).setdefault(held.share_id, {})[held.manifest_id] = held
         self._by_swarm.setdefault(held.swarm_key, []).append(held)
         self._views.track(held.group, held.share_id)
         self._context.agent.join_group(held.group.name)
 
-    def _remove(self, rows: Iterable[HeldManifest]) -> None:
+    def _remove(self, rows: Iterable[OfferedManifest]) -> None:
         """Stop offering versions and forget their rows. The caller deletes the rows from the table."""
         for held in rows:
             shares = self._held[held.group]
@@ -393,11 +395,11 @@ class Offers:
             self._rejections.pop(self._share_key(held), None)
             self._sync_swarm(held.swarm_key)
 
-    def _save(self, saved: Iterable[HeldManifest], deleted: Iterable[HeldManifest] = ()) -> None:
+    def _save(self, saved: Iterable[OfferedManifest], deleted: Iterable[OfferedManifest] = ()) -> None:
         """Write rows to the table. Blocks. A row that was removed meanwhile is not written."""
         context = self._context
         with context.database.transaction():
-            save_held(context.database, context.records_owner, filter(self._is_current, saved), deleted)
+            save_offered(context.database, context.records_owner, filter(self._is_current, saved), deleted)
 
     def _write_later(self, group: GroupKey, share_id: int, write: Callable[[], None]) -> asyncio.Task[None]:
         """Run a blocking write after the earlier writes of the share. A full disk is only logged.
@@ -432,7 +434,7 @@ class Offers:
                 for rows in self._by_swarm.values()
                 for held in rows
                 if _has_expired(held) and held.swarm_key not in bases
-                if held.state is HeldState.LISTED or (held.group, held.share_id) not in shares
+                if held.state is OfferState.LISTED or (held.group, held.share_id) not in shares
             ]
             for held in expired:
                 if not self._is_in_use(held):
@@ -442,13 +444,13 @@ class Offers:
 
     # --- measuring ------------------------------------------------------------------------------
 
-    async def _measure(self, held: HeldManifest, *, must_save: bool = False) -> None:
+    async def _measure(self, held: OfferedManifest, *, must_save: bool = False) -> None:
         """Look up this device's pieces of a version, and offer them. Raises OSError if the disk is full."""
         store, pieces = self._context.store, held.pieces
 
         def look_up() -> tuple[PieceSet, bool]:
             manifest = store.manifest(held.manifest_id)
-            return (0, False) if manifest is None else store.holding(held.group, manifest)
+            return (0, False) if manifest is None else store.available_pieces(held.group, manifest)
 
         async with self._context.lock(("measure", held.swarm_key)):
             if self._is_replicated(held):
@@ -525,7 +527,7 @@ class Offers:
             swarm.is_whole = False
             self._set_pieces(swarm, 0)
 
-    def _is_offered(self, held: HeldManifest) -> bool:
+    def _is_offered(self, held: OfferedManifest) -> bool:
         if self._views.get(held.group).lost_reason or self._share_key(held) in self._rejections:
             return False
         if held.is_whole or any(held.have) or held.swarm_key in self._fetching:
@@ -570,14 +572,14 @@ class Offers:
 
 
 def _next_state(
-    held: HeldManifest, listed: Sequence[t.FileView], history: Sequence[t.FileView], view: GroupView
-) -> HeldState | None:
+    held: OfferedManifest, listed: Sequence[t.FileView], history: Sequence[t.FileView], view: GroupView
+) -> OfferState | None:
     """Return the state of a row, or None if its versions were withdrawn or pruned.
 
     `history` is empty if the group has no such share. `listed` are the versions in it that have the row's manifest.
     """
     if _have_common_version(held.versions, listed):
-        return HeldState.LISTED
+        return OfferState.LISTED
     newest = held.newest
     if held.era != view.era:
         # The restored trackers knew the version if they list a later one from the same era, or its child.
@@ -588,11 +590,11 @@ def _next_state(
         )
         if was_restored:
             return None
-        return HeldState.REMOVED if held.state is HeldState.REMOVED else HeldState.ORPHANED
+        return OfferState.REMOVED if held.state is OfferState.REMOVED else OfferState.ORPHANED
     known_revision = max(view.revision, history[-1].modified_revision if history else 0)
     if newest.version_id > known_revision:
         return held.state  # The view has yet to hear of this version.
-    return None if history else HeldState.REMOVED
+    return None if history else OfferState.REMOVED
 
 
 def _have_common_version(some: Iterable[t.FileView], others: Iterable[t.FileView]) -> bool:
@@ -605,8 +607,8 @@ def _labels(versions: Iterable[t.FileView]) -> list[tuple[int, str, int]]:
     return [(version.version_id, version.name, version.version) for version in versions]
 
 
-def _has_expired(held: HeldManifest) -> bool:
+def _has_expired(held: OfferedManifest) -> bool:
     age_seconds = time.time() - held.changed_at
-    if held.state is not HeldState.LISTED:
+    if held.state is not OfferState.LISTED:
         return age_seconds > UNLISTED_KEPT_SECONDS
     return not held.is_whole and not any(held.have) and age_seconds > EMPTY_KEPT_SECONDS

@@ -35,7 +35,7 @@ async def publish_manifest(
     version that was lost in a restore of the trackers, if the manifest includes all of its changes.
     """
     # If this content was withdrawn earlier, a check of the offers that is still running would withdraw it again.
-    await context.offers.settled(group)
+    await context.offers.wait_for_withdrawals(group)
     await asyncio.to_thread(context.store.save_manifest, manifest)
     # A read on this device may learn of the version before the response arrives, and no other peer has the manifest.
     context.store.fetched.append((group, manifest.id))
@@ -58,7 +58,7 @@ async def publish_manifest(
         machine=context.agent.announcer.machine,
     )
     with translated_errors():
-        response = await PendingWrites(context.database).once(
+        response = await PendingWrites(context.database).run_once(
             f"{context.records_owner}/publish/{group.name}/{name}",
             lambda key: context.client.publish_file(command, key=key),
             body=msgspec.msgpack.encode(command),

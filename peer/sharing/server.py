@@ -186,7 +186,7 @@ class PieceServer:
         `_HttpError`.
         """
         assert self._http is not None
-        peer_id = self._http.peer_id_of(request.protocol)
+        peer_id = self._http.remote_peer_id(request.protocol)
         if peer_id == "":
             raise _HttpError(403, "not-a-peer", "The certificate is not a peer's.")
         header = request.headers.get("Authorization", "")
@@ -195,7 +195,9 @@ class PieceServer:
             claims = self._authorizer.check(token, peer_id)
         except AccessRejectedError as denied:
             raise _HttpError(denied.status, denied.code, denied.message) from denied
-        self._http.prove(request.protocol, claims.user, is_link=request.raw_path.endswith("/link"))
+        self._http.mark_authenticated(
+            request.protocol, claims.user, is_link=request.raw_path.endswith("/link")
+        )
         return claims
 
     def _authorize(self, request: web.BaseRequest, manifest_id: str) -> tuple[Claims, Swarm]:
@@ -229,7 +231,7 @@ class PieceServer:
             manifest_id, resource, index = match.groups()
             route = self.routes.get((request.method, resource, index is not None))
             if route is not None:
-                await self._authorizer.wait_while_held(self._authenticate(request).group)
+                await self._authorizer.wait_until_unblocked(self._authenticate(request).group)
                 return await route(request, manifest_id, int(index or 0))
         elif (request.method, request.raw_path) == ("GET", HELLO_PATH):
             return _json(200, {"peer_id": self._peer_id})

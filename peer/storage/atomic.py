@@ -37,7 +37,7 @@ os.umask(PROCESS_UMASK)
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
-class At(NamedTuple):
+class DirEntryRef(NamedTuple):
     """A directory entry: an open directory descriptor and a name, as the `*at` system calls take them."""
 
     folder: int
@@ -65,7 +65,7 @@ class Tree:
         os.close(self._parent_descriptor)
         os.close(self.root)
 
-    def at(self, path: str, *, folder_mode: int | None = None) -> At:
+    def at(self, path: str, *, folder_mode: int | None = None) -> DirEntryRef:
         """Open the parent of `path` and return the entry, which is valid until the next call.
 
         With `folder_mode`, missing parents are created with that mode. Raises OSError.
@@ -77,7 +77,7 @@ class Tree:
                 for component in filter(None, parent.split("/")):
                     if folder_mode is not None:
                         with suppress(FileExistsError):
-                            make_folder(At(folder, component), folder_mode)
+                            make_folder(DirEntryRef(folder, component), folder_mode)
                     child = os.open(component, _DIRECTORY_FLAGS | os.O_NOFOLLOW, dir_fd=folder)
                     os.close(folder)
                     folder = child
@@ -86,10 +86,10 @@ class Tree:
                 raise
             os.close(self._parent_descriptor)
             self._parent, self._parent_descriptor = parent, folder
-        return At(self._parent_descriptor, name)
+        return DirEntryRef(self._parent_descriptor, name)
 
 
-def make_folder(at: At, mode: int) -> None:
+def make_folder(at: DirEntryRef, mode: int) -> None:
     """Create a folder with exactly `mode`, regardless of the umask. Raises OSError.
 
     An inherited setgid bit is preserved, so that new files in a multi-user directory get its group.
@@ -136,7 +136,7 @@ def remove_tree(path: Path) -> None:
             path.unlink()
 
 
-def rename_new(source: At, target: At) -> None:
+def rename_new(source: DirEntryRef, target: DirEntryRef) -> None:
     """Rename a file or folder. Raises FileExistsError if the target exists, instead of replacing it."""
     if _rename(source, target, _NO_REPLACE):
         return
@@ -158,7 +158,7 @@ def rename_new(source: At, target: At) -> None:
         os.unlink(source.name, dir_fd=source.folder)
 
 
-def rename_in_use(source: At, target: At) -> None:
+def rename_in_use(source: DirEntryRef, target: DirEntryRef) -> None:
     """Like `rename_new`, for an entry that the user may be saving.
 
     The fallback of `rename_new` links and then unlinks, which would delete a file that is saved in between.
@@ -167,19 +167,19 @@ def rename_in_use(source: At, target: At) -> None:
         _check_and_rename(source, target)
 
 
-def _check_and_rename(source: At, target: At) -> None:
+def _check_and_rename(source: DirEntryRef, target: DirEntryRef) -> None:
     with suppress(FileNotFoundError):
         target.status()
         raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), target.name)
     os.rename(source.name, target.name, src_dir_fd=source.folder, dst_dir_fd=target.folder)
 
 
-def exchange(one: At, other: At) -> bool:
+def exchange(one: DirEntryRef, other: DirEntryRef) -> bool:
     """Atomically swap two entries. Return False if the file system does not support it. Raises OSError."""
     return _rename(one, other, _EXCHANGE)
 
 
-def _rename(source: At, target: At, flags: tuple[int, int]) -> bool:
+def _rename(source: DirEntryRef, target: DirEntryRef, flags: tuple[int, int]) -> bool:
     for name, flag in zip(("renameat2", "renameatx_np"), flags, strict=True):
         rename = getattr(_libc, name, None)
         if rename is None:

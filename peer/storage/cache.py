@@ -28,7 +28,7 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from cluster.api.durable_files import drop_cache
-from peer.chunks import Chunk, hash_of
+from peer.chunks import Chunk, blake3_digest
 from peer.home.records import GroupKey
 
 T = TypeVar("T")
@@ -262,6 +262,6 @@ def _drop_page_cache(segment: _Segment) -> None:
 def _read_verified(path: Path, offset: int, part: memoryview, digest: bytes) -> bool:
     try:
         with path.open("rb", buffering=0) as file:
-            return os.preadv(file.fileno(), [part], offset) == len(part) and hash_of(part) == digest
+            return os.preadv(file.fileno(), [part], offset) == len(part) and blake3_digest(part) == digest
     except OSError:
         return False

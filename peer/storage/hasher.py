@@ -10,11 +10,11 @@ from concurrent.futures import Executor
 from typing import Final
 
 from cluster.api.tasks import cancel_and_wait
-from peer.chunks import SMALL_BYTES_MAX, ChunkList, cut
+from peer.chunks import SMALL_BYTES_MAX, ChunkList, chunk_file
 from peer.home.records import GroupKey, PathIssue
 from peer.storage.index import Index, Row, link_content
 from peer.storage.scanner import Scan, ScannedFile, unreadable_issue
-from peer.storage.store import opened
+from peer.storage.store import open_regular_file
 from peer.storage.threads import OnRead, read_in_thread
 
 _LIST_BATCH_BYTES: Final = 4 << 20  # Each worker saves its chunk lists in batches of about this size.
@@ -70,10 +70,10 @@ class Hasher:
                 unsaved.append(chunks)
                 unsaved_bytes += len(chunks.encoded)
                 if unsaved_bytes > _LIST_BATCH_BYTES:
-                    self._index.put_lists(self._group, unsaved)
+                    self._index.put_chunk_lists(self._group, unsaved)
                     unsaved, unsaved_bytes = [], 0
         if unsaved:
-            self._index.put_lists(self._group, unsaved)
+            self._index.put_chunk_lists(self._group, unsaved)
 
     def _hash(self, path: str, on_read: OnRead) -> ChunkList | None:
         seen, started_ns = self._scan.files[path], time.time_ns()
@@ -81,10 +81,10 @@ class Hasher:
             self.rows[path] = Row(link_content(seen.target), seen.signature, ctime_ns=seen.ctime_ns)
             return None
         try:
-            with opened(f"{self._scan.path.parent}/{path}") as descriptor:
+            with open_regular_file(f"{self._scan.path.parent}/{path}") as descriptor:
                 with open(descriptor, "rb", closefd=False) as file:
-                    chunks = cut(file, seen.signature.size_bytes, on_read)
-                now = ScannedFile.of(os.fstat(descriptor))
+                    chunks = chunk_file(file, seen.signature.size_bytes, on_read)
+                now = ScannedFile.from_stat(os.fstat(descriptor))
                 is_unchanged = (now.signature, now.ctime_ns) == (
                     seen.signature,
                     seen.ctime_ns,

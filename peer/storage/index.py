@@ -75,28 +75,28 @@ class Signature(Struct, frozen=True, gc=False):
     inode: int
 
     @classmethod
-    def of(cls, status: os.stat_result) -> Signature:
+    def from_stat(cls, status: os.stat_result) -> Signature:
         mask = (1 << 63) - 1  # SQLite integers are signed.
         return cls(status.st_size, status.st_mtime_ns & mask, status.st_ino & mask)
 
 
-class Status(IntEnum):
+class FileStatus(IntEnum):
     """The state of a file on disk, compared with its row. The SQL queries use these numbers literally."""
 
-    HELD = 0  # Unmodified.
+    UNCHANGED = 0  # Unmodified.
     CHANGED = 1  # Modified locally. Chunks that still match their hashes are served.
-    GONE = 2  # Deleted locally.
+    MISSING = 2  # Deleted locally.
 
 
-class Listing(IntEnum):
-    """Whether content belongs to the group. Only `LISTED` content is served or reused.
+class ContentScope(IntEnum):
+    """Whether content belongs to the group. Only `GROUP` content is served or reused.
 
     The SQL queries use these numbers literally.
     """
 
-    OWN = 0  # Private to this device, such as a pre-existing file that happens to have the same hash.
-    LISTED = 1
-    UNLISTED = 2  # Its version has left the share's history. See `Offers`.
+    LOCAL = 0  # Private to this device, such as a pre-existing file that happens to have the same hash.
+    GROUP = 1
+    WITHDRAWN = 2  # Its version has left the share's history. See `Offers`.
 
 
 class Row(Struct, frozen=True, gc=False):
@@ -105,13 +105,13 @@ class Row(Struct, frozen=True, gc=False):
     content: bytes
     signature: Signature
     executable: bool = False
-    status: Status = Status.HELD
-    listing: Listing = Listing.LISTED
+    status: FileStatus = FileStatus.UNCHANGED
+    scope: ContentScope = ContentScope.GROUP
     # Nonzero only if shared from this device. -1 makes the file watcher hash the file again.
     ctime_ns: int = 0
 
 
-class Reason(StrEnum):
+class TrashReason(StrEnum):
     """Why an entry is in the trash."""
 
     REPLACED = "replaced"  # A newer version overwrote it.
@@ -130,14 +130,14 @@ class TrashRow(Struct, frozen=True, kw_only=True):
     name: str  # The share's name at that time.
     folder: str  # The parent folder of the working copy, which contains the trash.
     path: str  # The original path, relative to `folder`.
-    reason: Reason = Reason.CHANGED
+    reason: TrashReason = TrashReason.CHANGED
     version: int = 0  # The working copy's version before the update.
     trashed_at: float = field(default_factory=time.time)  # Unix time.
     content: bytes = b""  # The file hash, unless it is a local change.
     size_bytes: int
     mtime_ns: int
     inode: int
-    listing: Listing = Listing.OWN
+    scope: ContentScope = ContentScope.LOCAL
 
     @property
     def signature(self) -> Signature:
@@ -149,7 +149,7 @@ class ContentLocation(Struct, frozen=True, gc=False):
 
     copy_id: int | None
     path: str
-    status: Status
+    status: FileStatus
 
 
 class Index:
@@ -177,34 +177,34 @@ class Index:
     def _rows_where(self, condition: str, *values: object) -> list[tuple[str, Row]]:
         """`values` are the id of a working copy, whether the rows are pending, and the condition's parameters."""
         sql = (
-            "SELECT path, content, size, mtime, inode, executable, status, listing, ctime FROM files "  # noqa: S608
+            "SELECT path, content, size, mtime, inode, executable, status, scope, ctime FROM files "  # noqa: S608
             f"WHERE copy=? AND is_pending=? AND {condition}"
         )
-        statuses, listings = tuple(Status), tuple(Listing)
+        statuses, listings = tuple(FileStatus), tuple(ContentScope)
         rows = []
-        for path, content, size, mtime, inode, executable, status, listing, ctime in self._database.read(
+        for path, content, size, mtime, inode, executable, status, scope, ctime in self._database.read(
             sql, values
         ):
             signature = Signature(size, mtime, inode)
             rows.append(
-                (path, Row(content, signature, executable > 0, statuses[status], listings[listing], ctime))
+                (path, Row(content, signature, executable > 0, statuses[status], listings[scope], ctime))
             )
         return rows
 
-    def held_at(self, copy: WorkingCopy, path: str) -> tuple[bytes, Status] | None:
+    def content_at(self, copy: WorkingCopy, path: str) -> tuple[bytes, FileStatus] | None:
         """Return the content and the status of the row at a path, if there is one."""
         sql = "SELECT content, status FROM files WHERE copy=? AND is_pending=0 AND path=?"
         found = self._database.read(sql, (copy.id, path))
-        return (found[0][0], Status(found[0][1])) if found else None
+        return (found[0][0], FileStatus(found[0][1])) if found else None
 
-    def held_bytes_below(self, copy: WorkingCopy, folder: str) -> int:
+    def file_bytes_below(self, copy: WorkingCopy, folder: str) -> int:
         """Return the total size of a working copy's files below a folder."""
         sql = (
             "SELECT total(size) FROM files "
             "WHERE copy=? AND is_pending=0 AND path>? AND path<? AND content!=? AND status!=?"
         )
         # "0" is the character after "/", so this range covers every path below the folder.
-        values = copy.id, f"{folder}/", f"{folder}0", FOLDER, int(Status.GONE)
+        values = copy.id, f"{folder}/", f"{folder}0", FOLDER, int(FileStatus.MISSING)
         return int(self._database.read(sql, values)[0][0])
 
     def rows_below(self, copy: WorkingCopy, paths: Iterable[str]) -> dict[str, Row]:
@@ -222,7 +222,9 @@ class Index:
     def has_rows(self, copy: WorkingCopy) -> bool:
         return bool(self._database.read("SELECT 1 FROM files WHERE copy=? LIMIT 1", (copy.id,)))
 
-    def change(self, copy: WorkingCopy, rows: Mapping[str, Row | None], *, saves_copy: bool = False) -> None:
+    def apply_row_changes(
+        self, copy: WorkingCopy, rows: Mapping[str, Row | None], *, saves_copy: bool = False
+    ) -> None:
         """Apply row changes (None deletes a row) and clear the journal, in one transaction.
 
         With `saves_copy`, the `WorkingCopy` record is saved in the same transaction.
@@ -242,7 +244,7 @@ class Index:
             self.put_trash(trashed)
             self._database.put_copy(copy)
 
-    def note(self, copy: WorkingCopy, rows: Mapping[str, Row]) -> None:
+    def update_file_states(self, copy: WorkingCopy, rows: Mapping[str, Row]) -> None:
         """Update the status and signature of existing rows."""
         with self._database.transaction() as sql:
             sql.executemany(
@@ -265,10 +267,10 @@ class Index:
             )
             self._database.put_copy(copy)
 
-    def reassign(self, copy: WorkingCopy, listing: Listing) -> None:
-        """Save a working copy that belongs to another share now, and set the listing of its downloaded files."""
+    def reassign(self, copy: WorkingCopy, scope: ContentScope) -> None:
+        """Save a working copy that belongs to another share now, and set the scope of its downloaded files."""
         with self._database.transaction() as sql:
-            sql.execute("UPDATE files SET listing=? WHERE copy=? AND listing>0", (listing, copy.id))
+            sql.execute("UPDATE files SET scope=? WHERE copy=? AND scope>0", (scope, copy.id))
             self._database.put_copy(copy)
 
     def received_links(self) -> set[int]:
@@ -282,51 +284,51 @@ class Index:
             "SELECT total(size / ?1 + 1) * ?1 FROM copies CROSS JOIN files ON copies.id=copy "
             "WHERE group_key=?2 AND folder=?3 AND is_pending=0 AND status<?4"
         )
-        return int(self._database.read(sql, (BLOCK_BYTES, str(group), folder, Status.GONE))[0][0])
+        return int(self._database.read(sql, (BLOCK_BYTES, str(group), folder, FileStatus.MISSING))[0][0])
 
     # --- Lookup by hash ---
 
-    def places(self, group: GroupKey, file_hashes: Iterable[bytes]) -> dict[bytes, list[ContentLocation]]:
+    def locations(self, group: GroupKey, file_hashes: Iterable[bytes]) -> dict[bytes, list[ContentLocation]]:
         """Return candidate locations by file hash, unmodified files first. Unknown hashes are omitted."""
         found: dict[bytes, list[ContentLocation]] = {}
         for file_hash, copy_id, path, status in self._in_batches(_PLACES, group, file_hashes):
-            found.setdefault(file_hash, []).append(ContentLocation(copy_id, path, Status(status)))
+            found.setdefault(file_hash, []).append(ContentLocation(copy_id, path, FileStatus(status)))
         return found
 
-    def unlisted_places(self, copy: WorkingCopy) -> dict[bytes, list[ContentLocation]]:
-        """Return a working copy's `UNLISTED` files. Only the same author's next version may reuse their
+    def withdrawn_locations(self, copy: WorkingCopy) -> dict[bytes, list[ContentLocation]]:
+        """Return a working copy's `WITHDRAWN` files. Only the same author's next version may reuse their
         chunks.
         """
-        sql = "SELECT content, path FROM files WHERE copy=? AND listing=2"
+        sql = "SELECT content, path FROM files WHERE copy=? AND scope=2"
         return {
-            content: [ContentLocation(copy.id, path, Status.CHANGED)]
+            content: [ContentLocation(copy.id, path, FileStatus.CHANGED)]
             for content, path in self._database.read(sql, (copy.id,))
         }
 
     def statuses(self, group: GroupKey, file_hashes: Iterable[bytes]) -> dict[bytes, int]:
-        """Return the best (lowest) `Status` of each file that has a known location."""
+        """Return the best (lowest) `FileStatus` of each file that has a known location."""
         return {row[0]: row[3] for row in reversed(list(self._in_batches(_PLACES, group, file_hashes)))}
 
-    def set_listing(
-        self, group: GroupKey, share_id: int, file_hashes: Iterable[bytes], listing: Listing
+    def set_scope(
+        self, group: GroupKey, share_id: int, file_hashes: Iterable[bytes], scope: ContentScope
     ) -> None:
-        """Mark files as `LISTED` or `UNLISTED` in the working copies and the trash of a share, except `OWN` files."""
-        values = [(listing, file_hash, str(group), share_id) for file_hash in file_hashes]
+        """Mark files as `GROUP` or `WITHDRAWN` in the working copies and the trash of a share, except `LOCAL` files."""
+        values = [(scope, file_hash, str(group), share_id) for file_hash in file_hashes]
         with self._database.transaction() as sql:
             sql.executemany(
-                "UPDATE files INDEXED BY files_by_content SET listing=? WHERE content=? AND listing>0 "
+                "UPDATE files INDEXED BY files_by_content SET scope=? WHERE content=? AND scope>0 "
                 "AND copy IN (SELECT id FROM copies WHERE group_key=? AND share_id=?)",
                 values,
             )
             sql.executemany(
-                "UPDATE trash INDEXED BY trash_by_content SET listing=? "
-                "WHERE content=? AND listing>0 AND group_key=? AND share_id=?",
+                "UPDATE trash INDEXED BY trash_by_content SET scope=? "
+                "WHERE content=? AND scope>0 AND group_key=? AND share_id=?",
                 values,
             )
 
-    def disown_trash(self, group: GroupKey, share_id: int) -> None:
-        """Mark the trash entries of a share as `OWN`, so that they are never served again."""
-        sql = "UPDATE trash SET listing=0 WHERE group_key=? AND share_id=?"
+    def mark_trash_local(self, group: GroupKey, share_id: int) -> None:
+        """Mark the trash entries of a share as `LOCAL`, so that they are never served again."""
+        sql = "UPDATE trash SET scope=0 WHERE group_key=? AND share_id=?"
         self._database.write(sql, (str(group), share_id))
 
     # --- Chunk lists ---
@@ -336,12 +338,14 @@ class Index:
         sql = "SELECT body FROM lists WHERE group_key=? AND file_hash=?"
         return next((body for (body,) in self._database.read(sql, (str(group), file_hash))), None)
 
-    def listed(self, group: GroupKey, file_hashes: Iterable[bytes]) -> set[bytes]:
+    def hashes_with_chunk_lists(self, group: GroupKey, file_hashes: Iterable[bytes]) -> set[bytes]:
         """Return the subset of `file_hashes` whose chunk lists are stored."""
         sql = "SELECT file_hash FROM lists WHERE group_key=?1 AND file_hash IN ({})"
         return {row[0] for row in self._in_batches(sql, group, file_hashes)}
 
-    def put_lists(self, group: GroupKey, lists: Iterable[ChunkList], *, is_pinned: bool = False) -> None:
+    def put_chunk_lists(
+        self, group: GroupKey, lists: Iterable[ChunkList], *, is_pinned: bool = False
+    ) -> None:
         """Save chunk lists. An unreferenced list survives for a day, or with `is_pinned` only while it is
         pinned.
         """
@@ -361,7 +365,7 @@ class Index:
                     sorted((_hash_prefix(chunk.digest), list_id, chunk.offset) for chunk in rows),
                 )
 
-    def files_with(self, group: GroupKey, digests: Iterable[bytes]) -> Iterator[tuple[bytes, bytes, int]]:
+    def locate_chunks(self, group: GroupKey, digests: Iterable[bytes]) -> Iterator[tuple[bytes, bytes, int]]:
         """Yield candidate locations of chunks as (chunk hash, file hash, offset in that file)."""
         by_prefix = {_hash_prefix(digest): digest for digest in digests}
         sql = (
@@ -458,10 +462,10 @@ _PUT_ROW: Final = "INSERT OR REPLACE INTO files VALUES (?, ?, ?, ?, ?, ?, ?, ?, 
 _PLACES: Final = """
 SELECT content, copy, path, max(status, is_pending) FROM files INDEXED BY files_by_content
     CROSS JOIN copies ON copies.id=copy
-    WHERE content IN ({}) AND group_key=?1 AND listing=1 AND status<2
+    WHERE content IN ({}) AND group_key=?1 AND scope=1 AND status<2
 UNION ALL SELECT content, NULL, folder || '/.trimaran/trash/' || stored, 0
     FROM trash INDEXED BY trash_by_content
-    WHERE content IN ({}) AND group_key=?1 AND listing=1
+    WHERE content IN ({}) AND group_key=?1 AND scope=1
 ORDER BY 4"""
 
 
@@ -470,7 +474,7 @@ def _values(
 ) -> Iterator[tuple[object, ...]]:
     for path, row in rows.items():
         if row is not None:
-            flags = row.executable, row.status, row.listing
+            flags = row.executable, row.status, row.scope
             yield copy.id, is_pending, path, row.content, *astuple(row.signature), row.ctime_ns, *flags
 
 

@@ -1,7 +1,7 @@
 """Plans an update: computes the steps that bring a working copy to a given version. This module does no I/O.
 
-The plan is a three-way comparison of the target version (`Wanted`), the last synced state (the index rows),
-and the current disk contents (`Found`). Downloads, `--replace`, folder sync and mirrors differ only in their
+The plan is a three-way comparison of the target version (`TargetEntry`), the last synced state (the index rows),
+and the current disk contents (`DiskEntry`). Downloads, `--replace`, folder sync and mirrors differ only in their
 `Policy`. `Updater` executes the plan.
 
 All paths are relative to the working copy's parent folder, so they start with the working copy's name.
@@ -20,14 +20,14 @@ from msgspec import Struct
 
 from peer.home.records import PathIssue, Selection
 from peer.manifest import FileEntry, Manifest
-from peer.paths import covering_path, fold, with_folders
+from peer.paths import covering_path, fold_case, with_ancestors
 from peer.patterns import Patterns
 from peer.storage.index import (
     FOLDER,
-    Listing,
-    Reason,
+    ContentScope,
     Row,
     Signature,
+    TrashReason,
     disk_bytes,
     is_file,
     link_content,
@@ -58,7 +58,7 @@ class Policy(StrEnum):
     MIRROR = "mirror"  # Like `REPLACE`, but files that are not in the version also go to the trash.
 
 
-class Wanted(Struct, frozen=True, gc=False):
+class TargetEntry(Struct, frozen=True, gc=False):
     """A file, link or folder of the target version. For a file, `number` is its index in the manifest."""
 
     content: bytes
@@ -74,14 +74,14 @@ class Wanted(Struct, frozen=True, gc=False):
         return self.entry is not None and self.entry.executable
 
 
-def agrees(one: Row | Wanted | None, other: Row | Wanted | None) -> bool:
+def has_same_content(one: Row | TargetEntry | None, other: Row | TargetEntry | None) -> bool:
     """Whether two entries have the same content and executable bit, or are both absent."""
     if one is None or other is None:
         return one is other
     return one.content == other.content and one.executable == other.executable
 
 
-class Found(Struct, frozen=True, gc=False):
+class DiskEntry(Struct, frozen=True, gc=False):
     """What is currently on disk at a path."""
 
     content: bytes
@@ -95,9 +95,9 @@ class Step(Struct, frozen=True, gc=False):
     """
 
     path: str
-    new: Wanted | None
-    old: Found | None = None
-    reason: Reason = Reason.REPLACED
+    new: TargetEntry | None
+    old: DiskEntry | None = None
+    reason: TrashReason = TrashReason.REPLACED
     is_conflict: bool = False
 
 
@@ -144,7 +144,7 @@ class Selector:
         self._selection = selection
         self._only, self._exclude = Patterns(selection.only), Patterns(selection.exclude)
 
-    def takes(self, path: str, *, is_folder: bool = False) -> bool:
+    def selects(self, path: str, *, is_folder: bool = False) -> bool:
         """Whether a path is selected: it matches `only`, if given, and is not excluded."""
         selection = self._selection
         if not selection.only and not selection.exclude:
@@ -159,33 +159,33 @@ class Selector:
         )
 
 
-def wanted_of(manifest: Manifest, top: str, selector: Selector) -> dict[str, Wanted]:
+def target_entries(manifest: Manifest, top: str, selector: Selector) -> dict[str, TargetEntry]:
     """Return the selected entries of a version by path, for a working copy named `top`."""
     if manifest.kind == "file":
-        return {top: Wanted(manifest.files[0].file_hash, manifest.files[0], 0)}
-    folder = Wanted(FOLDER)
+        return {top: TargetEntry(manifest.files[0].file_hash, manifest.files[0], 0)}
+    folder = TargetEntry(FOLDER)
     wanted = {
-        f"{top}/{entry.path}": Wanted(entry.file_hash, entry, number)
+        f"{top}/{entry.path}": TargetEntry(entry.file_hash, entry, number)
         for number, entry in enumerate(manifest.files)
     }
-    wanted |= {f"{top}/{link.path}": Wanted(link_content(link.target)) for link in manifest.links}
+    wanted |= {f"{top}/{link.path}": TargetEntry(link_content(link.target)) for link in manifest.links}
     wanted |= {f"{top}/{path}": folder for path in manifest.empty_folders}
     all_entries = wanted or {top: folder}
     wanted = {
-        path: item for path, item in all_entries.items() if selector.takes(path, is_folder=item is folder)
+        path: item for path, item in all_entries.items() if selector.selects(path, is_folder=item is folder)
     }
     if len(wanted) < len(all_entries):
         # A directory is created even if all of its entries are excluded, as in rsync. Otherwise a local file could take
         # its name, and could then never be published.
-        parents = with_folders({path.rpartition("/")[0] for path in all_entries.keys() - wanted.keys()})
-        wanted |= {path: folder for path in parents if selector.takes(path, is_folder=True)}
+        parents = with_ancestors({path.rpartition("/")[0] for path in all_entries.keys() - wanted.keys()})
+        wanted |= {path: folder for path in parents if selector.selects(path, is_folder=True)}
     if manifest.links and len(wanted) < len(all_entries):
         _add_link_targets(wanted, all_entries, selector)
-    return wanted | dict.fromkeys(with_folders({path.rpartition("/")[0] for path in wanted}), folder)
+    return wanted | dict.fromkeys(with_ancestors({path.rpartition("/")[0] for path in wanted}), folder)
 
 
 def _add_link_targets(
-    wanted: dict[str, Wanted], all_entries: Mapping[str, Wanted], selector: Selector
+    wanted: dict[str, TargetEntry], all_entries: Mapping[str, TargetEntry], selector: Selector
 ) -> None:
     """Add the targets of the selected symlinks to `wanted`, transitively, unless they are excluded."""
     paths, seen = sorted(all_entries), set()
@@ -198,7 +198,7 @@ def _add_link_targets(
             # "0" is the character after "/". The target's ancestors are included, because they may be links
             # too.
             below = paths[bisect_left(paths, f"{target}/") : bisect_left(paths, f"{target}0")]
-            for path in (*with_folders([target]), *below):
+            for path in (*with_ancestors([target]), *below):
                 if path in all_entries and path not in wanted and not selector.excludes(path):
                     wanted[path] = all_entries[path]
                     if link_target(all_entries[path].content):
@@ -206,9 +206,9 @@ def _add_link_targets(
 
 
 def make_plan(
-    wanted: Mapping[str, Wanted],
+    wanted: Mapping[str, TargetEntry],
     rows: Mapping[str, Row],
-    look: Callable[[str, Wanted | None], Found | None],
+    look: Callable[[str, TargetEntry | None], DiskEntry | None],
     policy: Policy,
     selector: Selector,
     *,
@@ -229,10 +229,12 @@ def make_plan(
     removed = [
         path
         for path in sorted(rows.keys() - wanted.keys())
-        if selector.takes(path, is_folder=rows[path].content == FOLDER)
+        if selector.selects(path, is_folder=rows[path].content == FOLDER)
     ]
     # A changed entry needs its parent directories, even if the user has deleted or replaced them.
-    changed = set(with_folders(path for path, new in wanted.items() if not agrees(rows.get(path), new)))
+    changed = set(
+        with_ancestors(path for path, new in wanted.items() if not has_same_content(rows.get(path), new))
+    )
 
     def is_blocked(path: str, *, reports: bool) -> bool:
         cause = covering_path(path, blocked) if blocked else None
@@ -246,7 +248,7 @@ def make_plan(
             continue
         if path in changed or (policy is not Policy.MERGE and path not in local.spared):
             planner.want(path, wanted[path])
-        elif rows[path].listing is not Listing.LISTED:
+        elif rows[path].scope is not ContentScope.GROUP:
             planner.relist(path, wanted[path])
     for path in removed:
         if not is_blocked(path, reports=True):
@@ -265,7 +267,7 @@ class _Planner:
         self,
         plan: Plan,
         rows: Mapping[str, Row],
-        look: Callable[[str, Wanted | None], Found | None],
+        look: Callable[[str, TargetEntry | None], DiskEntry | None],
         policy: Policy,
         local: LocalChanges,
         removed: Collection[str],
@@ -275,9 +277,9 @@ class _Planner:
         self._look = look
         self._policy = policy
         self._local = local
-        self._removed_by_folded_path = {fold(path): path for path in removed}
+        self._removed_by_folded_path = {fold_case(path): path for path in removed}
 
-    def want(self, path: str, new: Wanted) -> None:
+    def want(self, path: str, new: TargetEntry) -> None:
         """Plan to put `new` at a path."""
         plan, row, found = self._plan, self._rows.get(path), self._look(path, new)
         if found is None or self._is_dropped_under_other_name(path, found):
@@ -291,7 +293,7 @@ class _Planner:
             plan.drops.append(Step(path, None, found))
         elif row is not None and found.content == row.content:
             plan.puts.append(
-                Step(path, new, found, Reason.REPLACED if is_file(new.content) else Reason.DROPPED)
+                Step(path, new, found, TrashReason.REPLACED if is_file(new.content) else TrashReason.DROPPED)
             )
         elif self._keeps_changing(path):
             plan.issues[path] = _KEEPS_CHANGING
@@ -300,9 +302,11 @@ class _Planner:
             plan.issues[path] = _ROOT_IN_THE_WAY
         else:
             is_conflict = self._policy is Policy.MERGE
-            plan.puts.append(Step(path, new, Found(OTHER, found.signature), Reason.CHANGED, is_conflict))
+            plan.puts.append(
+                Step(path, new, DiskEntry(OTHER, found.signature), TrashReason.CHANGED, is_conflict)
+            )
 
-    def relist(self, path: str, new: Wanted) -> None:
+    def relist(self, path: str, new: TargetEntry) -> None:
         """Plan to serve a file again that the version did not change, unless the user has changed it."""
         found = self._look(path, new)
         if found is not None and found.content == new.content:
@@ -312,11 +316,11 @@ class _Planner:
         """Plan to remove a path that the version no longer has. A local change is kept, except in a mirror."""
         found = self._look(path, None)
         if found is not None and found.content == self._rows[path].content:
-            self._plan.drops.append(Step(path, None, found, Reason.DROPPED))
+            self._plan.drops.append(Step(path, None, found, TrashReason.DROPPED))
         elif self._policy is not Policy.MIRROR or not self.evict(path, found):
             self._plan.deleted_rows.append(path)
 
-    def evict(self, path: str, found: Found | None) -> bool:
+    def evict(self, path: str, found: DiskEntry | None) -> bool:
         """Plan to remove a locally added or modified entry from a mirror. Return whether it will be removed."""
         if found is None:
             return False
@@ -326,19 +330,19 @@ class _Planner:
             self._plan.issues[path] = _KEEPS_CHANGING
             return False
         else:
-            self._plan.drops.append(Step(path, None, Found(OTHER, found.signature), Reason.CHANGED))
+            self._plan.drops.append(Step(path, None, DiskEntry(OTHER, found.signature), TrashReason.CHANGED))
         return True
 
-    def _is_dropped_under_other_name(self, path: str, found: Found) -> bool:
+    def _is_dropped_under_other_name(self, path: str, found: DiskEntry) -> bool:
         """Whether `found` is an entry that the plan drops, seen through a case-insensitive file system.
 
         That happens when a rename changes only the case. Keeping the entry would lose it, because the drop of the old
         name moves it to the trash.
         """
-        old_path = self._removed_by_folded_path.get(fold(path))
+        old_path = self._removed_by_folded_path.get(fold_case(path))
         if old_path is None:
             return False
-        return self._look(old_path, None) == Found(self._rows[old_path].content, found.signature)
+        return self._look(old_path, None) == DiskEntry(self._rows[old_path].content, found.signature)
 
     def _keeps_changing(self, path: str) -> bool:
         return self._local.trashed(path) >= CHANGES_MAX

@@ -20,7 +20,7 @@ from msgspec import Struct
 
 from peer.home.records import PathIssue
 from peer.manifest import Kind
-from peer.paths import PathError, check_entry, check_link, covering_path, is_reserved_name, with_folders
+from peer.paths import PathError, check_entry, check_link, covering_path, is_reserved_name, with_ancestors
 from peer.patterns import DEFAULT_IGNORES, Patterns
 from peer.storage.index import Signature
 from peer.storage.secret_files import (
@@ -33,7 +33,7 @@ from peer.storage.secret_files import (
 )
 from trimaran.errors import Exit, TrimaranError, UsageError
 from trimaran.hints import shell_line
-from trimaran.values import pattern_of
+from trimaran.values import exact_pattern
 
 _DETAILS_MAX: Final = 50  # The maximum number of paths listed in an error.
 _EXCLUDES_PROPOSED_MAX: Final = 30
@@ -50,9 +50,9 @@ class ScannedFile(Struct, frozen=True, gc=False):
     target: str | None = None
 
     @classmethod
-    def of(cls, status: os.stat_result, target: str | None = None) -> ScannedFile:
+    def from_stat(cls, status: os.stat_result, target: str | None = None) -> ScannedFile:
         return cls(
-            Signature.of(status),
+            Signature.from_stat(status),
             status.st_ctime_ns,
             not target and bool(status.st_mode & stat.S_IXUSR),
             target,
@@ -99,13 +99,13 @@ def scan(path: Path, options: ScanOptions, only: Collection[str] | None = None) 
         if stat.S_ISREG(top.st_mode):
             journals = [path.name + suffix for suffix in _JOURNAL_SUFFIXES]
             warnings = [_open_database_warning(name) for name in journals if _has_bytes(path.with_name(name))]
-            return Scan(path, "file", {path.name: ScannedFile.of(top)}, warnings=warnings)
+            return Scan(path, "file", {path.name: ScannedFile.from_stat(top)}, warnings=warnings)
         if not stat.S_ISDIR(top.st_mode):
             raise _not_shareable_error(path, {path.name: "neither a file nor a folder"})
         walk = _Walk(Scan(path, "folder"), options, only)
         walk.add_folder(str(path), path.name, (top.st_dev, top.st_ino))
     except (OSError, RuntimeError) as error:  # `resolve` raises RuntimeError for a symlink loop.
-        raise unreadable(path, error) from error
+        raise unreadable_error(path, error) from error
     return walk.scan
 
 
@@ -136,7 +136,7 @@ class _Walk:
         self.scan = found
         self._options = options
         self._subtrees = {found.path.name} if only is None else set(only)
-        self._subtrees_and_ancestors = set(with_folders(self._subtrees))
+        self._subtrees_and_ancestors = set(with_ancestors(self._subtrees))
         self._excluded = Patterns([*DEFAULT_IGNORES, *options.exclude])
         self._allowed_secrets = Patterns(options.allow_secrets)
 
@@ -203,7 +203,7 @@ class _Walk:
         elif is_folder:
             self.add_folder(entry.path, path, *ancestors, (status.st_dev, status.st_ino))
         else:
-            self.scan.files[path] = ScannedFile.of(status, target)
+            self.scan.files[path] = ScannedFile.from_stat(status, target)
 
     def _skip(self, path: str, issue: PathIssue) -> None:
         self.scan.issues[_encodable(path)] = PathIssue(issue.code, _encodable(issue.message))
@@ -221,7 +221,7 @@ class _Walk:
         self, link: Path, status: os.stat_result, ancestors: tuple[tuple[int, int], ...]
     ) -> str:
         """Return why a symlink that leaves the share must not be dereferenced, or "" if it may be."""
-        if Signature.of(status).inode in self._options.received_links:
+        if Signature.from_stat(status).inode in self._options.received_links:
             return "a link that has come from a group, and leads out of this folder"
         if not self._options.dereference:
             self.scan.outside_links += 1
@@ -302,7 +302,9 @@ def _not_shareable_error(
     names = [path.partition("/")[2] for path in rejected if path != root.name]
     can_be_typed = all(name.isprintable() and "\N{REPLACEMENT CHARACTER}" not in name for name in names)
     if 0 < len(names) <= _EXCLUDES_PROPOSED_MAX and can_be_typed:
-        hint += " To share the rest, add: " + shell_line(*(f"--exclude={pattern_of(name)}" for name in names))
+        hint += " To share the rest, add: " + shell_line(
+            *(f"--exclude={exact_pattern(name)}" for name in names)
+        )
     if has_outside_links:
         hint = f"To share what the links point to, add --dereference. Or: {hint[0].lower()}{hint[1:]}"
     return UsageError(message, code="not-shareable", hint=hint, details=details)
@@ -318,7 +320,7 @@ def unreadable_issue(error: OSError) -> PathIssue:
     return PathIssue("unreadable", error.strerror or str(error))
 
 
-def unreadable(path: Path, error: Exception) -> TrimaranError:
+def unreadable_error(path: Path, error: Exception) -> TrimaranError:
     """Return the user-facing error for a path that could not be read."""
     reason = error.strerror if isinstance(error, OSError) and error.strerror else str(error)
     where = error.filename if isinstance(error, OSError) and isinstance(error.filename, str) else str(path)

@@ -25,7 +25,7 @@ from peer.patterns import SECRETS, Patterns
 from trimaran.errors import TrimaranError, UsageError
 from trimaran.formatting import format_count
 from trimaran.hints import shell_line
-from trimaran.values import pattern_of
+from trimaran.values import exact_pattern
 
 
 class _SecretFolder(Struct, frozen=True):
@@ -118,7 +118,7 @@ def secrets_found(path: Path, reasons: Mapping[str, str]) -> TrimaranError:
 
     Each detail is `PATTERN: REASON`, and front ends pass the pattern back. A pattern escapes spaces, so it contains no ": ".
     """
-    listed = {pattern_of(name): reason for name, reason in islice(reasons.items(), _DETAILS_MAX)}
+    listed = {exact_pattern(name): reason for name, reason in islice(reasons.items(), _DETAILS_MAX)}
     options = shell_line(*(f"--allow-secret={pattern}" for pattern in listed))
     more = f" The first {len(listed)} are listed." if len(listed) < len(reasons) else ""
     return UsageError(

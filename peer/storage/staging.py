@@ -22,15 +22,15 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from cluster.api.durable_files import drop_cache, sync_data, sync_open_folder
-from peer.bitfield import PieceSet, mask_of
-from peer.chunks import SMALL_BYTES_MAX, Chunk, ChunkList, hash_of, is_hole
+from peer.bitfield import PieceSet, mask_from_indices
+from peer.chunks import SMALL_BYTES_MAX, Chunk, ChunkList, blake3_digest, is_hole
 from peer.home.records import GroupKey
 from peer.manifest import FileEntry, Manifest
 from peer.storage.atomic import remove_tree, reserve, sync_file_system
 from peer.storage.index import ContentLocation
-from peer.storage.store import Store, existing, opened
+from peer.storage.store import Store, existing_locations, open_regular_file
 from peer.storage.threads import OnRead
-from trimaran.ownership import is_own
+from trimaran.ownership import is_owned_by_user
 
 RESERVE_BYTES_MIN: Final = 1 << 20  # Smaller files are not preallocated.
 SYNC_EACH_MAX: Final = 64  # For more files than this, one syncfs is faster than an fsync of each.
@@ -82,13 +82,13 @@ def checked_chunks(
             is_complete = False
             continue
         data = part[start - part_start :]
-        if hash_of(data[: chunk.length]) != chunk.digest:
+        if blake3_digest(data[: chunk.length]) != chunk.digest:
             raise CorruptChunkError
         found.append((item, data))
     return found, is_complete
 
 
-def file_system_of(folder: Path) -> str:
+def file_system_id(folder: Path) -> str:
     """Return an id of the file system that contains a folder. Raises OSError."""
     return str(os.statvfs(folder).f_fsid)
 
@@ -97,7 +97,7 @@ def sync_new_files(folder: Path, paths: Iterable[str]) -> None:
     """Flush files that another program wrote below `folder` to disk, ignoring errors."""
     listed = list(paths)
     for path in listed:
-        with suppress(OSError), opened(str(folder / path)) as file:
+        with suppress(OSError), open_regular_file(str(folder / path)) as file:
             if len(listed) > SYNC_EACH_MAX and sync_file_system(file):
                 return
             os.fsync(file)
@@ -121,7 +121,7 @@ class Staging:
             path.mkdir(mode=0o700)
         # Keep the descriptor open, because in a multi-user directory another user could replace the path.
         self.folder = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC)
-        if not is_own(os.fstat(self.folder), path.parent):
+        if not is_owned_by_user(os.fstat(self.folder), path.parent):
             os.close(self.folder)
             raise OSError(errno.ESTALE, "it belongs to another user", str(path))
         self.path = path
@@ -188,7 +188,7 @@ class Staging:
             drop_cache(file)  # The page cache may hold bytes that a failed write never stored.
             for number in range(len(chunks)):
                 offset, length, digest = chunks[number]
-                missing[number] = hash_of(os.pread(file, length, offset)) != digest
+                missing[number] = blake3_digest(os.pread(file, length, offset)) != digest
                 on_read(length)
         return missing
 
@@ -288,13 +288,13 @@ class Staging:
         has_cache = cache.has_group(group)
         for start in range(0, len(entries), _LOOKUP_BATCH_SIZE):
             batch = entries[start : start + _LOOKUP_BATCH_SIZE]
-            places = self._store.places(group, (entry.file_hash for entry in batch))
+            places = self._store.locations(group, (entry.file_hash for entry in batch))
             for entry in batch:
                 own_path = self._path_of(entry.file_hash)
                 if has_cache:
                     self._copy_file(entry, partial(cache.read, group), on_read, partial(cache.has, group))
                 candidates = places.get(entry.file_hash, ())
-                others = existing(place for place in candidates if place.path != own_path)
+                others = existing_locations(place for place in candidates if place.path != own_path)
                 if others:
                     self._copy_file(entry, partial(self._store.read, others), on_read)
                 if entry.size_bytes > SMALL_BYTES_MAX:
@@ -330,7 +330,7 @@ class Staging:
         chunks, numbers = self._chunks(entry), self._missing_numbers(entry)
         for start in range(0, len(numbers), _LOOKUP_BATCH_SIZE):
             batch = {chunks[number]: number for number in numbers[start : start + _LOOKUP_BATCH_SIZE]}
-            for chunk, buffer in self._store.read_from_others(
+            for chunk, buffer in self._store.read_from_other_files(
                 self._group, entry.file_hash, list(batch), also
             ):
                 self._write(entry, [(batch[chunk], chunk, buffer)])
@@ -354,7 +354,7 @@ class Staging:
                     missing.add(piece)
                 else:
                     unneeded.add(piece)
-        return mask_of(missing), mask_of(missing & unneeded)
+        return mask_from_indices(missing), mask_from_indices(missing & unneeded)
 
     def missing_in(self, index: int) -> list[Missing]:
         """Return the missing chunks of a piece, in order."""
@@ -363,7 +363,7 @@ class Staging:
             entry = self.manifest.files[number]
             if self._needed.get(entry.file_hash) == number:
                 chunks, missing = self._chunks(entry), self._missing[entry.file_hash]
-                for chunk_number in chunks.beginning_in(start, end):
+                for chunk_number in chunks.starting_in(start, end):
                     if missing[chunk_number]:
                         chunk = chunks[chunk_number]
                         found.append(

@@ -22,13 +22,21 @@ from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Seq
 from contextlib import contextmanager, suppress
 from typing import Final, Generic, Protocol, TypeVar
 
-from peer.bitfield import PieceSet, full_mask, mask_of, without
-from peer.chunks import SMALL_BYTES_MAX, Chunk, ChunkList, ChunkListError, cut, hash_of, hash_of_list
+from peer.bitfield import PieceSet, full_mask, mask_from_indices, without
+from peer.chunks import (
+    SMALL_BYTES_MAX,
+    Chunk,
+    ChunkList,
+    ChunkListError,
+    blake3_digest,
+    chunk_file,
+    hash_chunk_list,
+)
 from peer.home.home import Home
 from peer.home.records import GroupKey, WorkingCopy
 from peer.manifest import FileEntry, Manifest
 from peer.storage.cache import ReadCache
-from peer.storage.index import ContentLocation, Index, Status
+from peer.storage.index import ContentLocation, FileStatus, Index
 from peer.storage.threads import OnRead
 
 T = TypeVar("T")
@@ -83,7 +91,7 @@ class ObjectSource(Protocol):
     def file_hashes(self) -> Iterable[bytes]:
         """Return the hashes of all objects."""
 
-    def suspect(self, path: str) -> None:
+    def mark_suspect(self, path: str) -> None:
         """Have the file at this path verified, if it is one of the objects."""
 
 
@@ -157,12 +165,12 @@ class Store:
 
         def load() -> ChunkList | None:
             encoded = self.index.chunk_list(group, file_hash)
-            is_valid = encoded is not None and hash_of_list(encoded) == file_hash
+            is_valid = encoded is not None and hash_chunk_list(encoded) == file_hash
             return ChunkList.decode(encoded, size_bytes) if encoded and is_valid else None
 
         return self._lists.get((group, file_hash, size_bytes), load)
 
-    def holding(
+    def available_pieces(
         self, group: GroupKey, manifest: Manifest, staged: Iterable[bytes] = ()
     ) -> tuple[PieceSet, bool]:
         """Return the pieces for which this peer has any data, and whether it has every file unmodified.
@@ -174,7 +182,7 @@ class Store:
         if (replica := self.replicas.get(group)) is not None:
             for file_hash, place in replica.locate(missing_hashes, for_reading=False):
                 statuses[file_hash] = min(place.status, statuses.get(file_hash, place.status))
-        if len(statuses) == len(missing_hashes) and set(statuses.values()) <= {Status.HELD}:
+        if len(statuses) == len(missing_hashes) and set(statuses.values()) <= {FileStatus.UNCHANGED}:
             return full_mask(manifest.pieces), True
         missing_hashes.difference_update(statuses, staged)
         missing_files = {
@@ -188,20 +196,20 @@ class Store:
                 number in missing_files for number, _, _ in manifest.files_in(*manifest.piece_range(index))
             )
         }
-        return without(full_mask(manifest.pieces), mask_of(empty_pieces)), False
+        return without(full_mask(manifest.pieces), mask_from_indices(empty_pieces)), False
 
     # --- Reading ---
 
-    def places(self, group: GroupKey, file_hashes: Iterable[bytes]) -> dict[bytes, list[ContentLocation]]:
+    def locations(self, group: GroupKey, file_hashes: Iterable[bytes]) -> dict[bytes, list[ContentLocation]]:
         """Return the candidate locations of each file, including staging folders."""
         wanted = set(file_hashes)
-        found = self.index.places(group, wanted)
+        found = self.index.locations(group, wanted)
         for places in found.values():
             for place in list(places):
                 copy = self._copies.get(place.copy_id) if place.copy_id is not None else None
-                if copy and place.status is Status.CHANGED and copy.staging:
+                if copy and place.status is FileStatus.CHANGED and copy.staging:
                     path = f"{copy.folder}/{copy.staging}/{NEW_TREE}/{place.path}"
-                    places.append(ContentLocation(None, path, Status.CHANGED))
+                    places.append(ContentLocation(None, path, FileStatus.CHANGED))
         if (replica := self.replicas.get(group)) is not None:
             for file_hash, place in replica.locate(wanted, for_reading=True):
                 found.setdefault(file_hash, []).append(place)
@@ -209,7 +217,7 @@ class Store:
             if owner == group:
                 for file_hash in wanted:
                     found.setdefault(file_hash, []).append(
-                        ContentLocation(None, f"{folder}/{file_hash.hex()}", Status.CHANGED)
+                        ContentLocation(None, f"{folder}/{file_hash.hex()}", FileStatus.CHANGED)
                     )
         return found
 
@@ -235,7 +243,7 @@ class Store:
                 continue
             path = place.path if copy is None else f"{copy.path.rpartition('/')[0]}/{place.path}"
             try:
-                with opened(path) as descriptor:
+                with open_regular_file(path) as descriptor:
                     chunks = _read_chunks(descriptor, chunks, buffer, base)
                 if chunks and not may_lack and path.rpartition("/")[0] in self.stagings:
                     self.suspect_files.add(path)
@@ -244,14 +252,14 @@ class Store:
                     raise
             if not chunks:
                 break
-            if copy is not None and place.status is Status.HELD:
+            if copy is not None and place.status is FileStatus.UNCHANGED:
                 self._on_suspect(copy.id, place.path)
-            elif place.status is Status.HELD:
+            elif place.status is FileStatus.UNCHANGED:
                 for replica in list(self.replicas.values()):
-                    replica.suspect(path)
+                    replica.mark_suspect(path)
         return chunks
 
-    def read_from_others(
+    def read_from_other_files(
         self,
         group: GroupKey,
         file_hash: bytes,
@@ -263,10 +271,10 @@ class Store:
 
         Raises OSError as `read` does.
         """
-        matches = self.index.files_with(group, (chunk.digest for chunk in chunks))
+        matches = self.index.locate_chunks(group, (chunk.digest for chunk in chunks))
         found = [(digest, other, offset) for digest, other, offset in matches if other != file_hash]
-        by_file = self.places(group, (other for _, other, _ in found))
-        places = {other: existing(all_places) for other, all_places in by_file.items()}
+        by_file = self.locations(group, (other for _, other, _ in found))
+        places = {other: existing_locations(all_places) for other, all_places in by_file.items()}
         sources: dict[bytes, list[tuple[list[ContentLocation], int]]] = {}
         for digest, other, offset in found:
             if source := places.get(other) or (also or {}).get(other):
@@ -276,7 +284,7 @@ class Store:
                 buffer = memoryview(bytearray(chunk.length))
                 # Use status `CHANGED`, so that a failed read does not cast doubt on the source file. A
                 # hostile chunk list may claim a wrong length for the hash.
-                hints = [ContentLocation(place.copy_id, place.path, Status.CHANGED) for place in source]
+                hints = [ContentLocation(place.copy_id, place.path, FileStatus.CHANGED) for place in source]
                 if not self.read(hints, [chunk._replace(offset=offset)], buffer, may_lack=True):
                     yield chunk, buffer
                     break
@@ -289,7 +297,7 @@ class Store:
         chunks = [chunk_list[number] for number in chunk_list.covering(start, end)]
         base = chunks[0].offset
         buffer = memoryview(bytearray(chunks[-1].offset + chunks[-1].length - base))
-        if self.read(self.places(group, [entry.file_hash]).get(entry.file_hash, ()), chunks, buffer):
+        if self.read(self.locations(group, [entry.file_hash]).get(entry.file_hash, ()), chunks, buffer):
             return None
         return buffer[start - base : end - base]
 
@@ -311,22 +319,22 @@ class Store:
         if chunk_list is None:  # Without a stored chunk list, chunk the file as the publisher would have.
             with open(descriptor, "rb", closefd=False) as file:
                 file.seek(0)
-                return cut(file, size_bytes, on_read).file_hash == file_hash
+                return chunk_file(file, size_bytes, on_read).file_hash == file_hash
         for number in range(len(chunk_list)):
             offset, length, digest = chunk_list[number]
-            if hash_of(os.pread(descriptor, length, offset)) != digest:
+            if blake3_digest(os.pread(descriptor, length, offset)) != digest:
                 return False
             on_read(length)
         return True
 
 
-def existing(places: Iterable[ContentLocation]) -> list[ContentLocation]:
+def existing_locations(places: Iterable[ContentLocation]) -> list[ContentLocation]:
     """Filter out absolute paths that do not exist, which saves a failed open for every chunk."""
     return [place for place in places if place.copy_id is not None or os.path.lexists(place.path)]
 
 
 @contextmanager
-def opened(path: str, *, folder: int | None = None, flags: int = 0) -> Iterator[int]:
+def open_regular_file(path: str, *, folder: int | None = None, flags: int = 0) -> Iterator[int]:
     """Open a regular file for reading, and yield its descriptor. Raises OSError for any other file type."""
     try:
         descriptor = os.open(path, _READ | _NO_ATIME | flags, dir_fd=folder)
@@ -352,7 +360,7 @@ def _read_chunks(descriptor: int, chunks: Sequence[Chunk], buffer: memoryview, b
         part = buffer[offset - base : offset - base + length]
         try:
             is_complete = is_read or os.preadv(descriptor, [part], offset) == length
-            is_valid = is_complete and hash_of(part) == digest
+            is_valid = is_complete and blake3_digest(part) == digest
         except OSError:  # A bad sector loses only its own chunk.
             is_valid = False
         if not is_valid:

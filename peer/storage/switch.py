@@ -13,7 +13,7 @@ import stat
 from collections.abc import Iterator
 from contextlib import suppress
 
-from peer.storage.atomic import At, Tree, exchange, make_folder, rename_new
+from peer.storage.atomic import DirEntryRef, Tree, exchange, make_folder, rename_new
 from trimaran.errors import ConflictError, TrimaranError
 
 
@@ -48,7 +48,7 @@ def link_tree(live: Tree, assembled: Tree, top: str) -> Iterator[str]:
             yield path
 
 
-def _link(source: At, target: At) -> None:
+def _link(source: DirEntryRef, target: DirEntryRef) -> None:
     try:
         os.link(
             source.name,
@@ -67,7 +67,7 @@ def _link(source: At, target: At) -> None:
         ) from error
 
 
-def switch(new: At, live: At) -> None:
+def switch(new: DirEntryRef, live: DirEntryRef) -> None:
     """Move `new` to `live` with one rename. What was at `live` ends up at `new`. Raises OSError and TrimaranError."""
     try:
         if not exchange(new, live):

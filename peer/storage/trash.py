@@ -11,7 +11,7 @@ links, is therefore stored under its full path inside a wrapper folder (see `Ori
 
 A *working copy* (`Copy`) holds the files of a share, a named file or folder in a group, and an *update*
 brings it to another version. A *replica* is a device that stores a group's files for redundancy. A row with
-empty `content` is a local change. Rows with a hash can still be served to the group, if their `listing`
+empty `content` is a local change. Rows with a hash can still be served to the group, if their `scope`
 allows it.
 """
 
@@ -34,9 +34,18 @@ from msgspec.structs import asdict, replace
 from cluster.api.durable_files import sync_folder, sync_open_folder
 from peer.home.records import GroupKey, WorkingCopy
 from peer.paths import METADATA_FOLDER, PART_BYTES_MAX, staging_name
-from peer.storage.atomic import PROCESS_UMASK, At, Tree, remove_tree, rename_new, sync_file_system
-from peer.storage.index import Listing, Reason, Row, Signature, Status, TrashRow, disk_bytes, is_file
-from peer.storage.store import Store, opened
+from peer.storage.atomic import PROCESS_UMASK, DirEntryRef, Tree, remove_tree, rename_new, sync_file_system
+from peer.storage.index import (
+    ContentScope,
+    FileStatus,
+    Row,
+    Signature,
+    TrashReason,
+    TrashRow,
+    disk_bytes,
+    is_file,
+)
+from peer.storage.store import Store, open_regular_file
 from trimaran.ownership import make_own_folder
 
 TRASH_RETENTION_SECONDS: Final = 30 * 86_400.0
@@ -85,7 +94,7 @@ class Origin(NamedTuple):
 
 def as_snapshot(row: TrashRow, content: bytes) -> TrashRow:
     """Reclassify an entry as a hidden copy of a published file, which is served to its group."""
-    return replace(row, reason=Reason.SNAPSHOT, content=content, listing=Listing.LISTED)
+    return replace(row, reason=TrashReason.SNAPSHOT, content=content, scope=ContentScope.GROUP)
 
 
 def may_hold_links(path: Path) -> bool:
@@ -107,9 +116,9 @@ def as_local_change(row: TrashRow, now: Signature) -> TrashRow:
     """Reclassify an entry as a local change with signature `now`, and restart its retention period."""
     return replace(
         row,
-        reason=Reason.CHANGED,
+        reason=TrashReason.CHANGED,
         content=b"",
-        listing=Listing.OWN,
+        scope=ContentScope.LOCAL,
         trashed_at=max(row.trashed_at, time.time()),
         **asdict(now),
     )
@@ -146,7 +155,7 @@ class Trash:
                 rows.append(row)
                 continue
             try:
-                now = Signature.of(location(row).lstat())
+                now = Signature.from_stat(location(row).lstat())
             except OSError:
                 # Without the metadata folder, the disk may just be unmounted.
                 if Path(row.folder, METADATA_FOLDER).is_dir():
@@ -190,11 +199,11 @@ class Trash:
         make_trash(copy.folder)
         at = tree.at(path)
         row = Origin.of(copy).entry(
-            path, Signature.of(at.status()), keeps_depth=may_hold_links(copy.folder / path)
+            path, Signature.from_stat(at.status()), keeps_depth=may_hold_links(copy.folder / path)
         )
-        if known is not None and known.status is Status.HELD and known.signature == row.signature:
-            reason = Reason.SHARED if known.ctime_ns else Reason.REPLACED
-            row = replace(row, reason=reason, content=known.content, listing=known.listing)
+        if known is not None and known.status is FileStatus.UNCHANGED and known.signature == row.signature:
+            reason = TrashReason.SHARED if known.ctime_ns else TrashReason.REPLACED
+            row = replace(row, reason=reason, content=known.content, scope=known.scope)
         with self.changing(copy.folder), Tree(tree.root) as other:
             self._index.put_trash([row])
             target = other.at(f"{TRASH}/{row.stored}", folder_mode=0o700)
@@ -225,7 +234,7 @@ class Trash:
         with Tree(location(row).parent) as trash, Tree(folder) as tree:
             try:
                 target = tree.at(path, folder_mode=0o777 & ~PROCESS_UMASK)
-                rename_new(At(trash.root, location(row).name), target)
+                rename_new(DirEntryRef(trash.root, location(row).name), target)
             except OSError as error:
                 if error.errno in (errno.ENOTDIR, errno.ELOOP):
                     raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), path) from error
@@ -245,12 +254,12 @@ class Trash:
         by_path: dict[str, list[TrashRow]] = {}
         for row in rows:
             with suppress(OSError):
-                is_version = row.reason is Reason.REPLACED and is_file(row.content)
+                is_version = row.reason is TrashReason.REPLACED and is_file(row.content)
                 if is_version and is_evictable_version(
                     row.size_bytes, Path(row.folder, row.path).lstat().st_size
                 ):
                     by_path.setdefault(row.path, []).append(row)
-        ranked = [(-1, row.trashed_at, row) for row in rows if row.reason is Reason.SNAPSHOT]
+        ranked = [(-1, row.trashed_at, row) for row in rows if row.reason is TrashReason.SNAPSHOT]
         for versions in by_path.values():
             for row in versions:
                 if row is versions[-1]:
@@ -271,17 +280,17 @@ class Trash:
         for row in self.evictable_rows(rows):
             if freed_bytes >= needed_bytes:
                 break
-            with suppress(OSError), opened(str(location(row)), flags=os.O_NOFOLLOW) as file:
+            with suppress(OSError), open_regular_file(str(location(row)), flags=os.O_NOFOLLOW) as file:
                 if self._store.has_content(group, file, row.content, row.size_bytes):
                     chosen.append(row)
                     freed_bytes += disk_bytes(row.size_bytes)
                 else:
-                    self._index.put_trash([as_local_change(row, Signature.of(os.fstat(file)))])
+                    self._index.put_trash([as_local_change(row, Signature.from_stat(os.fstat(file)))])
         self.delete(chosen)
         return freed_bytes
 
 
-def _copy_to_other_disk(source: Path, path: Path, target: At) -> None:
+def _copy_to_other_disk(source: Path, path: Path, target: DirEntryRef) -> None:
     """Copy an entry across file systems to `path`, which `target` also names. It appears atomically."""
     temporary = path.with_name(staging_name(secrets.token_hex(12)))
     try:
@@ -291,6 +300,6 @@ def _copy_to_other_disk(source: Path, path: Path, target: At) -> None:
             shutil.copy2(source, temporary, follow_symlinks=False)
         if not sync_file_system(target.folder):
             os.sync()
-        rename_new(At(target.folder, temporary.name), target)
+        rename_new(DirEntryRef(target.folder, temporary.name), target)
     finally:
         remove_tree(temporary)

@@ -20,7 +20,7 @@ from typing import Final
 
 from platformdirs import user_data_path
 
-from peer.paths import canonical_name, original_of, with_folders
+from peer.paths import canonical_name, conflict_original_path, with_ancestors
 from trimaran.errors import DeniedError, TrimaranError
 
 _UNSAFE_NAME: Final = re.compile(
@@ -63,7 +63,7 @@ def iter_unsafe_paths(name: str, paths: Iterable[str] = ()) -> Iterator[str]:
         yield name
     # Maps (parent folder, canonical name) to the original path.
     git_markers: dict[tuple[Path, str], str] = {}
-    for path in sorted(with_folders(paths)):
+    for path in sorted(with_ancestors(paths)):
         folder, _, basename = path.rpartition("/")
         if _is_unsafe(basename):
             yield path
@@ -78,7 +78,7 @@ def iter_unsafe_paths(name: str, paths: Iterable[str] = ()) -> Iterator[str]:
 def _is_unsafe(name: str) -> bool:
     # An SMB server may read a backslash as a path separator.
     parts = name.split("\\")
-    if original := original_of(name):
+    if original := conflict_original_path(name):
         parts += original.split("\\")
     return any(_UNSAFE_NAME.fullmatch(canonical_name(part)) for part in parts)
 

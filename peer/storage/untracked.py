@@ -42,7 +42,7 @@ def untracked(tree: Tree, top: str, known: Container[str], selector: Selector) -
                 continue
             if is_folder and (path.count("/") > DEPTH_MAX or not collect(path)):
                 continue
-            if path not in known and selector.takes(path, is_folder=is_folder):
+            if path not in known and selector.selects(path, is_folder=is_folder):
                 found.append(path)
                 added += 1
         return added == len(names)

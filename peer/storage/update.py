@@ -37,11 +37,11 @@ from msgspec.structs import replace
 from cluster.api.durable_files import sync_open_folder
 from peer.home.records import PathIssue, WorkingCopy
 from peer.manifest import FileEntry
-from peer.paths import conflict_copy_path, conflict_label, fold, with_folders
+from peer.paths import conflict_copy_path, conflict_label, fold_case, with_ancestors
 from peer.patterns import DEFAULT_IGNORES, Patterns
 from peer.storage.atomic import (
     PROCESS_UMASK,
-    At,
+    DirEntryRef,
     Tree,
     exchange,
     make_folder,
@@ -51,19 +51,19 @@ from peer.storage.atomic import (
 )
 from peer.storage.index import (
     FOLDER,
-    Listing,
-    Reason,
+    ContentScope,
+    FileStatus,
     Row,
     Signature,
-    Status,
+    TrashReason,
     TrashRow,
     is_file,
     link_content,
     link_target,
 )
-from peer.storage.plan import FOLDER_ROW, OTHER, Found, Plan, Policy, Step, Wanted
+from peer.storage.plan import FOLDER_ROW, OTHER, DiskEntry, Plan, Policy, Step, TargetEntry
 from peer.storage.staging import SYNC_EACH_MAX, Staging
-from peer.storage.store import NEW_TREE, Store, opened
+from peer.storage.store import NEW_TREE, Store, open_regular_file
 from peer.storage.switch import cannot_switch, link_tree, switch, walk
 from peer.storage.threads import OnRead
 from peer.storage.trash import (
@@ -91,9 +91,9 @@ _PER_PATH_ERRORS: Final = (
 # Caches compare modification times in whole seconds, and FAT stores them in steps of two seconds.
 _MTIME_STEP_NS: Final = 2_000_000_000
 # The journal row for a path that is cleared and gets no new file.
-_TOMBSTONE: Final = Row(b"", Signature(0, 0, 0), status=Status.GONE)
+_TOMBSTONE: Final = Row(b"", Signature(0, 0, 0), status=FileStatus.MISSING)
 # `_set_aside`, bound to a label and to the names that are taken.
-_SetAside: TypeAlias = Callable[[At, int, str], str]
+_SetAside: TypeAlias = Callable[[DirEntryRef, int, str], str]
 
 
 class DiskInspector:
@@ -119,7 +119,7 @@ class DiskInspector:
         self._on_read = on_read
         self._reads_all = reads_all
 
-    def __call__(self, path: str, wanted: Wanted | None) -> Found | None:
+    def __call__(self, path: str, wanted: TargetEntry | None) -> DiskEntry | None:
         """Return what is at `path`, or None if it is missing or inaccessible. Raises OSError."""
         try:
             at = self._tree.at(path)
@@ -128,28 +128,28 @@ class DiskInspector:
             if error.errno in _PER_PATH_ERRORS:
                 return None
             raise
-        signature = Signature.of(status)
+        signature = Signature.from_stat(status)
         if stat.S_ISDIR(status.st_mode):
-            return Found(FOLDER, signature)
+            return DiskEntry(FOLDER, signature)
         if stat.S_ISLNK(status.st_mode):
-            return Found(link_content(os.readlink(at.name, dir_fd=at.folder)), signature)
+            return DiskEntry(link_content(os.readlink(at.name, dir_fd=at.folder)), signature)
         row = self._rows.get(path)
-        was_unmodified = row is not None and row.status is Status.HELD
+        was_unmodified = row is not None and row.status is FileStatus.UNCHANGED
         if row and was_unmodified and not self._reads_all:
             # A ctime of 0 means that the file was downloaded, and that none was recorded.
             has_same_ctime = row.ctime_ns in (0, status.st_ctime_ns)
             if row.signature == signature and has_same_ctime:
-                return Found(row.content, signature)
+                return DiskEntry(row.content, signature)
         candidates = {row.content: row.signature.size_bytes} if row else {}
         if wanted is not None:
             candidates[wanted.content] = wanted.size_bytes
-        with suppress(OSError), opened(at.name, folder=at.folder, flags=os.O_NOFOLLOW) as file:
+        with suppress(OSError), open_regular_file(at.name, folder=at.folder, flags=os.O_NOFOLLOW) as file:
             for content, size_bytes in candidates.items():
                 if is_file(content) and self._store.has_content(
                     self._group, file, content, size_bytes, self._on_read
                 ):
-                    return Found(content, signature)
-        return Found(OTHER, signature)
+                    return DiskEntry(content, signature)
+        return DiskEntry(OTHER, signature)
 
 
 def clashing_paths(paths: Iterable[str], tree: Tree, known: Container[str] = ()) -> list[str]:
@@ -160,7 +160,7 @@ def clashing_paths(paths: Iterable[str], tree: Tree, known: Container[str] = ())
     first: dict[str, str] = {}
     clashing = []
     for path in sorted(paths, key=lambda path: (path not in known, path)):
-        earliest = first.setdefault(fold(path), path)
+        earliest = first.setdefault(fold_case(path), path)
         if earliest != path:
             clashing.append(path)
     return clashing if clashing and _ignores_case(tree.root) else []
@@ -178,7 +178,7 @@ def _ignores_case(folder: int) -> bool:
 class Outcome(Struct):
     """The result of an update. `is_outdated` means that the disk changed after planning, so plan again."""
 
-    # The caller saves these with `Index.change`, which also clears the journal.
+    # The caller saves these with `Index.apply_row_changes`, which also clears the journal.
     rows: dict[str, Row | None] = {}
     issues: dict[str, PathIssue] = {}
     conflict_copies: list[str] = []  # The new paths of the local changes that were in the way.
@@ -260,7 +260,7 @@ class Updater:
             target = tree
             # A new working copy is assembled in the staging folder too, so that it appears at once.
             if (is_atomic or self._is_new_folder(puts)) and self._staging is not None:
-                make_folder(At(self._staging.folder, NEW_TREE), 0o700)
+                make_folder(DirEntryRef(self._staging.folder, NEW_TREE), 0o700)
                 staging = stack.enter_context(Tree(self._staging.folder))
                 target = stack.enter_context(Tree(staging.at(f"{NEW_TREE}/.").folder))
             if is_atomic:
@@ -331,15 +331,15 @@ class Updater:
                 return False
         elif new.entry is not None and staging.has(new.content):
             name = self._claim_staged_file(new.content.hex(), name, staging)
-            self._set_metadata(At(staging.folder, name), step.path, new.entry)
+            self._set_metadata(DirEntryRef(staging.folder, name), step.path, new.entry)
             staging.mark_unsynced(name)
         else:
             return False
-        signature = Signature.of(At(staging.folder, name).status())
+        signature = Signature.from_stat(DirEntryRef(staging.folder, name).status())
         self._staged[step.path] = name, Row(new.content, signature, new.executable)
         return True
 
-    def _set_metadata(self, staged: At, path: str, entry: FileEntry) -> None:
+    def _set_metadata(self, staged: DirEntryRef, path: str, entry: FileEntry) -> None:
         """Set the mode, group and mtime of a staged file. It inherits the mode and group of the file that it replaces."""
         mode, mtime_ns = (0o777 if entry.executable else 0o666) & ~self._umask, entry.mtime_ns
         if old := _regular_file_status(self._copy.folder / path):
@@ -375,16 +375,16 @@ class Updater:
             shutil.copyfileobj(source, target)
         return duplicate
 
-    def _trash_row(self, step: Step, old: Found) -> TrashRow:
+    def _trash_row(self, step: Step, old: DiskEntry) -> TrashRow:
         # The new entry passes through the same trash location (see `_swap`), so a new link needs its depth too.
         becomes_link = step.new is not None and link_target(step.new.content) is not None
         keeps_depth = becomes_link or may_hold_links(self._copy.folder / step.path)
         entry = Origin.of(self._copy).entry(step.path, old.signature, keeps_depth=keeps_depth)
-        if step.reason is not Reason.CHANGED:
+        if step.reason is not TrashReason.CHANGED:
             row = self._rows[step.path]
             # Only the rows of files that were published from this device have a ctime.
-            reason = Reason.SHARED if row.ctime_ns else step.reason
-            entry = replace(entry, reason=reason, content=old.content, listing=row.listing)
+            reason = TrashReason.SHARED if row.ctime_ns else step.reason
+            entry = replace(entry, reason=reason, content=old.content, scope=row.scope)
         return replace(entry, trashed_at=self._now)
 
     # --- Plan steps ---
@@ -395,11 +395,11 @@ class Updater:
         if new.entry is not None and self._sets_executable_bit(step.path, executable=new.executable):
             _set_executable(tree.at(step.path), executable=new.executable)
         # A local file that merely has the right hash stays private, because a member could guess a hash.
-        listing = Listing.LISTED if not new.size_bytes or is_trusted(new.content) else Listing.OWN
+        scope = ContentScope.GROUP if not new.size_bytes or is_trusted(new.content) else ContentScope.LOCAL
         row = (
             FOLDER_ROW
             if new.content == FOLDER
-            else Row(new.content, step.old.signature, new.executable, listing=listing)
+            else Row(new.content, step.old.signature, new.executable, scope=scope)
         )
         if before is None or replace(before, ctime_ns=0) != row:
             self._outcome.rows[step.path] = row
@@ -411,9 +411,9 @@ class Updater:
             try:
                 os.rmdir(at.name, dir_fd=at.folder)
             except OSError:  # The folder stays if the user has added something to it.
-                self._remaining_folders[fold(step.path)] = step.path
+                self._remaining_folders[fold_case(step.path)] = step.path
         elif _is_as_planned(at, row):
-            rename_in_use(at, At(trash, row.stored))
+            rename_in_use(at, DirEntryRef(trash, row.stored))
             self._outcome.trashed.append(row)
         # An entry that was edited since planning stays. Without its row, the next scan reports it as a new local file.
         self._outcome.rows[step.path] = None
@@ -430,11 +430,11 @@ class Updater:
             raise FileExistsError
         if staged is None:  # The new entry is a folder.
             if old is not None:
-                rename_in_use(at, At(trash, old.stored))
+                rename_in_use(at, DirEntryRef(trash, old.stored))
                 self._outcome.trashed.append(old)
             # On a case-insensitive disk, a folder that remains would keep its old spelling. Other local files must not
             # move with it, because an exclusion might no longer match them.
-            old_path = self._remaining_folders.get(fold(step.path))
+            old_path = self._remaining_folders.get(fold_case(step.path))
             if old_path is not None and _has_only_ignored_files(self._copy.folder / old_path):
                 with suppress(OSError):
                     os.rename(
@@ -448,18 +448,18 @@ class Updater:
             return
         assert self._staging is not None
         staged_name, new_row = staged
-        new = At(self._staging.folder, staged_name)
+        new = DirEntryRef(self._staging.folder, staged_name)
         if old is None:
             rename_new(new, at)
         else:
-            self._swap(new, at, At(trash, old.stored))
+            self._swap(new, at, DirEntryRef(trash, old.stored))
             self._outcome.trashed.append(old)
         # Some file systems assign a new inode on rename. Refresh only the inode, so that a write since the
         # rename still shows as a modification.
-        inode = Signature.of(at.status()).inode
+        inode = Signature.from_stat(at.status()).inode
         self._outcome.rows[step.path] = replace(new_row, signature=replace(new_row.signature, inode=inode))
 
-    def _swap(self, new: At, at: At, in_trash: At) -> None:
+    def _swap(self, new: DirEntryRef, at: DirEntryRef, in_trash: DirEntryRef) -> None:
         """Put `new` at `at` and move the old entry to the trash. With atomic exchange, the path is never
         empty.
         """
@@ -483,9 +483,9 @@ class Updater:
 
         A merge brings the entry back as a conflict copy. The other policies record it as a local change.
         """
-        outcome, in_trash = self._outcome, At(trash, row.stored)
+        outcome, in_trash = self._outcome, DirEntryRef(trash, row.stored)
         try:
-            now = Signature.of(in_trash.status())
+            now = Signature.from_stat(in_trash.status())
         except FileNotFoundError:  # The user has emptied the trash meanwhile.
             return
         if not _was_modified(row, now):
@@ -517,8 +517,8 @@ class Updater:
         with Tree(assembled.root) as old:
             for path, status in walk(old, top):
                 if status.st_nlink == 1 and stat.S_ISREG(status.st_mode):
-                    found = Found(OTHER, Signature.of(status))
-                    row = self._trash_row(Step(path, None, found, Reason.CHANGED), found)
+                    found = DiskEntry(OTHER, Signature.from_stat(status))
+                    row = self._trash_row(Step(path, None, found, TrashReason.CHANGED), found)
                     make_trash(self._copy.folder)
                     self._store.index.put_trash([row])
                     rename_new(old.at(path), live.at(f"{TRASH}/{row.stored}"))
@@ -531,7 +531,7 @@ class Updater:
                 sync_open_folder(fresh.at(f"{folder}/.".lstrip("/")).folder)
 
 
-def _set_aside(source: At, folder: int, path: str, *, label: str, taken: Container[str] = ()) -> str:
+def _set_aside(source: DirEntryRef, folder: int, path: str, *, label: str, taken: Container[str] = ()) -> str:
     """Rename `source` to the first free conflict copy name of `path`, and return that path. Raises OSError.
 
     `folder` is the open parent directory of `path`.
@@ -540,12 +540,12 @@ def _set_aside(source: At, folder: int, path: str, *, label: str, taken: Contain
         candidate = conflict_copy_path(path, label, number)
         if candidate not in taken:
             with suppress(FileExistsError):
-                rename_in_use(source, At(folder, candidate.rpartition("/")[2]))
+                rename_in_use(source, DirEntryRef(folder, candidate.rpartition("/")[2]))
                 break
     return candidate
 
 
-def _rescue(tree: Tree, row: TrashRow, in_trash: At, set_aside: _SetAside) -> str | None:
+def _rescue(tree: Tree, row: TrashRow, in_trash: DirEntryRef, set_aside: _SetAside) -> str | None:
     """Turn a trashed entry into a conflict copy, and return its path. Raises OSError.
 
     If the update has removed the entry's directory, the directory is created again, or skipped if a file has taken its
@@ -582,9 +582,9 @@ def _was_modified(row: TrashRow, now: Signature) -> bool:
     return (now.size_bytes, now.mtime_ns) != (row.size_bytes, row.mtime_ns)
 
 
-def _is_as_planned(at: At, row: TrashRow) -> bool:
+def _is_as_planned(at: DirEntryRef, row: TrashRow) -> bool:
     """Whether an entry is unchanged since planning. A known local change is trashed in any case."""
-    return row.reason is Reason.CHANGED or Signature.of(at.status()) == row.signature
+    return row.reason is TrashReason.CHANGED or Signature.from_stat(at.status()) == row.signature
 
 
 def _regular_file_status(path: Path) -> os.stat_result | None:
@@ -595,7 +595,7 @@ def _regular_file_status(path: Path) -> os.stat_result | None:
     return status if stat.S_ISREG(status.st_mode) else None
 
 
-def _change_group(at: At, group_id: int) -> bool:
+def _change_group(at: DirEntryRef, group_id: int) -> bool:
     """Give a file to a group. Return False if that is not possible, for example because the user is not a member."""
     try:
         if at.status().st_gid != group_id:
@@ -612,8 +612,8 @@ def _with_executable_bit(mode: int, *, executable: bool) -> int:
     return mode | (mode & 0o444) >> 2 if executable else mode & ~0o111
 
 
-def _set_executable(at: At, *, executable: bool) -> None:
-    with opened(at.name, folder=at.folder, flags=os.O_NOFOLLOW) as file, suppress(PermissionError):
+def _set_executable(at: DirEntryRef, *, executable: bool) -> None:
+    with open_regular_file(at.name, folder=at.folder, flags=os.O_NOFOLLOW) as file, suppress(PermissionError):
         mode = stat.S_IMODE(os.fstat(file).st_mode)
         new_mode = _with_executable_bit(mode, executable=executable)
         if new_mode != mode:
@@ -627,7 +627,7 @@ def unchanged_entries(copy: WorkingCopy, store: Store, top: str) -> Iterator[boo
             if row.content != FOLDER:
                 signature = None
                 with suppress(OSError):
-                    signature = Signature.of(tree.at(top + path.removeprefix(copy.top)).status())
+                    signature = Signature.from_stat(tree.at(top + path.removeprefix(copy.top)).status())
                 yield signature == row.signature
 
 
@@ -654,7 +654,7 @@ def recover(copy: WorkingCopy, store: Store) -> None:
                     and in_transit is not None
                     and (row.signature.size_bytes, row.signature.mtime_ns) not in in_transit
                 )
-                if _was_placed(copy, Signature.of(tree.at(path).status()), row) or has_arrived:
+                if _was_placed(copy, Signature.from_stat(tree.at(path).status()), row) or has_arrived:
                     recovered[path] = row
                     recovered |= dict.fromkeys(_folders_above(path), FOLDER_ROW)
             except OSError as error:
@@ -667,7 +667,7 @@ def recover(copy: WorkingCopy, store: Store) -> None:
             _roll_back(tree, f"{TRASH}/{old.stored}", pending[old.path], staging)
             _rescue_if_modified(tree, old)
     _discard_unused_trash(trashed, store)
-    store.index.change(copy, recovered)
+    store.index.apply_row_changes(copy, recovered)
 
 
 def _files_in_transit(copy: WorkingCopy, trashed: Iterable[TrashRow]) -> set[tuple[int, int]] | None:
@@ -688,15 +688,15 @@ def _was_placed(copy: WorkingCopy, found: Signature, row: Row) -> bool:
     # Some file systems assign inodes anew on each mount, so the file must also have left the staging folder. The
     # fallback of `rename_new` may have left a hard link there.
     staged = _regular_file_status(copy.folder / copy.staging / row.content.hex())
-    return staged is None or Signature.of(staged) == found
+    return staged is None or Signature.from_stat(staged) == found
 
 
 def _rescue_if_modified(tree: Tree, row: TrashRow) -> None:
     """Turn a trash entry into a conflict copy if it exists, and was changed after the update had inspected it."""
-    if row.reason is Reason.CHANGED or not os.path.lexists(location(row)):
+    if row.reason is TrashReason.CHANGED or not os.path.lexists(location(row)):
         return
     in_trash = tree.at(f"{TRASH}/{row.stored}")
-    if _was_modified(row, Signature.of(in_trash.status())):
+    if _was_modified(row, Signature.from_stat(in_trash.status())):
         _rescue(tree, row, in_trash, partial(_set_aside, label=conflict_label("recovered", row.trashed_at)))
 
 
@@ -715,7 +715,7 @@ def _roll_back(tree: Tree, path: str, new: Row, staging: str) -> None:
     """Remove the new entry from an intermediate `path`, if it is there. A file returns to the staging folder."""
     try:
         at = tree.at(path)
-        if Signature.of(at.status()) == new.signature:
+        if Signature.from_stat(at.status()) == new.signature:
             if staging and is_file(new.content):
                 with suppress(FileExistsError, FileNotFoundError), Tree(tree.root) as other:
                     rename_new(at, other.at(f"{staging}/{new.content.hex()}"))
@@ -726,4 +726,4 @@ def _roll_back(tree: Tree, path: str, new: Row, staging: str) -> None:
 
 
 def _folders_above(path: str) -> list[str]:
-    return with_folders([path.rpartition("/")[0]])
+    return with_ancestors([path.rpartition("/")[0]])

@@ -38,8 +38,8 @@ class Failure(Enum):
     BUSY = "the peer is busy"  # 429; `retry_after_seconds` says when to try again
     NOTHING_TO_CHOOSE = "every wanted piece already has a copy elsewhere"  # 204 to `RequestNext`
     REJECTED = "the peer rejected the token"  # 401, 403
-    NOT_HELD = "the peer does not have the piece"  # 404
-    PART_HELD = "the peer has only a part of the piece"  # The rest must come from another peer.
+    PIECE_MISSING = "the peer does not have the piece"  # 404
+    CHUNKS_MISSING = "the peer has only a part of the piece"  # The rest must come from another peer.
     STALLED = "the peer stopped sending"
     DISCONNECTED = "the connection failed"
     MALFORMED = "the response does not follow the protocol"

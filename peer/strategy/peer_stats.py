@@ -148,7 +148,7 @@ class SourcePeer:
         else:  # The actual depth is usually far below the maximum, so halving that would have no effect.
             self.pipeline_depth_max = 2
 
-    def answered_busy(self, now: float, rng: random.Random, retry_after_seconds: float) -> None:
+    def record_busy(self, now: float, rng: random.Random, retry_after_seconds: float) -> None:
         """Honor the peer's retry-after time, and cap the pipeline at its current depth. This is not a
         failure.
         """

@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import random
 
-from peer.bitfield import PieceCounts, PieceSet, any_of, full_mask, mask_of, without
+from peer.bitfield import PieceCounts, PieceSet, full_mask, mask_from_indices, random_piece, without
 
 
 class PiecePicker:
@@ -47,7 +47,7 @@ class PiecePicker:
 
     def want(self, order: tuple[int, ...], requested: PieceSet) -> None:
         """Switch to streaming: treat only the pieces in `order` as missing, and pick them in that order."""
-        wanted = mask_of(order)
+        wanted = mask_from_indices(order)
         self.order, self.missing = order, len(order)
         self.have, self.free = without(self._all, wanted), without(wanted, requested)
 
@@ -61,7 +61,7 @@ class PiecePicker:
 
     def copies(self, index: int) -> int:
         """Return the number of connected peers that have a piece."""
-        return self._copies.of(index)
+        return self._copies.count(index)
 
     def unavailable(self) -> PieceSet:
         """Return the free pieces that no connected peer has."""
@@ -74,8 +74,8 @@ class PiecePicker:
             return None
         if self.order is not None:
             return next(index for index in self.order if candidates >> index & 1)
-        _, rarest = self._copies.fewest(candidates)
-        return any_of(rarest, self._rng)
+        _, rarest = self._copies.rarest(candidates)
+        return random_piece(rarest, self._rng)
 
     def mark_requested(self, index: int) -> None:
         """Record that a piece was requested, so that it is no longer free."""

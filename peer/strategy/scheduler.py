@@ -24,7 +24,7 @@ import random
 from collections.abc import Callable
 from typing import Any, Final
 
-from peer.bitfield import PieceSet, mask_of
+from peer.bitfield import PieceSet, mask_from_indices
 from peer.strategy import events as ev
 from peer.strategy.bandwidth import RateMeter
 from peer.strategy.events import Action, Event, Failure, Fault, WaitReason
@@ -168,7 +168,7 @@ class PieceScheduler:
         """Whether the trackers or PEX currently list any peer in the swarm."""
         return any(source.is_listed for source in self.peers.sources.values())
 
-    def addresses_of(self, peer_id: str) -> tuple[str, ...]:
+    def peer_addresses(self, peer_id: str) -> tuple[str, ...]:
         """Return a peer's addresses, most reliable first. The result is empty for an unknown peer."""
         source = self.peers.get(peer_id)
         return source.all_addresses if source is not None else ()
@@ -280,15 +280,15 @@ class PieceScheduler:
         self.requests.end(request, now)
         match event.failure:
             case Failure.BUSY:
-                source.answered_busy(now, self._rng, event.retry_after_seconds)
+                source.record_busy(now, self._rng, event.retry_after_seconds)
             case Failure.NOTHING_TO_CHOOSE:
                 source.can_choose = False
-            case Failure.NOT_HELD:
+            case Failure.PIECE_MISSING:
                 if request.index is not None:
                     self.peers.remove_piece(source, request.index)
                 source.can_choose = False
                 source.request_failed(now, self._rng)
-            case Failure.PART_HELD:
+            case Failure.CHUNKS_MISSING:
                 if request.index is not None:
                     self.peers.remove_piece(source, request.index)
             case Failure.REJECTED:
@@ -326,7 +326,7 @@ class PieceScheduler:
         self._planner.set_budget(event.pieces, event.bytes_per_second)
 
     def _on_wanted(self, event: ev.Wanted, now: float) -> None:
-        requested = mask_of(request.index for request in self.requests if request.index is not None)
+        requested = mask_from_indices(request.index for request in self.requests if request.index is not None)
         self.picker.want(event.pieces, requested)
         for request in self.requests:
             # A piece that has arrived is still verified, so that a malicious sender is detected.

@@ -19,7 +19,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from peer.bitfield import PieceCounts, PieceSet, any_of, full_mask, without
+from peer.bitfield import PieceCounts, PieceSet, full_mask, random_piece, without
 
 UNCONFIRMED_SECONDS_MIN: Final = 2.0
 UNCONFIRMED_SECONDS_MAX: Final = 60.0
@@ -97,7 +97,7 @@ class SeedPicker:
         candidates = without(wanted & self._have, self._known.get(downloader, 0))
         if candidates:
             candidates = without(candidates, self._copies.at_least_one())
-        return any_of(candidates, self._rng) if candidates else None
+        return random_piece(candidates, self._rng) if candidates else None
 
     def send_started(self, downloader: str, index: int, now: float, expected_seconds: float) -> None:
         """Count an upload as a copy for four times its expected duration. Call this for requests by index

@@ -9,7 +9,7 @@ revision of the cluster's state. A *revocation* invalidates the tokens with a lo
 one user or one version of a file. A *ban* excludes one device that sent corrupt pieces.
 
 A *hold* pauses a group's requests while this peer catches up with the trackers, because it may have missed
-revocations. `check` ignores holds, so await `wait_while_held` before serving a request.
+revocations. `check` ignores holds, so await `wait_until_unblocked` before serving a request.
 """
 
 from __future__ import annotations
@@ -50,33 +50,33 @@ class Authorizer:
         self._wall_ms = wall_ms
         # A FIFO cache of tokens with a verified signature.
         self._verified: OrderedDict[str, Claims] = OrderedDict()
-        self._held: dict[str, asyncio.Event] = {}  # By group; see `hold`.
-        self._held_until: dict[str, asyncio.Event] = {}  # By group; see `hold_until`.
+        self._held: dict[str, asyncio.Event] = {}  # By group; see `block`.
+        self._held_until: dict[str, asyncio.Event] = {}  # By group; see `block_until`.
 
-    def hold(self, group: str) -> None:
-        """Block a group's requests until `release`, because this peer may have missed revocations."""
+    def block(self, group: str) -> None:
+        """Block a group's requests until `unblock`, because this peer may have missed revocations."""
         self._held.setdefault(group, asyncio.Event())
 
-    def release(self, group: str) -> None:
+    def unblock(self, group: str) -> None:
         """Unblock a group's requests, once its revocations are current or the trackers prove unreachable."""
         if (held := self._held.pop(group, None)) is not None:
             held.set()
 
-    def release_all(self) -> None:
-        """Release every `hold`, during a tracker outage. This does not affect `hold_until`."""
+    def unblock_all(self) -> None:
+        """Release every `block`, during a tracker outage. This does not affect `block_until`."""
         for group in list(self._held):
-            self.release(group)
+            self.unblock(group)
 
-    def hold_until(self, group: str, done: asyncio.Event) -> None:
-        """Also block a group's requests until `done` is set, independently of `release`.
+    def block_until(self, group: str, done: asyncio.Event) -> None:
+        """Also block a group's requests until `done` is set, independently of `unblock`.
 
         This is for the caller's own check of whether the versions that this peer offers are still published.
         It replaces the group's previous `done`.
         """
         self._held_until[group] = done
 
-    async def wait_while_held(self, group: str) -> None:
-        """Wait until the group's current `hold` and `hold_until`, if any, have ended."""
+    async def wait_until_unblocked(self, group: str) -> None:
+        """Wait until the group's current `block` and `block_until`, if any, have ended."""
         for holds in (self._held, self._held_until):
             if (held := holds.get(group)) is not None:
                 await held.wait()
@@ -123,7 +123,7 @@ class Authorizer:
         return (
             claims.expires_at_ms > self._wall_ms()
             and claims.key_id in self.keys
-            and not self.revocations.covers(claims, manifest_id)
+            and not self.revocations.is_revoked(claims, manifest_id)
             and not self.is_banned(claims.group, claims.peer_id)
         )
 

@@ -23,7 +23,7 @@ from cluster.api.network.addresses import host_and_port
 from peer.strategy.bandwidth import RateLimiter, take_all
 from peer.strategy.events import Failure
 from peer.swarm.address_order import answering_first
-from peer.swarm.connection_errors import connection_failure
+from peer.swarm.connection_errors import describe_connection_failure
 
 CONNECT_SECONDS: Final = 5.0
 SILENCE_SECONDS_MAX: Final = 15.0  # A busy peer responds with 429 sooner than this.
@@ -171,7 +171,9 @@ class PieceConnection(asyncio.BufferedProtocol):
             self._resume_or_finish()
 
     def connection_lost(self, error: Exception | None) -> None:
-        self._fail(Failure.DISCONNECTED, connection_failure(error) if error else "the connection ended")
+        self._fail(
+            Failure.DISCONNECTED, describe_connection_failure(error) if error else "the connection ended"
+        )
         if self in self._idle:
             self._idle.remove(self)
 
@@ -270,7 +272,7 @@ class PeerClient:
                         server_hostname=endpoint.peer_id if self._tls else None,
                     )
             except (OSError, ValueError) as error:
-                failures.append(f"{address}: {connection_failure(error)}")
+                failures.append(f"{address}: {describe_connection_failure(error)}")
                 continue
             connection.address = address
             self._last_address[endpoint.peer_id] = address, found_at

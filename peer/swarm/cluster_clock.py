@@ -5,7 +5,7 @@ its own tokens and those of other peers.
 
 A *token* is the trackers' signed, expiring permission to download from a group. Token verification tolerates
 a clock error of `SKEW_MS`, so an error below half of that is not corrected. Use `now_ms` for tokens, and
-`trackers_seconds` where a wrong system clock must have no effect at all.
+`tracker_time_seconds` where a wrong system clock must have no effect at all.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ _UNITS: Final = (
 
 
 class ClusterClock:
-    """The trackers' time, as estimated from the timestamps passed to `compare`."""
+    """The trackers' time, as estimated from the timestamps passed to `update_skew`."""
 
     def __init__(self, *, wall_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000) -> None:
         self._wall_ms = wall_ms
@@ -40,14 +40,14 @@ class ClusterClock:
         """Return the local Unix time in milliseconds, corrected for skew."""
         return self._wall_ms() - self.ahead_ms
 
-    def trackers_seconds(self) -> float | None:
-        """Return the trackers' Unix time, or None before the first `compare`.
+    def tracker_time_seconds(self) -> float | None:
+        """Return the trackers' Unix time, or None before the first `update_skew`.
 
         Changes to the system clock do not affect it, but it may lag after the device has been suspended.
         """
         return None if self._offset_seconds is None else time.monotonic() + self._offset_seconds
 
-    def compare(self, tracker_ms: int) -> None:
+    def update_skew(self, tracker_ms: int) -> None:
         """Update the skew from a timestamp that a tracker has just sent, and warn if the skew is new."""
         self._offset_seconds = tracker_ms / 1000 - time.monotonic()
         ahead_ms = self._wall_ms() - tracker_ms

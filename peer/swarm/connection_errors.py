@@ -17,7 +17,7 @@ from cluster.api.certificates import DATE_ERRORS
 WRONG_CLOCK: Final = "its certificate is not valid by this device's clock, so one of the two clocks is wrong"
 
 
-def connection_failure(error: Exception) -> str:
+def describe_connection_failure(error: Exception) -> str:
     """Return why a connection failed, as a clause in which "it" is the remote peer."""
     cause = getattr(error, "certificate_error", None) or getattr(error, "os_error", None) or error
     if isinstance(cause, ssl.SSLCertVerificationError):
@@ -33,7 +33,7 @@ def connection_failure(error: Exception) -> str:
             return "it considers this peer's certificate expired, so one of the two clocks is wrong"
         return f"it rejects this peer's certificate ({cause.reason or cause})"
     if isinstance(cause, aiohttp.WSServerHandshakeError):
-        return rejection(cause.status)
+        return describe_rejection(cause.status)
     if isinstance(cause, ConnectionRefusedError):
         return "it does not answer there; perhaps it has stopped"
     if isinstance(cause, TimeoutError):
@@ -43,7 +43,7 @@ def connection_failure(error: Exception) -> str:
     return str(cause) or "the connection ended"
 
 
-def rejection(status: int) -> str:
+def describe_rejection(status: int) -> str:
     """Return the explanation for an HTTP error status from a peer."""
     match status:
         case 401:

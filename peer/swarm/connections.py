@@ -33,7 +33,7 @@ from peer.swarm.address_order import answering_first
 from peer.swarm.authorization import AccessRejectedError, Authorizer
 from peer.swarm.client import Endpoint
 from peer.swarm.connection import FloodError, SwarmConnection, WebSocket, close_socket
-from peer.swarm.connection_errors import connection_failure
+from peer.swarm.connection_errors import describe_connection_failure
 from peer.swarm.have_batching import LATER_SECONDS, URGENT_SECONDS, urgent_peers
 from peer.swarm.messages import (
     Frame,
@@ -163,10 +163,10 @@ class SwarmConnections:
                     connection = await self._connect(swarm, group, endpoint.peer_id, address)
             except (PeerRejectedError, aiohttp.WSServerHandshakeError) as error:
                 reached = True
-                failures[endpoint.peer_id] = f"{address}: {connection_failure(error)}"
+                failures[endpoint.peer_id] = f"{address}: {describe_connection_failure(error)}"
                 continue
             except (OSError, aiohttp.ClientError, TimeoutError, ValueError) as error:
-                failures[endpoint.peer_id] = f"{address}: {connection_failure(error)}"
+                failures[endpoint.peer_id] = f"{address}: {describe_connection_failure(error)}"
                 continue
             failures.pop(endpoint.peer_id, None)
             self._readers.start(self._read(swarm, connection))
@@ -221,7 +221,7 @@ class SwarmConnections:
         finally:
             swarm.accepting.pop(peer_id, None)
         if connection is not None:
-            self._peer_exchange.welcome(swarm, connection)
+            self._peer_exchange.schedule_peer_list(swarm, connection)
             await self._read(swarm, connection)
         return socket
 

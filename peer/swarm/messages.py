@@ -19,7 +19,7 @@ import msgspec
 from msgspec import Meta, Struct
 
 from cluster.api.types import PeerId
-from peer.bitfield import PieceSet, from_wire, indices_of, mask_of, to_wire
+from peer.bitfield import PieceSet, from_wire, mask_from_indices, mask_indices, to_wire
 from state_machine import limits
 
 PEX_PEERS_MAX: Final = 64
@@ -111,7 +111,7 @@ def have_frame(new: PieceSet, pieces: int) -> HaveFrame:
     """Announce new pieces of a file with `pieces` pieces, in the shorter of the two forms."""
     count = new.bit_count()
     if (count * 4 <= (pieces + 7) // 8 and count <= INDICES_MAX) or count <= 8:
-        return HaveFrame(indices_of(new))
+        return HaveFrame(mask_indices(new))
     return HaveFrame([], to_wire(new, pieces))
 
 
@@ -123,7 +123,7 @@ def have_mask(frame: HaveFrame, pieces: int) -> PieceSet:
         raise FrameError(str(error)) from error
     if frame.indices and max(frame.indices) >= pieces:
         raise FrameError("the file has fewer pieces")
-    return mask | mask_of(frame.indices)
+    return mask | mask_from_indices(frame.indices)
 
 
 def frame_bytes_max(pieces: int) -> int:

@@ -26,7 +26,7 @@ class PeerExchange:
         self._rng = rng
         self._newcomers: dict[Swarm, list[SwarmConnection]] = {}
 
-    def welcome(self, swarm: Swarm, connection: SwarmConnection) -> None:
+    def schedule_peer_list(self, swarm: Swarm, connection: SwarmConnection) -> None:
         """Schedule a list of the connected peers to be sent to a newcomer."""
         newcomers = self._newcomers.setdefault(swarm, [])
         newcomers.append(connection)

@@ -51,7 +51,7 @@ def response_bytes_max(manifest: Manifest) -> int:
     return manifest.piece_bytes + chunk_bytes_max(manifest.size_bytes) + _RANGE_BYTES_MAX * ranges_max
 
 
-def merged(ranges: Iterable[Range]) -> list[Range]:
+def merge_ranges(ranges: Iterable[Range]) -> list[Range]:
     """Merge the ranges that touch or overlap. The input must be sorted."""
     joined: list[Range] = []
     for start, end in ranges:
@@ -80,7 +80,7 @@ def read_piece(
     count = sum(len(chunks) for _, _, chunks in runs)
     # Leave room for one range per chunk. One more covers the array's header and its 4-byte length.
     body = memoryview(bytearray(size_bytes + _RANGE_BYTES_MAX * (count + 1)))
-    places = store.places(group, (entry.file_hash for _, entry, _ in runs))
+    places = store.locations(group, (entry.file_hash for _, entry, _ in runs))
     # `body[:filled]` is the finished data, and `ranges` says where it belongs in the concatenated files.
     filled, ranges = 0, []
     for file_start, entry, chunks in runs:
@@ -98,7 +98,7 @@ def read_piece(
                 chunk_start = file_start + chunk.offset
                 ranges.append((chunk_start, chunk_start + chunk.length))
             read_at += chunk.length
-    table = msgspec.msgpack.encode(merged(ranges))
+    table = msgspec.msgpack.encode(merge_ranges(ranges))
     table += len(table).to_bytes(4)
     body[filled : filled + len(table)] = table
     body = body[: filled + len(table)]
@@ -117,7 +117,9 @@ def _chunk_runs(
     The chunks are empty if the file's chunk list is missing.
     """
     # An offset is inside a wanted range if an odd number of these edges are at or before it.
-    edges = [edge for start, end in merged(sorted(wanted or ())) if start < end for edge in (start, end)]
+    edges = [
+        edge for start, end in merge_ranges(sorted(wanted or ())) if start < end for edge in (start, end)
+    ]
     for number, first, last in manifest.files_in(*manifest.piece_range(index)):
         entry, start, chunk_list = manifest.files[number], manifest.starts[number], None
         with suppress(ChunkListError):
@@ -126,7 +128,7 @@ def _chunk_runs(
             yield start, entry, []
             continue
         run: list[Chunk] = []
-        for chunk_number in chunk_list.beginning_in(first, last):
+        for chunk_number in chunk_list.starting_in(first, last):
             chunk = chunk_list[chunk_number]
             if wanted is None or bisect_right(edges, start + chunk.offset) % 2:
                 run.append(chunk)

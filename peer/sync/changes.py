@@ -23,19 +23,19 @@ from msgspec.structs import replace
 
 from peer.home.records import Choices, FolderConfig, PathIssue, WorkingCopy
 from peer.home.state_db import StateDatabase
-from peer.paths import METADATA_FOLDER, covering_path, original_of, with_folders
+from peer.paths import METADATA_FOLDER, conflict_original_path, covering_path, with_ancestors
 from peer.patterns import Patterns
 from peer.storage.atomic import Tree, stores_executable_bit
-from peer.storage.index import FOLDER, Row, Signature, Status, is_file
+from peer.storage.index import FOLDER, FileStatus, Row, Signature, is_file
 from peer.storage.plan import FOLDER_ROW, Selector
 from peer.storage.scanner import Scan, ScannedFile, ScanOptions, scan
 from peer.storage.secret_files import KEY_SUFFIXES, secret_reason
-from peer.storage.staging import file_system_of
-from peer.storage.store import NO_RESOURCES, Store, opened
+from peer.storage.staging import file_system_id
+from peer.storage.store import NO_RESOURCES, Store, open_regular_file
 from peer.storage.threads import OnRead
 from peer.storage.untracked import untracked
 from peer.sync.choices import choices_of
-from peer.sync.situation import DiskState, Presence
+from peer.sync.planning.situation import DiskState, Presence
 from trimaran.errors import TrimaranError
 
 T = TypeVar("T")
@@ -98,7 +98,7 @@ class Comparison:
         for path, row in rows.items():
             if is_file(row.content):
                 rows[path] = self._check_file(path, row, found)
-        if folder is not None and is_away(copy, folder):
+        if folder is not None and is_disk_unavailable(copy, folder):
             found.presence = Presence.AWAY
         elif not os.path.lexists(copy.path):
             found.presence = Presence.DELETED if rows or index.has_rows(copy) else Presence.PRESENT
@@ -109,7 +109,9 @@ class Comparison:
                 self._find_deviations(folder, rows, found)
             paths = (*rows, *found.changes, *found.added)
             candidates = (
-                path for path in paths if original_of(path) and not original_of(path.rpartition("/")[0])
+                path
+                for path in paths
+                if conflict_original_path(path) and not conflict_original_path(path.rpartition("/")[0])
             )
             found.conflicts = dict.fromkeys(
                 path for path in candidates if os.path.lexists(copy.folder / path)
@@ -119,32 +121,34 @@ class Comparison:
     def _check_file(self, path: str, row: Row, found: Observation) -> Row:
         """Return a file's row with its current status."""
         location = f"{self.copy.path.rpartition('/')[0]}/{path}"
-        signature, status = row.signature, Status.GONE
+        signature, status = row.signature, FileStatus.MISSING
         with suppress(OSError):
-            signature, status = Signature.of(os.stat(location)), Status.CHANGED  # noqa: PTH116 - faster
-        if status is Status.GONE or signature.size_bytes != row.signature.size_bytes:
+            signature, status = Signature.from_stat(os.stat(location)), FileStatus.CHANGED  # noqa: PTH116 - faster
+        if status is FileStatus.MISSING or signature.size_bytes != row.signature.size_bytes:
             pass  # Hashing cannot change that.
-        elif signature == row.signature and row.status is not Status.GONE and path not in self.suspect:
+        elif signature == row.signature and row.status is not FileStatus.MISSING and path not in self.suspect:
             status = row.status
         elif self.hashed.get(path) == signature and path not in self.suspect:
             found.hashed[path] = signature
         elif self.on_read is None:
             found.has_unread, status, signature = True, row.status, row.signature
         elif self._has_content(location, row, self.on_read):
-            status = Status.HELD
+            status = FileStatus.UNCHANGED
         else:
             found.hashed[path] = signature
         # A changed file keeps its old signature. That tells an edit, which is published, from corruption.
-        if status is not row.status or (status is Status.HELD and signature != row.signature):
-            row = replace(row, status=status, signature=signature if status is Status.HELD else row.signature)
+        if status is not row.status or (status is FileStatus.UNCHANGED and signature != row.signature):
+            row = replace(
+                row, status=status, signature=signature if status is FileStatus.UNCHANGED else row.signature
+            )
             found.row_updates[path] = row
-        if status is not Status.HELD:
+        if status is not FileStatus.UNCHANGED:
             found.modified[path] = row
         return row
 
     def _has_content(self, location: str, row: Row, on_read: OnRead) -> bool:
         try:
-            with opened(location) as file:
+            with open_regular_file(location) as file:
                 return self.store.has_content(
                     self.copy.group, file, row.content, row.signature.size_bytes, on_read
                 )
@@ -176,17 +180,17 @@ class Comparison:
         skipped = {*scanned.ignored, *scanned.issues}
         # A directory that the group has deleted stays on disk if it contains a file such as .DS_Store. It must not come
         # back on every device, so a new directory with ignored entries is published only together with a file.
-        leftovers = set(with_folders(scanned.ignored)) - rows.keys() - {copy.top}
+        leftovers = set(with_ancestors(scanned.ignored)) - rows.keys() - {copy.top}
         for path, change in _differences(scanned, rows).items():
             is_folder = change is FOLDER_ROW or (change is None and rows[path].content == FOLDER)
-            is_selected = path == copy.top or selector.takes(path, is_folder=is_folder)
+            is_selected = path == copy.top or selector.selects(path, is_folder=is_folder)
             is_scanned = self.only is None or covering_path(path, self.only)
             is_skipped = path in leftovers or covering_path(path, skipped)
             if is_selected and is_scanned and not is_skipped:
                 found.changes[path] = change
         for path, issue in scanned.issues.items():
             is_unchanged = path in rows and is_file(rows[path].content) and path not in found.modified
-            if not is_unchanged and (selector.takes(path) and selector.takes(path, is_folder=True)):
+            if not is_unchanged and (selector.selects(path) and selector.selects(path, is_folder=True)):
                 found.issues[path] = issue
         found.ignored, found.warnings = dict.fromkeys(scanned.ignored), scanned.warnings
 
@@ -195,7 +199,7 @@ class Comparison:
         copy, selector = self.copy, Selector(folder.selection)
         with Tree(copy.folder) as tree:
             for path, row in rows.items():
-                is_selected = path == copy.top or selector.takes(path, is_folder=row.content == FOLDER)
+                is_selected = path == copy.top or selector.selects(path, is_folder=row.content == FOLDER)
                 if is_selected and not _matches_row(tree, path, row, checks_mode=folder.mode == "mirror"):
                     found.changes[path] = None
             added = untracked(tree, copy.top, rows, selector) if rows else []
@@ -221,7 +225,7 @@ def scan_options(store: Store, choices: Choices, folder: FolderConfig | None) ->
     )
 
 
-def is_away(copy: WorkingCopy, folder: FolderConfig) -> bool:
+def is_disk_unavailable(copy: WorkingCopy, folder: FolderConfig) -> bool:
     """Whether the folder around a synced working copy is missing. An empty mount point must not be filled."""
     if not folder.name:
         return not (copy.folder / METADATA_FOLDER).is_dir()
@@ -229,7 +233,7 @@ def is_away(copy: WorkingCopy, folder: FolderConfig) -> bool:
         path = Path(copy.path)
         # The working copy itself may be the mount point.
         has_files = os.path.lexists(path) and (not path.is_dir() or any(path.iterdir()))
-        return not has_files and file_system_of(nearest_directory(path)) != folder.file_system
+        return not has_files and file_system_id(nearest_directory(path)) != folder.file_system
     except OSError:
         return True
 
@@ -283,7 +287,7 @@ def _matches_row(tree: Tree, path: str, row: Row, *, checks_mode: bool) -> bool:
     if not is_file(row.content):
         return stat.S_ISLNK(status.st_mode) and status.st_mtime_ns == row.signature.mtime_ns
     has_mode = not checks_mode or bool(status.st_mode & stat.S_IXUSR) == row.executable
-    return has_mode and stat.S_ISREG(status.st_mode) and row.status is Status.HELD
+    return has_mode and stat.S_ISREG(status.st_mode) and row.status is FileStatus.UNCHANGED
 
 
 class _Timing(Struct):
@@ -306,7 +310,7 @@ class LocalState:
     _timings: dict[str, _Timing] = field(default_factory=dict)
 
     @classmethod
-    def of_new_copy(cls) -> LocalState:
+    def for_new_copy(cls) -> LocalState:
         return cls(disk=DiskState(presence=Presence.PRESENT))
 
     def record(

@@ -19,8 +19,8 @@ from peer.download.space import require_disk_space
 from peer.home.records import FolderConfig, WorkingCopy
 from peer.storage.atomic import reflink, remove_tree
 from peer.storage.index import FOLDER, link_target
-from peer.storage.plan import Wanted
-from peer.storage.store import opened
+from peer.storage.plan import TargetEntry
+from peer.storage.store import open_regular_file
 from peer.storage.threads import OnRead
 from peer.sync.context import SyncContext
 from trimaran.errors import ConflictError
@@ -36,7 +36,7 @@ async def check_version(
     folder: FolderConfig,
     copy: WorkingCopy,
     download: Download,
-    wanted: Mapping[str, Wanted],
+    wanted: Mapping[str, TargetEntry],
 ) -> None:
     """Run a folder's check on a completely staged version. Raises `TrimaranError` if it fails, and `OSError`."""
     # The name is unique, because a check that has outlived its daemon may still write to the path that it was given.
@@ -73,7 +73,7 @@ async def check_version(
 
 def _copy_file(source: Path, target: Path, require_space: Callable[[int], None], on_read: OnRead) -> None:
     """Copy a file, as a reflink if the file system supports that."""
-    with opened(str(source), flags=os.O_NOFOLLOW) as file:
+    with open_regular_file(str(source), flags=os.O_NOFOLLOW) as file:
         if reflink(file, target):
             return
         require_space(os.fstat(file).st_size)

@@ -15,7 +15,7 @@ import msgspec
 from cluster.api import types as t
 from peer.errors import ConsentError
 from peer.home.records import WorkingCopy
-from peer.storage.index import Reason
+from peer.storage.index import TrashReason
 from peer.storage.plan import Plan
 from peer.storage.unsafe_paths import iter_unsafe_paths
 from trimaran.formatting import format_count
@@ -34,7 +34,7 @@ def require_consent(
     own = sorted(
         step.path.partition("/")[2] or step.path
         for step in (*plan.drops, *plan.puts)
-        if step.reason is Reason.CHANGED
+        if step.reason is TrashReason.CHANGED
     )
     # Existing unsafe paths count too, because they can link to the changed files or load them.
     unsafe_paths = list(iter_unsafe_paths(copy.top, paths)) if plan.puts else []

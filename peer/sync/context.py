@@ -7,13 +7,13 @@ from typing import TYPE_CHECKING, Protocol
 
 from peer.download.context import DownloadContext
 from peer.sync.copies import WorkingCopies
-from peer.sync.hooks import Hooks
+from peer.sync.exec_hooks.hooks import Hooks
 from peer.sync.scanner import Scanner
 
 if TYPE_CHECKING:
     from peer.sync.folders import Folders
     from peer.sync.reconciler import Reconciler
-    from peer.sync.rollout import Rollout
+    from peer.sync.status.rollout import Rollout
 
 
 class SyncContext(DownloadContext, Protocol):

@@ -1,7 +1,7 @@
 """The registry of this device's synced folders and working copies, with the run-time state of each.
 
 A *working copy* is one share at one local path. `WorkingCopy` is its saved record, and `LiveCopy` adds what exists
-only in the running daemon. A working copy belongs to a synced folder by its path alone (see `folder_of`). It is
+only in the running daemon. A working copy belongs to a synced folder by its path alone (see `synced_folder`). It is
 *dirty* if the reconciler must ask the planner about it again. Share id 0 means that it has not been published yet.
 """
 
@@ -29,7 +29,7 @@ from peer.download.download import Download
 from peer.home.records import FolderConfig, GetRequest, GroupKey, ShareRequest, WorkingCopy
 from peer.sync import errors
 from peer.sync.changes import LocalState
-from peer.sync.situation import Failure, Step
+from peer.sync.planning.situation import Failure, Step
 from trimaran.errors import TrimaranError
 from trimaran.reports import OnProgress
 
@@ -129,18 +129,18 @@ class WorkingCopies:
 
     # --- lookups --------------------------------------------------------------------------------
 
-    def of_share(self, group: GroupKey, share_id: int) -> list[LiveCopy]:
+    def for_share(self, group: GroupKey, share_id: int) -> list[LiveCopy]:
         return list(self._by_key.get((group, share_id), ()))
 
-    def named(self, group: str, name: str) -> list[LiveCopy]:
+    def by_name(self, group: str, name: str) -> list[LiveCopy]:
         """Return the working copies that users know as GROUP/NAME, including those of deleted shares and groups."""
         found = list(self._by_key.get((group, name), ()))
-        view = self._context.agent.views.named(group)
+        view = self._context.agent.views.by_name(group)
         if view is not None and (head := view.by_name(name)) is not None:
-            found += self.of_share(view.key, head.file_id)
-        return [live for live in dict.fromkeys(found) if self.name_of(live) == name]
+            found += self.for_share(view.key, head.file_id)
+        return [live for live in dict.fromkeys(found) if self.current_name(live) == name]
 
-    def wanting_name(self, group: GroupKey, name: str) -> list[LiveCopy]:
+    def affected_by_name(self, group: GroupKey, name: str) -> list[LiveCopy]:
         """Return the working copies whose next step may depend on which share has this name."""
         found = list(self._by_key.get((group.name, name), ()))
         for folder in self.folders.values():
@@ -165,14 +165,14 @@ class WorkingCopies:
             other for other in self.within(path or live.copy.path) if other is not live and other.is_saved
         ]
 
-    def head_of(self, live: LiveCopy) -> t.FileView | None:
+    def current_version(self, live: LiveCopy) -> t.FileView | None:
         return self._context.agent.views.get(live.copy.group).shares.get(live.copy.share_id)
 
-    def name_of(self, live: LiveCopy) -> str:
-        head = self.head_of(live)
+    def current_name(self, live: LiveCopy) -> str:
+        head = self.current_version(live)
         return head.name if head is not None else live.copy.name
 
-    def folder_of(self, copy: WorkingCopy) -> FolderConfig | None:
+    def synced_folder(self, copy: WorkingCopy) -> FolderConfig | None:
         """Return the synced folder that a working copy belongs to."""
         own = self.folders.get((copy.group, copy.path))
         if own is not None and own.name and own.name == copy.synced_as:
@@ -181,8 +181,8 @@ class WorkingCopies:
         return parent if parent is not None and not parent.name and not copy.has_own_name else None
 
     def effective_folder(self, live: LiveCopy) -> FolderConfig | None:
-        """Like `folder_of`, but a mirror does not revert the user's own shares, or a folder that contains one."""
-        folder = self.folder_of(live.copy)
+        """Like `synced_folder`, but a mirror does not revert the user's own shares, or a folder that contains one."""
+        folder = self.synced_folder(live.copy)
         if (
             folder is not None
             and folder.mode == "mirror"
@@ -192,7 +192,7 @@ class WorkingCopies:
         return folder
 
     def in_folder(self, folder: FolderConfig) -> list[LiveCopy]:
-        return [live for live in self.within(folder.path) if self.folder_of(live.copy) == folder]
+        return [live for live in self.within(folder.path) if self.synced_folder(live.copy) == folder]
 
     # --- changes --------------------------------------------------------------------------------
 
@@ -202,7 +202,7 @@ class WorkingCopies:
         copy = WorkingCopy(id=secrets.randbits(62), user=user, group=group, name=name, path=str(path))
         if head is not None:
             copy.share_id, copy.era = head.file_id, self._context.agent.views.get(group).era
-        live = LiveCopy(copy, local=LocalState.of_new_copy())
+        live = LiveCopy(copy, local=LocalState.for_new_copy())
         self.add(live)
         return live
 
@@ -228,7 +228,7 @@ class WorkingCopies:
             insort(self._paths, (path, copy.id))
             for key in keys:
                 self._by_key.setdefault(key, []).append(live)
-            self.touch(live)
+            self.mark_dirty(live)
 
     @contextmanager
     def changing_base(self, live: LiveCopy) -> Iterator[None]:
@@ -246,7 +246,7 @@ class WorkingCopies:
         finally:
             self.reindex(live)
 
-    def touch(self, live: LiveCopy) -> None:
+    def mark_dirty(self, live: LiveCopy) -> None:
         """Have the planner look at a working copy."""
         self.dirty[live] = None
         self.has_dirty.set()
@@ -265,7 +265,7 @@ class WorkingCopies:
             yield
         finally:
             live.holds -= 1
-            self.touch(live)
+            self.mark_dirty(live)
 
     async def close_staging(self, live: LiveCopy) -> None:
         """Flush a download that is not running to the disk, and save its progress."""
@@ -284,7 +284,7 @@ class WorkingCopies:
             failure = live.failures.get(step_type)
             if failure is not None and soon < failure.retry_at < math.inf:
                 live.failures[step_type] = replace(failure, retry_at=soon)
-                self.touch(live)
+                self.mark_dirty(live)
 
     async def save(self, live: LiveCopy) -> None:
         def put() -> None:
@@ -307,9 +307,9 @@ class WorkingCopies:
         copy = live.copy
         has_rows = await asyncio.to_thread(self._context.store.index.has_rows, copy)
         is_in_use = has_rows or copy.request or copy.pending or copy.staging
-        if is_in_use or (self.folder_of(copy) and (copy.is_dismissed or copy.is_paused or live.is_saved)):
+        if is_in_use or (self.synced_folder(copy) and (copy.is_dismissed or copy.is_paused or live.is_saved)):
             await self.save(live)
-        elif self.folder_of(copy) is None:
+        elif self.synced_folder(copy) is None:
             await self.forget(live)
 
     async def vacate(self, occupants: list[LiveCopy]) -> LiveCopy | None:
@@ -341,10 +341,10 @@ class WorkingCopies:
 
     async def release(self, group: GroupKey, share_id: int) -> None:
         """Update the offers of a share that has lost one of its working copies."""
-        if any(other.is_saved or other.task for other in self.of_share(group, share_id)):
+        if any(other.is_saved or other.task for other in self.for_share(group, share_id)):
             await self._context.offers.refresh(group, share_id)
         elif share_id:
-            await self._context.offers.release(group, share_id)
+            await self._context.offers.withdraw_share(group, share_id)
 
 
 def result_of_request(live: LiveCopy, outcome: asyncio.Future[Any]) -> Any:

@@ -85,7 +85,9 @@ def not_all_written(copy: WorkingCopy) -> TrimaranError:
     )
 
 
-def of_disk(copy: WorkingCopy, error: OSError, needed_bytes: int, *, has_begun: bool) -> TrimaranError:
+def translate_disk_error(
+    copy: WorkingCopy, error: OSError, needed_bytes: int, *, has_begun: bool
+) -> TrimaranError:
     """Translate an error of the disk during a download."""
     if is_disk_full(error):
         return no_space(copy.folder, needed_bytes)

@@ -24,15 +24,15 @@ from peer.patterns import DEFAULT_IGNORES, Patterns
 from peer.storage.index import FOLDER
 from peer.storage.plan import Selector
 from peer.storage.secret_files import secret_reason
-from peer.storage.staging import file_system_of
+from peer.storage.staging import file_system_id
 from peer.storage.unsafe_paths import reject_group_folder, reject_homes
 from peer.storage.update import unchanged_entries
 from peer.sync import errors
 from peer.sync.changes import LocalState, nearest_directory
 from peer.sync.context import SyncContext
 from peer.sync.copies import LiveCopy
-from peer.sync.hook_process import check_command
-from peer.sync.situation import RunHook
+from peer.sync.exec_hooks.hook_process import check_command
+from peer.sync.planning.situation import RunHook
 from peer.sync.steps.identity import rename_on_disk
 from peer.sync.steps.update import discard_download
 from peer.tracker.group_view import GroupView
@@ -98,7 +98,7 @@ class Folders:
                     for live in self._copies.in_folder(other)
                     if live.is_saved and not live.copy.is_removed
                 ]
-                if folder.name in map(self._copies.name_of, members):
+                if folder.name in map(self._copies.current_name, members):
                     raise errors.synced_elsewhere(folder, other)
 
     async def add(self, folder: FolderConfig) -> FolderConfig:
@@ -120,7 +120,7 @@ class Folders:
                     await self._remove(other)
             if folder.name:
                 directory = await asyncio.to_thread(nearest_directory, Path(folder.path))
-                folder = replace(folder, file_system=await asyncio.to_thread(file_system_of, directory))
+                folder = replace(folder, file_system=await asyncio.to_thread(file_system_id, directory))
             await asyncio.to_thread(context.database.put_folder, context.records_owner, folder)
             self.unavailable.pop(previous or folder, None)
             await self._review_records(folder, is_new=previous is None)
@@ -141,7 +141,7 @@ class Folders:
             copy = live.copy
             if copy.group != folder.group or not (folder.name or str(copy.folder) == folder.path):
                 continue
-            is_wanted = not folder.name or copies.name_of(live) == folder.name
+            is_wanted = not folder.name or copies.current_name(live) == folder.name
             copy.synced_as = folder.name if is_wanted else ""
             is_obsolete = copy.is_removed and folder.publishes and bool(folder.name)
             is_obsolete |= not is_wanted and not copy.is_source
@@ -225,17 +225,17 @@ class Folders:
         copies = self._copies
 
         def has_member(candidates: Iterable[LiveCopy]) -> bool:
-            return any(copies.folder_of(live.copy) == folder for live in candidates)
+            return any(copies.synced_folder(live.copy) == folder for live in candidates)
 
         if folder.name:
             if not has_member(copies.at(folder.path)):
                 live = copies.create(folder.group, folder.name, Path(folder.path))
                 live.copy.synced_as, live.local = folder.name, LocalState()
-                self._context.scanner.request(live, [live.copy.top])
+                self._context.scanner.schedule(live, [live.copy.top])
         elif view.is_listed:
             for head in heads:
                 path = f"{folder.path.rstrip('/')}/{head.name}"
-                if not has_member((*copies.of_share(folder.group, head.file_id), *copies.at(path))):
+                if not has_member((*copies.for_share(folder.group, head.file_id), *copies.at(path))):
                     copies.create(folder.group, head.name, Path(path), head)
 
     # --- working copies for the user's new files ------------------------------------------------
@@ -244,7 +244,7 @@ class Folders:
         for folder in self.all():
             await self.scan_top_level(folder)
 
-    async def why_unavailable(self, folder: FolderConfig) -> str:
+    async def unavailable_reason(self, folder: FolderConfig) -> str:
         """Return why a group folder cannot be read, or "". This changes nothing."""
         try:
             if not folder.name:
@@ -267,9 +267,9 @@ class Folders:
             if self.unavailable.pop(folder, None) is not None:
                 for live in copies.in_folder(folder):
                     live.failures.clear()
-                    copies.touch(live)
+                    copies.mark_dirty(live)
                     if live.is_saved:
-                        context.scanner.request(live, [live.copy.top])
+                        context.scanner.schedule(live, [live.copy.top])
             if not folder.publishes or not context.agent.views.get(folder.group).is_listed:
                 return
             members = copies.in_folder(folder)
@@ -313,14 +313,14 @@ class Folders:
         if renamed is None:
             live = copies.create(folder.group, name, path)
             live.local = LocalState()
-            context.scanner.request(live, [name])
+            context.scanner.schedule(live, [name])
             return
         # An editor may be renaming the old file to a backup, and is about to write a new one.
         if (seconds := vanished[renamed] + context.timings.settle_seconds - time.monotonic()) > 0:
             context.run_in_background(self._scan_top_level_after(folder, seconds))
             return
         async with copies.suspended(renamed):
-            renamed.copy.is_renamed_locally = name != copies.name_of(renamed)
+            renamed.copy.is_renamed_locally = name != copies.current_name(renamed)
             await rename_on_disk(context, renamed, name)
 
     async def _scan_top_level_after(self, folder: FolderConfig, seconds: float) -> None:

@@ -24,13 +24,13 @@ from peer.download.snapshot import swarm_snapshot
 from peer.errors import path_as_utf8
 from peer.home.records import GetRequest, GroupKey, Selection
 from peer.sharing.fetcher import NO_PEER_ONLINE
-from peer.storage.index import Reason
+from peer.storage.index import TrashReason
 from peer.storage.plan import Selector
 from peer.storage.trash import location
 from peer.sync import errors
 from peer.sync.context import SyncContext
 from peer.sync.copies import LiveCopy, result_of_request
-from peer.sync.situation import Failure, Get, Status, Step, Update
+from peer.sync.planning.situation import Failure, Get, Status, Step, Update
 from peer.sync.steps.identity import bind_to_share, follow_rename
 from peer.sync.steps.update import UpdateResult, discard_download
 from trimaran.errors import TrimaranError, UnavailableError
@@ -57,15 +57,15 @@ class Gets:
         path_as_utf8(target)
         is_own_target = any(
             live.copy.path == str(target.parent) and live.copy.top != name
-            for live in self._copies.named(group, name)
+            for live in self._copies.by_name(group, name)
             if live.copy.is_source
-            or ((synced := self._copies.folder_of(live.copy)) is not None and synced.name)
+            or ((synced := self._copies.synced_folder(live.copy)) is not None and synced.name)
         )
         return target.parent if is_own_target else target
 
     def unfinished(self, group: str, name: str) -> list[LiveCopy]:
         """Return the working copies of a share that are being downloaded, or whose download has stopped."""
-        return [live for live in self._copies.named(group, name) if live.has_unfinished_download]
+        return [live for live in self._copies.by_name(group, name) if live.has_unfinished_download]
 
     async def get(
         self,
@@ -167,7 +167,7 @@ class Gets:
         copy = live.copy
         if isinstance(copy.request, GetRequest):
             copy.request = None
-        if self._copies.folder_of(copy) is not None:
+        if self._copies.synced_folder(copy) is not None:
             copy.is_dismissed = copy.base is None
             # A synced folder must not start the same download again at once.
             if isinstance(step, Update):
@@ -180,7 +180,7 @@ class Gets:
 
     def _require_unfinished(self, group: str, name: str) -> list[LiveCopy]:
         if not (found := self.unfinished(group, name)):
-            is_complete = any(live.is_saved for live in self._copies.named(group, name))
+            is_complete = any(live.is_saved for live in self._copies.by_name(group, name))
             raise errors.no_download(group, name, is_complete=is_complete)
         return found
 
@@ -192,7 +192,7 @@ class Gets:
             version = await context.downloads.find_version(group, name, number)
         except UnavailableError:
             # An unfinished download continues when a tracker or a peer responds.
-            for live in self._copies.named(group, name):
+            for live in self._copies.by_name(group, name):
                 if isinstance(live.copy.request, GetRequest) and live.copy.path == str(target):
                     return live.copy.request.version, live.copy.group
             raise
@@ -215,11 +215,11 @@ class Gets:
             return [live for live in copies.at(str(target)) if live.copy.group == group]
 
         siblings = [
-            live for live in copies.of_share(group, version.file_id) if live.copy.folder == target.parent
+            live for live in copies.for_share(group, version.file_id) if live.copy.folder == target.parent
         ]
         if target.name == version.name and all(live.copy.top != target.name for live in siblings):
             for live in siblings:
-                folder = copies.folder_of(live.copy)
+                folder = copies.synced_folder(live.copy)
                 if live.is_saved and not live.copy.is_source and not (folder is not None and folder.name):
                     async with copies.suspended(live):
                         with suppress(FileExistsError, TrimaranError):
@@ -229,7 +229,11 @@ class Gets:
             if live.copy.share_id == version.file_id:
                 return live
         for live in at_target():
-            if copies.head_of(live) is None and live.copy.name == version.name and live.copy.pending is None:
+            if (
+                copies.current_version(live) is None
+                and live.copy.name == version.name
+                and live.copy.pending is None
+            ):
                 async with copies.suspended(live):
                     live.copy.request = None
                     await bind_to_share(context, live, version)
@@ -242,7 +246,7 @@ class Gets:
         live.copy.is_dismissed &= is_paused
         live.failures.pop(Get, None)
         live.failures.pop(Update, None)
-        self._copies.touch(live)
+        self._copies.mark_dirty(live)
 
     async def _wait(
         self, live: LiveCopy, outcome: asyncio.Future[Any], on_progress: OnProgress, *, gives_up: bool
@@ -360,7 +364,7 @@ def _result_of(
     path, is_file = Path(copy.path), manifest.kind == "file"
     if options.only and not is_file:
         selector = Selector(Selection(tuple(options.only)))
-        selected = [entry.path for entry in manifest.files if selector.takes(f"/{entry.path}")]
+        selected = [entry.path for entry in manifest.files if selector.selects(f"/{entry.path}")]
         if is_file := len(selected) == 1:
             path /= selected[0]
     sha256 = None
@@ -368,7 +372,7 @@ def _result_of(
         with path.open("rb") as file:
             sha256 = hashlib.file_digest(file, "sha256").hexdigest()
     received_bytes = sum(source.bytes for source in download.sources.values())
-    changes = [row for row in result.trashed if row.reason is Reason.CHANGED]
+    changes = [row for row in result.trashed if row.reason is TrashReason.CHANGED]
     return DownloadResult(
         group=copy.group.name,
         name=copy.name,

@@ -23,11 +23,11 @@ from peer.home.records import FolderConfig, GetRequest, ShareRequest
 from peer.patterns import Patterns
 from peer.sharing.fetcher import NO_PEER_ONLINE
 from peer.sync import errors
-from peer.sync import situation as s
 from peer.sync.check import FINAL_CODES
 from peer.sync.context import SyncContext
 from peer.sync.copies import LiveCopy
-from peer.sync.planner import PAUSED, STARTING, next_step, status_of
+from peer.sync.planning import situation as s
+from peer.sync.planning.planner import PAUSED, STARTING, compute_sync_status, next_step
 from peer.sync.steps import hook, identity, publish, share, update
 from peer.tracker.group_view import GroupView
 from trimaran.errors import TrimaranError, UnavailableError, UnfinishedError
@@ -94,7 +94,7 @@ class Reconciler:
     def resume(self) -> None:
         self._is_resumed = True
         for live in self._copies:
-            self._copies.touch(live)
+            self._copies.mark_dirty(live)
 
     async def stop(self) -> None:
         await cancel_and_wait(self._loop_task)
@@ -130,7 +130,9 @@ class Reconciler:
             view=view,
             disk=live.local.disk,
             user=self._context.signed_in_as,
-            held=self._context.offers.held(copy.group, copy.share_id) if is_from_earlier_era else (),
+            held=self._context.offers.offered_versions(copy.group, copy.share_id)
+            if is_from_earlier_era
+            else (),
             failures=live.failures,
             now=now,
             busy_seconds=busy_seconds,
@@ -152,17 +154,17 @@ class Reconciler:
                 )
             elif progress.state is State.DOWNLOADING:
                 transfer = s.Status(SyncState.SYNCING)
-        return status_of(self.situation(live), live.step, transfer)
+        return compute_sync_status(self.situation(live), live.step, transfer)
 
     def _is_elsewhere(self, live: LiveCopy, folder: FolderConfig, head: t.FileView) -> bool:
         if live.copy.base is not None:
             return False
-        for other in self._copies.named(head.group, head.name):
+        for other in self._copies.by_name(head.group, head.name):
             copy = other.copy
             if other is live or copy.group != live.copy.group:
                 continue
             if folder.publishes:
-                if (other_folder := self._copies.folder_of(copy)) is not None and other_folder.name:
+                if (other_folder := self._copies.synced_folder(copy)) is not None and other_folder.name:
                     return True
             elif copy.is_source:
                 published = (
@@ -179,12 +181,12 @@ class Reconciler:
             affected = [live for live in self._copies if live.copy.group == view.key]
             self.retry_waiting(affected)
         else:
-            affected = [live for share_id in share_ids for live in self._copies.of_share(view.key, share_id)]
+            affected = [live for share_id in share_ids for live in self._copies.for_share(view.key, share_id)]
             # A working copy also depends on the share that has its name, or the name of its path.
             for head in filter(None, map(view.shares.get, share_ids)):
-                affected += self._copies.wanting_name(view.key, head.name)
+                affected += self._copies.affected_by_name(view.key, head.name)
         for live in affected:
-            self._copies.touch(live)
+            self._copies.mark_dirty(live)
 
     def swarms_changed(self, group: str) -> None:
         self._groups_with_new_peers.add(group)
@@ -237,7 +239,7 @@ class Reconciler:
     def _reconcile(self, live: LiveCopy) -> None:
         if live.timer is not None:
             live.timer.cancel()
-        self._context.rollout.touch(live.copy.group)
+        self._context.rollout.mark_dirty(live.copy.group)
         self._copies.backing_off.discard(live)
         if live not in self._copies or live.holds:
             return
@@ -277,12 +279,12 @@ class Reconciler:
     def _track_history(self, live: LiveCopy) -> None:
         """Load the history that the planner may be waiting for."""
         copy, views = live.copy, self._context.agent.views
-        head = self._copies.head_of(live) or views.get(copy.group).by_name(copy.name)
+        head = self._copies.current_version(live) or views.get(copy.group).by_name(copy.name)
         if head is not None and live.is_saved:
             views.track(copy.group, head.file_id)
 
     def _wake_after(self, live: LiveCopy, seconds: float) -> None:
-        live.timer = asyncio.get_running_loop().call_later(seconds + 0.001, self._copies.touch, live)
+        live.timer = asyncio.get_running_loop().call_later(seconds + 0.001, self._copies.mark_dirty, live)
 
     def _interrupt_if_obsolete(self, live: LiveCopy, wanted: s.Step | s.Status) -> None:
         """Cancel a download that the planner no longer wants. Other steps are short, or must not be cut off."""
@@ -331,8 +333,8 @@ class Reconciler:
     def _step_ended(self, live: LiveCopy) -> None:
         self._copies.running.discard(live)
         live.task = live.step = None
-        for affected in (live, *self._copies.named(live.copy.group.name, live.copy.name)):
-            self._copies.touch(affected)
+        for affected in (live, *self._copies.by_name(live.copy.group.name, live.copy.name)):
+            self._copies.mark_dirty(affected)
 
     def _step_succeeded(self, live: LiveCopy, step: s.Step) -> None:
         previous = live.failures.pop(type(step), None)

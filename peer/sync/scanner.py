@@ -22,7 +22,7 @@ from peer.storage.threads import OnRead, read_in_thread
 from peer.storage.update import unchanged_entries
 from peer.sync.changes import Comparison, Observation
 from peer.sync.copies import LiveCopy, WorkingCopies
-from peer.sync.situation import Presence
+from peer.sync.planning.situation import Presence
 
 log = logging.getLogger("trimaran.peer.sync")
 
@@ -50,7 +50,7 @@ class Scanner:
         self._copies = copies
         self._requests: dict[LiveCopy, _Request] = {}  # Each has a task that works it off.
 
-    def request(
+    def schedule(
         self, live: LiveCopy, paths: Iterable[str], delay_seconds: float = 0.0, suspect: str = ""
     ) -> None:
         """Scan these subtrees in the background. The file `suspect` is hashed even if it looks unchanged."""
@@ -63,10 +63,10 @@ class Scanner:
         request.suspect.update(filter(None, [suspect]))
         request.changed.set()
 
-    def suspect(self, copy_id: int, path: str) -> None:
+    def mark_suspect(self, copy_id: int, path: str) -> None:
         """Hash a file in which the store did not find a chunk."""
         if (live := self._copies.by_id.get(copy_id)) is not None:
-            self.request(live, [path], suspect=path)
+            self.schedule(live, [path], suspect=path)
 
     async def _work_off(self, live: LiveCopy, request: _Request) -> None:
         try:
@@ -81,7 +81,7 @@ class Scanner:
                     await self.scan(live, paths, suspect)
                 except OSError as error:  # Too many files are open, or the home's disk is full.
                     log.warning("cannot scan %s: %s", live.copy.path, error.strerror)
-                    self.request(live, paths, RETRY_SECONDS)
+                    self.schedule(live, paths, RETRY_SECONDS)
                 # A program that keeps writing must not keep the daemon scanning all the time.
                 await asyncio.sleep(min(2 * (time.monotonic() - started_at), RETRY_SECONDS))
         finally:
@@ -107,7 +107,7 @@ class Scanner:
                 comparison.on_read = on_read if may_hash else None
                 found = comparison.run()
                 if found.row_updates:
-                    context.store.index.note(copy, found.row_updates)
+                    context.store.index.update_file_states(copy, found.row_updates)
                 return found
 
             found = await read_in_thread(context.file_threads, compare)
@@ -124,7 +124,7 @@ class Scanner:
             await self._copies.forget(live)  # Its folder creates a new one, which is merged without a base.
             return
         if found.has_unread:
-            self.request(live, [copy.top])
+            self.schedule(live, [copy.top])
         if found.row_updates:
             await context.offers.refresh(copy.group, copy.share_id)
 
@@ -133,7 +133,7 @@ class Scanner:
 
         With the old rows, it would replace the share. A build that recreates its output does so within the timeout.
         """
-        copy, folder = live.copy, self._copies.folder_of(live.copy)
+        copy, folder = live.copy, self._copies.synced_folder(live.copy)
         if folder is None or folder.mode != "two-way" or live.task is not None:
             return False
         if copy.deleted_at is None or time.time() - copy.deleted_at < folder.busy_timeout_seconds:
@@ -147,7 +147,7 @@ class Scanner:
 
     def _subtrees(self, live: LiveCopy, paths: Collection[str] | None) -> set[str] | None:
         """Return the disjoint subtrees to scan, or None for a full scan."""
-        folder = self._copies.folder_of(live.copy)
+        folder = self._copies.synced_folder(live.copy)
         can_scan_part = (
             folder is not None and folder.publishes and live.local.disk.presence is Presence.PRESENT
         )
@@ -158,15 +158,15 @@ class Scanner:
         return None if live.copy.top in subtrees or len(subtrees) > PATHS_MAX else subtrees
 
     def _record(self, live: LiveCopy, found: Observation) -> None:
-        folder, now, local = self._copies.folder_of(live.copy), time.monotonic(), live.local
+        folder, now, local = self._copies.synced_folder(live.copy), time.monotonic(), live.local
         if folder is not None and folder.publishes:
             settle_seconds = self._context.timings.settle_seconds
             local.record(found, now, settle_seconds, folder.busy_timeout_seconds)
             if local.disk.busy:
-                self.request(live, (), local.next_check_at(now, settle_seconds) - now)
+                self.schedule(live, (), local.next_check_at(now, settle_seconds) - now)
         else:
             local.record(found, now, 0.0, math.inf)
-        self._copies.touch(live)
+        self._copies.mark_dirty(live)
 
     async def scan_all(self, copies: Iterable[LiveCopy] | None = None) -> None:
         """Scan working copies completely, by default all. Files that must be hashed are left to the background."""

@@ -23,7 +23,7 @@ from peer.storage.trash import location
 from peer.sync import errors
 from peer.sync.context import SyncContext
 from peer.sync.copies import LiveCopy, result_of_request
-from peer.sync.situation import Publish, Resend, Share
+from peer.sync.planning.situation import Publish, Resend, Share
 from peer.sync.steps.identity import move_to_trash
 from peer.sync.steps.share import scan_source
 from trimaran.errors import TrimaranError, UnavailableError
@@ -45,7 +45,7 @@ class Shares:
         if name is None:
             key = GroupKey(group, self._context.agent.credentials.group_id(group) or 0)
             known = [live for live in self._copies.at(str(real)) if live.copy.group == key and live.copy.base]
-            names = [self._copies.name_of(live) for live in known if not live.copy.is_removed]
+            names = [self._copies.current_name(live) for live in known if not live.copy.is_removed]
             name = own_name if own_name in names or not names else names[-1]
         name = unicodedata.normalize("NFC", name)
         require_valid_name(name, hint="Choose another name with --name.")
@@ -88,7 +88,7 @@ class Shares:
 
     def queued_outcome(self, group: str, name: str) -> asyncio.Future[Any] | None:
         """Return the future result or error of a queued request. It is cancelled if the request is dropped."""
-        queued = [live for live in self._copies.named(group, name) if live.has_queued_share]
+        queued = [live for live in self._copies.by_name(group, name) if live.has_queued_share]
         return queued[-1].expect_outcome() if queued else None
 
     async def unshare(self, group: str, name: str) -> int | None:
@@ -96,12 +96,12 @@ class Shares:
         context, copies = self._context, self._copies
         async with context.lock(("request", group, name)):
             had_request = any(
-                isinstance(live.copy.request, ShareRequest) for live in copies.named(group, name)
+                isinstance(live.copy.request, ShareRequest) for live in copies.by_name(group, name)
             )
             await self._drop_queued(group, name, keep=None)
             found = [
                 live
-                for live in copies.named(group, name)
+                for live in copies.by_name(group, name)
                 if live.is_saved and not live.has_unfinished_download
             ]
             if not found:
@@ -112,7 +112,7 @@ class Shares:
                 raise errors.not_shared(group, name)
 
             for live in found:
-                if (folder := copies.folder_of(live.copy)) is not None and folder.name:
+                if (folder := copies.synced_folder(live.copy)) is not None and folder.name:
                     await context.folders.remove(folder)
                 async with copies.suspended(live):
                     await copies.forget(live)
@@ -128,7 +128,9 @@ class Shares:
         if self._context.is_in_replica(path):
             raise errors.in_replica(path)
         found = [
-            live for live in copies.at(str(path)) if live.copy.group == group and copies.name_of(live) == name
+            live
+            for live in copies.at(str(path))
+            if live.copy.group == group and copies.current_name(live) == name
         ]
         if not found:
             live = copies.create(group, name, path)
@@ -198,14 +200,14 @@ class Shares:
         if (
             live.copy.request is None
             and live.copy.pending is None
-            and self._copies.folder_of(live.copy) is None
+            and self._copies.synced_folder(live.copy) is None
         ):
             await self._copies.save_or_forget(live)
 
     async def _drop_queued(self, group: str, name: str, keep: LiveCopy | None) -> list[str]:
         """Drop the queued requests for a name, except that of `keep`. Return what to tell the user."""
         warnings = []
-        for live in self._copies.named(group, name):
+        for live in self._copies.by_name(group, name):
             request = live.copy.request
             if live is keep or not isinstance(request, ShareRequest):
                 continue

@@ -17,7 +17,7 @@ from peer.home.records import WorkingCopy
 from peer.sharing.context import SharingContext
 from peer.storage.atomic import remove_tree
 from peer.storage.index import Row, Signature, TrashRow, disk_bytes, is_file
-from peer.storage.store import opened
+from peer.storage.store import open_regular_file
 from peer.storage.trash import Origin, as_snapshot, location, make_trash
 
 FILE_BYTES_MAX: Final = 1 << 20  # Files that never settle may be larger.
@@ -58,11 +58,14 @@ def _snapshot(context: SharingContext, copy: WorkingCopy, path: str, row: Row) -
     target = location(snapshot)
     with suppress(OSError):
         make_trash(origin.folder)
-        with opened(str(copy.folder / path)) as descriptor, open(descriptor, "rb", closefd=False) as source:
+        with (
+            open_regular_file(str(copy.folder / path)) as descriptor,
+            open(descriptor, "rb", closefd=False) as source,
+        ):
             target.write_bytes(source.read(snapshot.size_bytes))
-        with opened(str(target)) as descriptor:
+        with open_regular_file(str(target)) as descriptor:
             if context.store.has_content(copy.group, descriptor, row.content, snapshot.size_bytes):
-                return replace(snapshot, **asdict(Signature.of(target.stat())))
+                return replace(snapshot, **asdict(Signature.from_stat(target.stat())))
     remove_tree(target)
     return None
 

@@ -95,11 +95,11 @@ class Watcher:
                 if not top or (is_internal_name(top) and not folder.name):
                     continue
                 members = [
-                    live for live in copies.at(parent + top) if copies.folder_of(live.copy) is not None
+                    live for live in copies.at(parent + top) if copies.synced_folder(live.copy) is not None
                 ]
                 needs_top_level |= not members or (top in changed and not members[0].is_saved)
                 for live in members:
-                    self._context.scanner.request(live, changed)
+                    self._context.scanner.schedule(live, changed)
             if needs_top_level:
                 await self._folders.scan_top_level(folder)
 

@@ -37,7 +37,7 @@ from peer.storage.atomic import Tree, remove_tree, rename_new
 from peer.storage.unsafe_paths import reject_homes
 from peer.torrent.messages import Answer, Complete, Download, Failed, Running
 from trimaran.errors import ConflictError, TrimaranError, UsageError
-from trimaran.ownership import is_own, make_own_folder
+from trimaran.ownership import is_owned_by_user, make_own_folder
 from trimaran.reports import State
 
 REPORT_SECONDS: Final = 0.25
@@ -197,7 +197,7 @@ def _pinned_path(folder: Path) -> Path:
     open.
     """
     descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC)
-    if not is_own(os.fstat(descriptor), folder.parent):
+    if not is_owned_by_user(os.fstat(descriptor), folder.parent):
         raise OSError(errno.EPERM, "another user replaced the folder", str(folder))
     fixed = Path(f"/proc/self/fd/{descriptor}")
     return fixed if fixed.exists() else folder

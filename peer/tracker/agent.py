@@ -74,7 +74,7 @@ class TrackerAgent:
         self.trackers_unreachable = False
         # Like `trackers_unreachable`, but false during a grace period at start-up.
         self.is_outage_confirmed = False
-        self.rights = rights = SavedPermissions(database, user, authorizer)
+        self.permissions = rights = SavedPermissions(database, user, authorizer)
         self.cache = TrackerCache(database, user)
         self.views = GroupViews(client, database, user, self._tasks.start)
         self.swarm_listeners = SwarmListeners()
@@ -106,12 +106,12 @@ class TrackerAgent:
     async def start(self) -> None:
         self.announcer.start()
         for work in (
-            self._watch.keep_watching(),
-            self._watch.keep_fetching_keys(),
+            self._watch.run(),
+            self._watch.run_key_refresh(),
             self._keep_renewing(),
-            self.reachability.keep_checking(self.timings),
+            self.reachability.run(self.timings),
             self._detect_outages(),
-            *(setting.keep_saving() for setting in self._saved_settings),
+            *(setting.run_autosave() for setting in self._saved_settings),
         ):
             self._tasks.start(work)
 
@@ -134,9 +134,9 @@ class TrackerAgent:
 
     def _identify_by_token(self, group: str) -> None:
         """Tell the views of a new group without waiting for the watch. A token of an older group is ignored."""
-        group_id, view = self.credentials.group_id(group), self.views.named(group)
+        group_id, view = self.credentials.group_id(group), self.views.by_name(group)
         if group_id is not None and (view is None or view.key.id < group_id):
-            self._watch.identify(GroupKey(group, group_id))
+            self._watch.bind_group_id(GroupKey(group, group_id))
 
     def join_group(self, group: str) -> None:
         """Start watching the group and renewing its token."""
@@ -178,12 +178,12 @@ class TrackerAgent:
         while True:
             await asyncio.sleep(self.timings.tracker_check_seconds)
             if time.monotonic() - self._last_contact <= SILENCE_SECONDS_MAX:
-                self.rights.set_heard_at(self._watch.groups, self._last_contact_ms)
+                self.permissions.set_heard_at(self._watch.groups, self._last_contact_ms)
             elif not self.trackers_unreachable:
                 self.trackers_unreachable = True
-                self.rights.setting.mark_changed()
+                self.permissions.setting.mark_changed()
                 self._events.trackers_unreachable()
             if self.trackers_unreachable and time.monotonic() - started_at > SILENCE_SECONDS_MAX:
                 self.is_outage_confirmed = True
                 # Serve peers based on the saved permissions until a tracker is back.
-                self._authorizer.release_all()
+                self._authorizer.unblock_all()

@@ -110,7 +110,7 @@ class Announcer:
             goodbye = t.AnnounceBody(addresses=[], facts=[], whole=True, leaving=True)
             with contextlib.suppress(TrackerError, TimeoutError):
                 async with asyncio.timeout(GOODBYE_SECONDS_MAX):
-                    await self._client.within(GOODBYE_SECONDS_MAX).announce(self._peer_id, goodbye)
+                    await self._client.with_timeout(GOODBYE_SECONDS_MAX).announce(self._peer_id, goodbye)
 
     # --- addresses ------------------------------------------------------------------------------
 
@@ -142,7 +142,7 @@ class Announcer:
             self.relayed_addresses = addresses
             self._due.set()
 
-    async def follow_addresses(self, local_addresses: LocalAddresses) -> None:
+    async def use_local_addresses(self, local_addresses: LocalAddresses) -> None:
         """Take this peer's addresses from `local_addresses`, and refresh them before every announcement."""
         self._local_addresses = local_addresses
         await self._update_addresses()
@@ -177,7 +177,7 @@ class Announcer:
             del self._offered[key]
             self._changed.discard(key)
 
-    def confirm(self) -> None:
+    def announce_liveness(self) -> None:
         """Announce soon to show that this peer is alive, after other members have reported it unreachable."""
         self._due.set()
 
@@ -264,7 +264,7 @@ class Announcer:
         `until`, where "" means unbounded. The trackers remove this peer from the swarms in that range that
         the batch does not list. Only the first batch has the flag `whole`, which starts a full list.
         """
-        batch_size, after = limits.FACTS_PER_ANNOUNCE_MAX, ""
+        batch_size, after = limits.UPDATES_PER_ANNOUNCE_MAX, ""
         if is_full_list and len(keys) > batch_size:
             keys.sort(key=lambda key: swarm_key(*key))
         for start in range(0, max(len(keys), 1), batch_size):
@@ -288,10 +288,10 @@ class Announcer:
 _random = random.Random()  # noqa: S311 - jitter
 
 
-def _fact(key: ShareKey, offered: Offered | None) -> t.FactBody:
+def _fact(key: ShareKey, offered: Offered | None) -> t.SwarmUpdateBody:
     """Return the fact for a share. An `offered` of None makes it a withdrawal."""
     group, name, manifest_id = key
-    return t.FactBody(
+    return t.SwarmUpdateBody(
         group=group,
         name=name,
         manifest_id=manifest_id,

@@ -90,7 +90,7 @@ class Credentials:
         if self.session_error is None:
             self.session_error = error
             log.warning("the session has ended; sign in again to continue sharing")
-            self._rights.end()
+            self._rights.invalidate()
             self._events.session_ended()
             self._run_in_background(self._save_session_rejection())
         return True
@@ -168,11 +168,11 @@ class Credentials:
         token = self.token(group)
         if token is None:
             return await self._renew_token(
-                group, self._client.within(RENEW_SECONDS_MAX) if fail_fast else self._client
+                group, self._client.with_timeout(RENEW_SECONDS_MAX) if fail_fast else self._client
             )
         if self._is_renewal_due(group):
             try:
-                return await self._renew_token(group, self._client.within(RENEW_SECONDS_MAX))
+                return await self._renew_token(group, self._client.with_timeout(RENEW_SECONDS_MAX))
             except TrackerError as error:
                 if is_rejection(error):
                     raise
@@ -192,7 +192,7 @@ class Credentials:
 
     async def _renew_token(self, group: str, client: Trackers) -> str:
         response = await client.issue_token(group, self._identity.peer_id)
-        self._clock.compare(response.issued_at_ms)
+        self._clock.update_skew(response.issued_at_ms)
         # Measure the lifetime on this peer's clock, so that a tracker whose clock is ahead cannot extend it.
         lifetime_ms = response.expires_at_ms - response.issued_at_ms
         now_ms = self._clock.now_ms()

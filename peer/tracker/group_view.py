@@ -244,7 +244,7 @@ class GroupViews:
             view.lost_reason = self._lost_reason(key)
         return view
 
-    def named(self, group: str) -> GroupView | None:
+    def by_name(self, group: str) -> GroupView | None:
         """Return the view of the group that has this name now, or None if its id is unknown."""
         return self._named.get(group)
 
@@ -300,7 +300,7 @@ class GroupViews:
 
     # --- for the group watch --------------------------------------------------------------------
 
-    def identify(self, key: GroupKey) -> bool:
+    def bind_group_id(self, key: GroupKey) -> bool:
         """Record which group has a name now. Return whether it replaces another group."""
         before = self._named.get(key.name)
         if before is not None and before.key == key:

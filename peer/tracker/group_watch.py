@@ -147,28 +147,28 @@ class GroupWatch:
     def join_group(self, group: str) -> None:
         if group not in self.groups:
             self.groups.add(group)
-            self._authorizer.hold(group)
+            self._authorizer.block(group)
             self._groups_changed.set()
 
     def leave_group(self, group: str, reason: str) -> None:
         self._views.set_lost(group, reason)
         self.groups.discard(group)
-        self._authorizer.release(group)
+        self._authorizer.unblock(group)
         self._lost_groups.add(group)
         self._forget_files([group])
         self._peers_listed_at.pop(group, None)
         self._swarm_listeners.mark_outdated(group)
         self._groups_changed.set()
 
-    def identify(self, key: GroupKey) -> None:
+    def bind_group_id(self, key: GroupKey) -> None:
         """Record which group has a name now. If it replaces another group, list its files."""
-        if self._views.identify(key):
+        if self._views.bind_group_id(key):
             self._forget_files([key.name])
             self._groups_changed.set()
 
     # --- list and watch -------------------------------------------------------------------------
 
-    async def keep_watching(self) -> None:
+    async def run(self) -> None:
         """Run the list-and-watch loop until the session is rejected. All other errors are retried."""
         failures = 0
         try:
@@ -190,7 +190,7 @@ class GroupWatch:
                     # Keep holding requests if the tracker is merely overloaded, because the list will succeed
                     # soon.
                     if has_ended or is_outage(error):
-                        self._authorizer.release_all()
+                        self._authorizer.unblock_all()
                     if has_ended:
                         return
                 except Exception:
@@ -264,7 +264,7 @@ class GroupWatch:
         self._rights.set_revocations(group, listed.revocations)
         self._on_answer()
         self._events.permissions_changed()
-        self.identify(GroupKey(group, listed.group_id))
+        self.bind_group_id(GroupKey(group, listed.group_id))
         if self._credentials.is_former_group(group, listed.group_id):
             self._credentials.replace_token(group)  # The token is for another group of this name.
         if group in self._lost_groups:
@@ -287,14 +287,14 @@ class GroupWatch:
             except TrackerError as error:
                 log.info("the files of group %s could not be listed: %s", group, error.message)
                 if is_outage(error):
-                    self._authorizer.release(group)
+                    self._authorizer.unblock(group)
             except Exception:
                 log.exception("listing the files of group %s failed unexpectedly", group)
             await asyncio.sleep(backoff_seconds(failures, RETRY_SECONDS, RETRY_SECONDS_MAX, _random))
 
     def _finish_listing(self, group: str) -> None:
         """Pass a file list to the views, once the list has arrived and the stream has caught up with it."""
-        files, view = self._listings[group].response, self._views.named(group)
+        files, view = self._listings[group].response, self._views.by_name(group)
         stream_revision = self._stream_revision or 0
         # The pages are read at different revisions. They are consistent only together with the events up to the
         # revision of the last page.
@@ -321,7 +321,7 @@ class GroupWatch:
         if time.monotonic() - self._peers_listed_at.get(group, float("-inf")) >= RELIST_SECONDS:
             self._peers_listed_at[group] = time.monotonic()
             self._run_in_background(self._cache_peers(group))
-        self._authorizer.release(group)
+        self._authorizer.unblock(group)
 
     async def _confirm(self, epoch: int) -> None:
         """Confirm to the trackers that this peer has saved the revocations up to `epoch`.
@@ -417,7 +417,7 @@ class GroupWatch:
             if event.type == "key.retired" and isinstance(event.value, dict):
                 self._credentials.renew_before(event.value.get("valid_until") or 0)
         elif event.type == "peer.unreachable":
-            self._announcer.confirm()
+            self._announcer.announce_liveness()
         elif event.type.startswith(("request.", "peer.tracker_approved")):
             self._events.join_requests_changed()
         elif path and path[0] in groups and (handler := _HANDLERS.get(event.type)) is not None:
@@ -481,7 +481,7 @@ class GroupWatch:
 
     def _file_published(self, event: GroupEvent) -> None:
         for manifest_id in (event.value["manifest_id"], *event.value.get("restored_manifest_ids", ())):
-            self._rights.allow_again(event.group, manifest_id, event.revision)
+            self._rights.unrevoke_manifest(event.group, manifest_id, event.revision)
         self._events.permissions_changed()
         self._apply_head(event)
         if event.value.get("unlisted_manifest_ids"):
@@ -515,7 +515,7 @@ class GroupWatch:
             unlisted_version_ids=unlisted_version_ids,
             number_floor=event.value.get("number_floor", 0),
         )
-        if (view := self._views.named(event.group)) is not None:
+        if (view := self._views.by_name(event.group)) is not None:
             self._views.apply_change(view.key, change)
 
     def _revoke_manifests(self, event: GroupEvent) -> None:
@@ -555,7 +555,7 @@ class GroupWatch:
 
     # --- signing keys, and the cache ------------------------------------------------------------
 
-    async def keep_fetching_keys(self) -> None:
+    async def run_key_refresh(self) -> None:
         """Fetch the signing keys whenever a key is added, or a peer shows a token with an unknown key."""
         while True:
             await self._keys_wanted.wait()
@@ -570,7 +570,7 @@ class GroupWatch:
         """
         # Add jitter, so that peers do not all ask at once after an outage.
         await asyncio.sleep(_random.random())
-        view = self._views.named(group)
+        view = self._views.by_name(group)
         files = sorted(view.shares.values() if view else (), key=lambda file: file.shared_at)
         newest = {file.shared_by: file.name for file in files}
         files.sort(key=lambda file: newest[file.shared_by] == file.name)

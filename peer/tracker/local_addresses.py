@@ -44,7 +44,7 @@ class LocalAddresses:
         """Return this peer's URLs, or an empty list if the device has no network. May block on DNS."""
         versions = _VERSIONS.get(self._host)
         if versions is None:
-            return [url_of(self._scheme, self._host, self._port)]
+            return [peer_url(self._scheme, self._host, self._port)]
         hosts = dict.fromkeys(urlsplit(url).hostname or "" for url in self._trackers())
         if hosts and all(is_loopback(host) for host in hosts):
             # The trackers are reachable only from this device, so all other peers must be local too.
@@ -59,7 +59,7 @@ class LocalAddresses:
                 address for address in _local_addresses(_DEFAULT_ROUTE_PROBES) if address.version in versions
             ]
         return [
-            url_of(self._scheme, str(address), self._port)
+            peer_url(self._scheme, str(address), self._port)
             for address in usable[: limits.ADDRESSES_PER_PEER_MAX]
         ]
 
@@ -102,5 +102,5 @@ def is_loopback(host: str) -> bool:
         return host == "localhost"
 
 
-def url_of(scheme: str, host: str, port: int) -> str:
+def peer_url(scheme: str, host: str, port: int) -> str:
     return f"{scheme}://[{host}]:{port}" if ":" in host else f"{scheme}://{host}:{port}"

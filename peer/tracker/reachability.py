@@ -30,7 +30,7 @@ from peer.tracker.trackers import Trackers
 log = logging.getLogger("trimaran.peer.trackers")
 
 RECHECK_SECONDS: Final = 600.0  # The interval between checks after a success.
-ANSWER_SECONDS_MAX: Final = 10.0
+RESPONSE_SECONDS_MAX: Final = 10.0
 # The clock error beyond which this peer rejects valid peer certificates. They are backdated by one day, and
 # renewed two to three days before they expire.
 CERTIFICATE_BEHIND_MS_MAX: Final = 86_400_000
@@ -48,7 +48,7 @@ class Reachability:
         clock: ClusterClock,
         relay: RelayClient,
     ) -> None:
-        self._client = client.within(ANSWER_SECONDS_MAX)
+        self._client = client.with_timeout(RESPONSE_SECONDS_MAX)
         self._peer_id = peer_id
         self._announcer = announcer
         self._clock = clock
@@ -83,7 +83,7 @@ class Reachability:
             return f"It is not known whether other peers can reach this one: {self._error.removesuffix('.')}."
         return "" if self._checks is None else _describe(self._checks, self._relay)
 
-    async def keep_checking(self, timings: Timings) -> None:
+    async def run(self, timings: Timings) -> None:
         """Check until cancelled: after each address change, and otherwise at the recheck or retry interval."""
         checked: list[str] | None = None
         next_at = 0.0
@@ -105,10 +105,10 @@ class Reachability:
             if error.code != "no-such-route":  # Send links have no tracker that could dial back.
                 self._error = error.message
             return False
-        self._clock.compare(response.now_ms)
+        self._clock.update_skew(response.now_ms)
         before, self._checks, self._error = self._result, response.addresses, None
         is_reached = any(check.result == "reached" for check in response.addresses)
-        self._relay.want(not is_reached)
+        self._relay.set_enabled(not is_reached)
         if self._result != before:
             log.log(logging.INFO if is_reached else logging.WARNING, "%s", self._result)
         return is_reached

@@ -58,7 +58,7 @@ class RelayClient:
         """The address at which the relay accepts connections for this peer, or None without a relay."""
         return next(iter(self._announcer.relayed_addresses), None)
 
-    def want(self, is_wanted: bool) -> None:
+    def set_enabled(self, is_wanted: bool) -> None:
         """Start or stop using a relay."""
         if is_wanted and self._relay_task is None:
             self._relay_task = asyncio.create_task(self._maintain_relay())

@@ -71,7 +71,7 @@ class SavedPermissions:
         for group, revocations in self._content.revocations.items():
             self._use_revocations(group, revocations)
 
-    def end(self) -> None:
+    def invalidate(self) -> None:
         """Clear the state after the session was rejected, and ignore tokens and keys that are still in
         flight.
 
@@ -91,7 +91,7 @@ class SavedPermissions:
         return self._content.tokens
 
     def put_token(self, group: str, token: SavedToken) -> None:
-        """Save this peer's new token for a group, unless `end` has been called."""
+        """Save this peer's new token for a group, unless `invalidate` has been called."""
         if self._has_ended:
             return
         self._content.tokens[group] = token
@@ -160,7 +160,7 @@ class SavedPermissions:
         self._content.banned[group] = self._authorizer.banned[group] = peer_ids
         self.setting.mark_changed()
 
-    def allow_again(self, group: str, manifest_id: str, revision: int) -> None:
+    def unrevoke_manifest(self, group: str, manifest_id: str, revision: int) -> None:
         """Lift the revocation of a file version that was published again at `revision`.
 
         A later revocation, which may have been delivered ahead of the stream order, stays in force.

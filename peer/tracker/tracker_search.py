@@ -26,7 +26,7 @@ import msgspec
 from aiohttp import web
 
 from cluster.api import certificates
-from cluster.client.address_updates import URLS_MAX, TrackerUrls, call_daemon, read_urls, status_of_node
+from cluster.client.address_updates import URLS_MAX, TrackerUrls, call_daemon, fetch_node_status, read_urls
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
 from peer.home.home import HomeCluster, load_cluster
@@ -63,15 +63,15 @@ class TrackerSearch:
 
         Return whether such a node responded.
         """
-        status = await status_of_node(urls, self._ca, (await self._cluster()).node_keys)
+        status = await fetch_node_status(urls, self._ca, (await self._cluster()).node_keys)
         if status is not None:
             log.info("the tracker %s has moved to %s", status.node, ", ".join(status.addresses))
-            await self._client.learn(status)
+            await self._client.update_from_status(status)
         return status is not None
 
     # --- asking other peers ---------------------------------------------------------------------
 
-    async def keep_asking(self) -> None:
+    async def run(self) -> None:
         """While the trackers are unreachable, periodically ask a random sample of cached peers."""
         while True:
             await asyncio.sleep(ASK_SECONDS * random.uniform(0.7, 1.3))  # noqa: S311 - jitter
@@ -87,7 +87,7 @@ class TrackerSearch:
 
     # --- routes ---------------------------------------------------------------------------------
 
-    async def show(self, _: web.BaseRequest) -> web.Response:
+    async def handle_get(self, _: web.BaseRequest) -> web.Response:
         """Handle GET: return the known tracker URLs.
 
         A peer certificate is enough, because the caller's token may have expired during the outage.
@@ -97,7 +97,7 @@ class TrackerSearch:
 
     async def receive_addresses(self, request: web.BaseRequest) -> web.Response:
         """Handle PUT: a node reports its new addresses. Responds 502 if they cannot be verified."""
-        caller = certificates.certificate_of(request.get_extra_info("ssl_object"))
+        caller = certificates.remote_certificate(request.get_extra_info("ssl_object"))
         node_keys = (await self._cluster()).node_keys
         if caller is None or certificates.key_fingerprint(caller.public_key()) not in node_keys:
             return web.Response(status=403)
@@ -108,9 +108,9 @@ class TrackerSearch:
         if not self._knows(urls):
             # Ask the known trackers first, because they may report that the caller has been removed.
             with suppress(TrackerError):
-                await self._client.within(STATUS_SECONDS_MAX).status()
+                await self._client.with_timeout(STATUS_SECONDS_MAX).status()
         if self._knows(urls) or await self._verify_and_adopt(urls):
-            return await self.show(request)
+            return await self.handle_get(request)
         return web.Response(status=502)
 
     def _knows(self, urls: list[str]) -> bool:

@@ -26,7 +26,7 @@ class Trackers(Protocol):
     def trackers(self) -> list[str]:
         """The URLs of the known trackers."""
 
-    def within(self, seconds: float) -> Self:
+    def with_timeout(self, seconds: float) -> Self:
         """Return a client whose calls each have a deadline of `seconds`."""
 
     def replace_session(self, session: str) -> None: ...

@@ -61,7 +61,7 @@ class WebUiAuth:
         self._codes[_hash(code)] = _Validity(now + CODE_SECONDS, operator_until)
         return code
 
-    def enter(self, code: str) -> str | None:
+    def exchange_code(self, code: str) -> str | None:
         """Exchange a login code for a token. Return None if the code is unknown, used or expired.
 
         When there are more than `TOKENS_MAX` tokens, the oldest is revoked.

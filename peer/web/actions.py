@@ -22,7 +22,7 @@ from typing import Any, TypeVar
 import msgspec
 from msgspec import Struct
 
-from cluster.api.invite_links import LinkError, parse_link
+from cluster.api.invite_links import LinkError, parse_invite_link
 from peer.rpc.dispatch import dispatch
 from peer.rpc.errors import user_error
 from peer.rpc.host import Host
@@ -39,7 +39,7 @@ from peer.web.write_locations import check_directory, check_share_path
 from trimaran.daemon import autostart
 from trimaran.errors import DeniedError, TrimaranError, usage_error
 from trimaran.hints import command_line
-from trimaran.home import has_tracker, other_homes, primary_home
+from trimaran.home import has_tracker, nested_homes, primary_home
 from trimaran.rpc.method import RPC_METHODS
 from trimaran.values import parse_path_in_group, split_version
 
@@ -104,7 +104,7 @@ class Actions:
         """Cancel the downloads that were started from the web UI."""
         await self._downloads.stop()
 
-    async def do(self, action: str, arguments: dict[str, Any], token: str) -> Any:
+    async def execute(self, action: str, arguments: dict[str, Any], token: str) -> Any:
         """Execute an action and return its JSON-serializable result. Raises TrimaranError.
 
         `token` is the caller's bearer token, which the server has already validated. Preview URLs expire
@@ -159,7 +159,7 @@ class Actions:
             case "ui.dismiss":
                 return self._downloads.dismiss(_parse(arguments, FileArguments).shared)
             case "ui.open_cluster":
-                return await self._other_clusters.open_page(
+                return await self._other_clusters.open_web_ui(
                     _parse(arguments, ClusterArguments).home, operator_until
                 )
             case "ui.preview":
@@ -214,8 +214,8 @@ class Actions:
                 group, typed, _ = parse_path_in_group(_parse(arguments.get("shared"), str))
                 share_name, _ = split_version(typed)
                 copies = (await self._host.engine()).copies
-                for live in copies.named(group, share_name):
-                    if (folder := copies.folder_of(live.copy)) is not None and folder.publishes:
+                for live in copies.by_name(group, share_name):
+                    if (folder := copies.synced_folder(live.copy)) is not None and folder.publishes:
                         await check_share_path(Path(live.copy.path))
         return arguments
 
@@ -246,7 +246,7 @@ class Actions:
         primary = primary_home(self._host.options.home_folder)
         change = autostart.enable_autostart if is_enabled else autostart.disable_autostart
         try:
-            for home in (primary, *other_homes(primary)):
+            for home in (primary, *nested_homes(primary)):
                 await asyncio.to_thread(change, home)
             if is_enabled:
                 await asyncio.to_thread(autostart.install_launcher, primary)
@@ -281,7 +281,7 @@ def _may_act_as_operator(action: str, arguments: dict[str, Any]) -> bool:
 
 def _reject_tracker_invite(link: str) -> None:
     with suppress(LinkError):  # `join` reports a malformed invite.
-        if parse_link(link).type == "tracker":
+        if parse_invite_link(link).type == "tracker":
             raise usage_error(
                 "This link adds a tracker, which the web UI cannot do.",
                 f"Open a group's redundancy checklist and choose this device there. Or run: {command_line('join')}",

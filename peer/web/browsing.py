@@ -60,7 +60,7 @@ class LocalEntry(Struct, frozen=True):
 async def stat(host: Host, shared: str) -> Entry:
     """Like the RPC method `files.stat`, but with a short wait for the manifest. Raises TrimaranError."""
     with translated_errors():
-        return await (await browse.look(host, shared, WAIT_SECONDS_MAX)).stat()
+        return await (await browse.resolve_version(host, shared, WAIT_SECONDS_MAX)).stat()
 
 
 async def diff(host: Host, arguments: DiffArguments) -> list[Difference]:
@@ -72,12 +72,14 @@ async def diff(host: Host, arguments: DiffArguments) -> list[Difference]:
 async def list_shared(host: Host, arguments: BrowseArguments) -> object:
     """Return one page of a shared folder as `{entries, total, marks}`. Raises TrimaranError.
 
-    `marks` is parallel to `entries`, and gives the local state of each entry.
+    `local_states` is parallel to `entries`, and gives the local state of each entry.
     """
     options = asdict(arguments)
     with translated_errors():
-        listing = await (await browse.look(host, options.pop("shared"), WAIT_SECONDS_MAX)).browse(**options)
-    marks = await working_copies.marks(host, listing.entries)
+        listing = await (await browse.resolve_version(host, options.pop("shared"), WAIT_SECONDS_MAX)).browse(
+            **options
+        )
+    marks = await working_copies.local_states(host, listing.entries)
     return {"entries": listing.entries, "total": listing.total, "marks": marks}
 
 

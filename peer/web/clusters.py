@@ -6,7 +6,7 @@ groups too, and selecting one redirects the browser to that cluster's web UI.
 
 A *home* is the directory with a device's keys and account for one tracker cluster. The homes of further
 clusters are nested in the primary one. A *document* is a JSON value that the server streams to the browser.
-`open_page` receives a path from the browser and starts a daemon there, so it must accept only the known
+`open_web_ui` receives a path from the browser and starts a daemon there, so it must accept only the known
 homes.
 """
 
@@ -21,8 +21,8 @@ from peer.rpc.host import Host, call_daemon
 from peer.web.documents import DocumentStore
 from trimaran.daemon.connection import has_daemon
 from trimaran.errors import TrimaranError, usage_error
-from trimaran.home import groups_of, other_homes, primary_home
-from trimaran.settings import options_of_home
+from trimaran.home import nested_homes, primary_home, routed_groups
+from trimaran.settings import load_home_options
 
 READ_SECONDS: Final = 5.0
 
@@ -36,9 +36,9 @@ class ClusterDocuments:
 
     def _other_homes(self) -> list[Path]:
         first = primary_home(self._home)
-        return [home for home in (first, *other_homes(first)) if home != self._home]
+        return [home for home in (first, *nested_homes(first)) if home != self._home]
 
-    async def keep_updated(self) -> None:
+    async def run_updates(self) -> None:
         """Refresh the documents every `READ_SECONDS` until cancelled."""
         while True:
             await self.read()
@@ -51,15 +51,15 @@ class ClusterDocuments:
     async def _read_groups(self, home: Path) -> None:
         key = f"elsewhere/{home}"
         # Show the saved names until that cluster's trackers respond.
-        self._store.put(key, sorted({*groups_of(home), *(self._store[key] or ())}))
+        self._store.put(key, sorted({*routed_groups(home), *(self._store[key] or ())}))
         if not has_daemon(home):  # Polling must not start a daemon.
             return
         with suppress(TrimaranError):
-            groups = await call_daemon(options_of_home(home), lambda peer: peer.groups.list(own=True))
+            groups = await call_daemon(load_home_options(home), lambda peer: peer.groups.list(own=True))
             self._store.put(key, [group.name for group in groups])
 
-    async def open_page(self, home: str, operator_until: float) -> str:
+    async def open_web_ui(self, home: str, operator_until: float) -> str:
         """Return the URL of another cluster's web UI, with a login code. Raises TrimaranError."""
         if Path(home) not in self._other_homes():
             raise usage_error("This home has no such cluster.", "Reload the page.")
-        return await call_daemon(options_of_home(Path(home)), lambda client: client._ui(operator_until))
+        return await call_daemon(load_home_options(Path(home)), lambda client: client._ui(operator_until))

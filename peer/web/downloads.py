@@ -154,7 +154,7 @@ class Downloads:
         # A paused download can last for days, and no event signals its end.
         while await working_copies.selects_other_files(self._host, group, name, job.only):  # noqa: ASYNC110
             await asyncio.sleep(POLL_SECONDS)
-        to = job.synced_folder or await working_copies.earlier_copy(self._host, group, name)
+        to = job.synced_folder or await working_copies.existing_copy_path(self._host, group, name)
         if to is None:
             to = await asyncio.to_thread(group_folder, group)
         await check_share_path((await self._host.engine()).gets.target(group, name, to))
@@ -168,7 +168,7 @@ class Downloads:
     def _publish_error(self, shared: str, job: _Job, error: TrimaranError) -> None:
         if error.code in _SHOWN_BY_THE_TRANSFER:
             return
-        problem = msgspec.to_builtins(ErrorDocument.of(error))
+        problem = msgspec.to_builtins(ErrorDocument.from_error(error))
         if isinstance(error, ConsentError):
             problem["consent"] = error.consent
             self._awaiting_consent[shared] = job

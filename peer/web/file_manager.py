@@ -35,17 +35,17 @@ def is_below(folder: Path, path: str) -> bool:
     return True
 
 
-def show(folder: Path, path: str) -> Shown:
+def reveal(folder: Path, path: str) -> Shown:
     """Reveal the relative `path` in `folder`. Blocks. Raises NotFoundError.
 
     `folder` itself may be opened, so it must not be part of a share.
     """
     if not is_below(folder, path):
-        raise not_here()
+        raise not_on_device_error()
     return Shown(str(folder / path), any(map(_succeeds, _commands(folder, folder / path))))
 
 
-def not_here() -> NotFoundError:
+def not_on_device_error() -> NotFoundError:
     """Return the error for a path that is missing or is a symbolic link."""
     return NotFoundError("This file is not on this device, or is a symbolic link.", code="not-here")
 

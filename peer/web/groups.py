@@ -69,7 +69,7 @@ class GroupDocuments:
         self._has_changes = asyncio.Event()
         self._refresh_seconds = REFRESH_SECONDS
 
-    async def keep_updated(self) -> None:
+    async def run_updates(self) -> None:
         """Watch the trackers and update the documents until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             for work in (
@@ -86,7 +86,7 @@ class GroupDocuments:
         """Publish the cached groups and files if no tracker is reachable when the first tab opens."""
         if not await offline.is_outage_confirmed(self._host):
             return
-        known, user = await offline.known(self._host), (await accounts.saved(self._host)).user
+        known, user = await offline.load_cached_state(self._host), (await accounts.saved(self._host)).user
         for group in known.groups():
             self._describers[group.name] = with_permissions(user or "", group.role)
             listed = {
@@ -99,7 +99,7 @@ class GroupDocuments:
                 | {"members": [], "requests": [], "is_key": is_key_user(user or "")},
             )
             self._store.replace_all(f"file/{group.name}/", listed)
-            self._store.put("account", {"user": user, "as_of": known.rights.heard_at_ms(group.name)})
+            self._store.put("account", {"user": user, "as_of": known.permissions.heard_at_ms(group.name)})
         self._queue_change(_FULL_REFRESH)  # Replace the cached state when a tracker responds.
 
     async def _repeat(self, work: Callable[[], Awaitable[None]]) -> None:
@@ -119,7 +119,7 @@ class GroupDocuments:
         """Replace a document with an error. `since` is the Unix time of the first consecutive failure."""
         previous = self._store[key]
         since = previous["since"] if previous and "error" in previous else time.time()
-        self._store.put(key, {"error": ErrorDocument.of(error), "since": since})
+        self._store.put(key, {"error": ErrorDocument.from_error(error), "since": since})
 
     def _queue_change(self, change: Change) -> None:
         if change.group and change.name is None:

@@ -117,7 +117,7 @@ class LocalFiles:
 
         Return its parent folder and the path from there.
         """
-        own = working_copies.without_replica_rows(self._host, await files.ps(self._host))
+        own = working_copies.without_replica_rows(self._host, await files.list_transfers(self._host))
         rows = [row for row in own if (row.group, row.name) == (arguments.group, arguments.name)]
         for row in sorted(rows, key=lambda row: (row.is_removed, -row.version)):
             copy = Path(row.path)
@@ -131,12 +131,12 @@ class LocalFiles:
 
     async def _show_copy(self, arguments: PathArguments) -> file_manager.Shown:
         if (found := await self._find_working_copy(arguments)) is None:
-            raise file_manager.not_here()
+            raise file_manager.not_on_device_error()
         return await self._show(*found)
 
     async def _show(self, folder: Path, path: str) -> file_manager.Shown:
         async with self._file_manager_lock:
-            return await asyncio.to_thread(file_manager.show, folder, path)
+            return await asyncio.to_thread(file_manager.reveal, folder, path)
 
 
 def _trash_of(entry: TrashEntry) -> Path:

@@ -118,7 +118,9 @@ class Previews:
         error.
         """
         return (
-            self._grants[address].problem if self._is_usable(address) else ErrorDocument.of(_expired_error())
+            self._grants[address].problem
+            if self._is_usable(address)
+            else ErrorDocument.from_error(_expired_error())
         )
 
     def _is_usable(self, address: str) -> bool:
@@ -129,7 +131,7 @@ class Previews:
             and self._is_valid(grant.token)
         )
 
-    async def answer(self, request: web.Request) -> web.StreamResponse:
+    async def serve(self, request: web.Request) -> web.StreamResponse:
         """Serve a preview URL, with support for range requests.
 
         An error before the first byte is raised as TrimaranError. A later error aborts the connection.
@@ -155,7 +157,7 @@ class Previews:
                 await asyncio.wait([sending], timeout=CHECK_SECONDS)
             is_sent = sending.done() and sending.result()
         except TrimaranError as error:
-            grant.problem = ErrorDocument.of(error)
+            grant.problem = ErrorDocument.from_error(error)
             if not response.prepared:
                 is_sent = True  # Keep the connection open for the error response.
                 raise

@@ -78,9 +78,9 @@ class WebUiServer:
         self._actions = Actions(self._store, host, other_clusters, self._previews, self._access)
         self._readers: tuple[Reader, ...] = (
             partial(poll_transfers, self._store, host),
-            GroupDocuments(self._store, host).keep_updated,
+            GroupDocuments(self._store, host).run_updates,
             partial(poll_synced_folders, self._store, host),
-            other_clusters.keep_updated,
+            other_clusters.run_updates,
         )
         self._reader_tasks: list[asyncio.Task[None]] = []  # Empty unless a tab is open.
         self._runner: web.AppRunner | None = None
@@ -107,7 +107,7 @@ class WebUiServer:
         app.router.add_put(
             "/api/files/{group:[^/]+}/{name:[^/]+}", self._save_upload
         )  # The default pattern excludes braces.
-        app.router.add_get(PREVIEWS + "{secret}", self._previews.answer)
+        app.router.add_get(PREVIEWS + "{secret}", self._previews.serve)
         runner = create_runner(app, shutdown_seconds=0.1)
         await runner.setup()
         try:
@@ -136,7 +136,7 @@ class WebUiServer:
 
     async def _log_in(self, request: web.Request) -> web.Response:
         code = (await json_body(request)).get("code")
-        token = self._access.enter(code) if isinstance(code, str) else None
+        token = self._access.exchange_code(code) if isinstance(code, str) else None
         if token is None:
             hint = f"Open the web UI again: {command_line('ui')}"
             return reject(403, "code-used", "This login link has expired or was already used.", hint)
@@ -145,7 +145,7 @@ class WebUiServer:
     # --- handlers -------------------------------------------------------------------------------
 
     async def _run_action(self, request: web.Request) -> web.Response:
-        result = await self._actions.do(
+        result = await self._actions.execute(
             request.match_info["action"], await json_body(request), bearer_token(request)
         )
         return json_response({"result": result})

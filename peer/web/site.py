@@ -73,7 +73,7 @@ def create_app(index_file: str, is_valid: Callable[[str], bool]) -> web.Applicat
                 response = await handler(request)
             except TrimaranError as error:
                 response = json_response(
-                    {"error": ErrorDocument.of(error)}, _HTTP_STATUS.get(error.exit_code, 500)
+                    {"error": ErrorDocument.from_error(error)}, _HTTP_STATUS.get(error.exit_code, 500)
                 )
             except web.HTTPException as error:
                 response = reject(error.status, "rejected", error.reason)

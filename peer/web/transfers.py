@@ -37,7 +37,7 @@ PAUSE_SECONDS_MAX = 30.0  # One stalled poll must not stop the updates for minut
 async def poll_transfers(store: DocumentStore, host: Host) -> None:
     """Update the transfer, copy, speed and limits documents until cancelled."""
     async for _ in _ticks(TRANSFERS_SECONDS):
-        rows = await files.ps(host)
+        rows = await files.list_transfers(host)
         store.replace_all(
             "transfer/",
             {

@@ -110,7 +110,7 @@ class LeaveGroup(Command, Operation[Done], tag="group.leave"):
 
 
 @Route("DELETE", "/v1/groups/{group}/members/{user}")
-class KickMember(Command, Operation[InvitesRevokedResponse], tag="group.kick"):
+class RemoveMember(Command, Operation[InvitesRevokedResponse], tag="group.kick"):
     """Remove another member, and revoke the group's invites."""
 
     group: str

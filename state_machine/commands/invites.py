@@ -32,7 +32,7 @@ class CreateInvite(Command, tag="invite.create"):
     issuer: Issuer | None = None
     # The inviting device has proved that it stores the account's password, so removing that device must
     # revoke the password.
-    keeps_account_password: bool = False
+    stores_account_password: bool = False
 
 
 @Route("DELETE", "/v1/invites/{invite_type}/{invite_id}")

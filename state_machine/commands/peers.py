@@ -78,7 +78,7 @@ class ClaimRun(Command, Operation[RunResponse], tag="peer.run"):
     at_ms: Milliseconds = 0
 
 
-class Fact(msgspec.Struct, frozen=True, array_like=True):
+class SwarmUpdate(msgspec.Struct, frozen=True, array_like=True):
     """One item of an announcement: the peer has all or part of a version, or with `gone` no longer offers it."""
 
     group: str
@@ -95,12 +95,12 @@ class Announcement(msgspec.Struct, frozen=True, array_like=True):
     peer_id: str
     user: str
     addresses: tuple[str, ...]
-    facts: tuple[Fact, ...]
-    whole: bool = False  # A full announcement: the peer leaves every swarm that is not listed.
+    updates: tuple[SwarmUpdate, ...]
+    is_full: bool = False  # A full announcement: the peer leaves every swarm that is not listed.
     leaving: bool = False  # The peer is shutting down, and gives up its lease.
     machine: str = ""  # The machine id, or "" if it is not given.
     # This is the last part of a full announcement that was split across commands.
-    ends_list: bool = False
+    ends_full_announcement: bool = False
 
 
 class AnnouncePeers(Command, tag="peers.announce"):

@@ -35,7 +35,7 @@ from state_machine.schema.invites import (
     InviteType,
     KeyGrant,
     TrackerGrant,
-    subject_of,
+    invite_subject,
 )
 from state_machine.schema.names import ACCESS_KEY_NAME_PATTERN
 from state_machine.state.rows import NO_PASSWORD, Member, Role
@@ -43,8 +43,8 @@ from state_machine.state.state import State
 
 from .audit_log import log_action
 from .devices.peers import find_own_peer, remove_peer
-from .operators import is_listed
-from .permissions import drop_invites, drop_request, require_admin
+from .operators import is_active_operator
+from .permissions import remove_invites, remove_join_request, require_admin
 from .registry import rule
 from .swarms import emit_replicas_changed, lock_out_peers
 from .users import find_user, replace_password
@@ -79,7 +79,7 @@ def expiry_ms(grant: AnyGrant, now_ms: int, valid_seconds: int | None) -> int:
     return now_ms + seconds * 1000
 
 
-def require_manager(state: State, invite_type: InviteType, subject: str, actor: str) -> None:
+def require_invite_permission(state: State, invite_type: InviteType, subject: str, actor: str) -> None:
     """Raise `RuleError` unless the actor may manage the invites of this scope. An operator's actor is ""."""
     if invite_type in ("group", "key"):
         require_admin(state, subject, actor)
@@ -100,8 +100,12 @@ def create_invite(state: State, command: CreateInvite, draft: Draft) -> Any:
     A user's command has an `actor`. That of an operator or a node has an `issuer` instead.
     """
     grant, issuer = command.grant, command.issuer
-    require_manager(state, grant.type, grant.subject, command.actor)
-    if issuer is not None and issuer.operator_key is not None and not is_listed(state, issuer.operator_key):
+    require_invite_permission(state, grant.type, grant.subject, command.actor)
+    if (
+        issuer is not None
+        and issuer.operator_key is not None
+        and not is_active_operator(state, issuer.operator_key)
+    ):
         raise RuleError(Error.OPERATOR_NOT_LISTED)
     made_by = command.actor or (issuer.name if issuer else "")
     invite: Invite[Any] = Invite(
@@ -158,7 +162,7 @@ def _add_key_member(state: State, draft: Draft, key: Invite[KeyGrant]) -> None:
     group, name = key.grant.group, key.grant.name
     if not re.fullmatch(ACCESS_KEY_NAME_PATTERN, name):
         raise RuleError(Error.INVALID_KEY_NAME, limit=limits.ACCESS_KEY_NAME_CHARS_MAX)
-    if any(other.id == name for other in state.invites_of(KeyGrant, group).values()):
+    if any(other.id == name for other in state.invites_in_scope(KeyGrant, group).values()):
         raise RuleError(Error.KEY_EXISTS, group=group, name=name)
     if len(state.revoked_keys.rows(key.made_by)) >= limits.REVOKED_KEYS_PER_CREATOR_MAX:
         # Revoking a key adds a revocation and must never fail, so the limit applies to creating one.
@@ -180,15 +184,15 @@ def _prepare_device_invite(
     """
     grant = invite.grant
     peer = find_own_peer(state, grant.added_by, grant.user)
-    if command.keeps_account_password:
+    if command.stores_account_password:
         # The inviting device has proved that it stores the account's password. With this mark, removing the
         # device revokes that password too.
-        state.peers.put(grant.added_by, replace(peer, keeps_account_password=True))
-    others = state.invites_of(DeviceGrant, grant.user).values()
+        state.peers.put(grant.added_by, replace(peer, stores_account_password=True))
+    others = state.invites_in_scope(DeviceGrant, grant.user).values()
     if len(others) >= limits.DEVICE_INVITES_PER_USER_MAX:
-        drop_invites(state, draft, [min(others, key=lambda other: (other.expires_ms, other.secret_hash))])
+        remove_invites(state, draft, [min(others, key=lambda other: (other.expires_ms, other.secret_hash))])
     # One secret can admit both a device and its tracker node. The two invites then expire together.
-    tracker_invite = state.invites_of(TrackerGrant).get(invite.secret_hash)
+    tracker_invite = state.invites_in_scope(TrackerGrant).get(invite.secret_hash)
     if tracker_invite is None:
         return invite
     return replace(
@@ -225,7 +229,7 @@ def _remove_lost_peer(state: State, draft: Draft, command: RecoverUser) -> None:
     peer = find_own_peer(state, peer_id, command.user)
     if not peer.password_hash:
         # The device logged in with the account's password. A user's only device stores it without ever having said so.
-        state.peers.put(peer_id, replace(peer, keeps_account_password=True))
+        state.peers.put(peer_id, replace(peer, stores_account_password=True))
     removal = RemovePeer(
         peer_id, command.user, command.at_ms, command.session_expiry_ms, command.token_expiry_ms
     )
@@ -235,10 +239,10 @@ def _remove_lost_peer(state: State, draft: Draft, command: RecoverUser) -> None:
 @rule
 def revoke_invite(state: State, command: RevokeInvite, draft: Draft) -> dict[str, int]:
     """Revoke one invite, or all invites of a scope, with the join requests that were made with them."""
-    subject, wanted_id = subject_of(command.invite_type, command.group, command.actor), command.invite_id
-    require_manager(state, command.invite_type, subject, command.actor)
+    subject, wanted_id = invite_subject(command.invite_type, command.group, command.actor), command.invite_id
+    require_invite_permission(state, command.invite_type, subject, command.actor)
     is_all = wanted_id == ALL and command.invite_type != "key"  # An access key may be named "all".
-    invites = state.invites_of(GRANTS[command.invite_type], subject).values()
+    invites = state.invites_in_scope(GRANTS[command.invite_type], subject).values()
     revoked = [invite for invite in invites if is_all or invite.id == wanted_id]
     if not revoked and is_all:
         return {"invites_revoked": 0}
@@ -251,14 +255,14 @@ def revoke_invite(state: State, command: RevokeInvite, draft: Draft) -> dict[str
         revoked_ids = {invite.id for invite in revoked}
         for user, request in sorted(state.join_requests.rows(subject).items()):
             if request.invite_id in revoked_ids:
-                drop_request(state, draft, subject, user, "invite_revoked")
-    return {"invites_revoked": drop_invites(state, draft, revoked, command.token_expiry_ms)}
+                remove_join_request(state, draft, subject, user, "invite_revoked")
+    return {"invites_revoked": remove_invites(state, draft, revoked, command.token_expiry_ms)}
 
 
 @rule
 def revoke_all_invites(state: State, command: RevokeAllInvites, draft: Draft) -> None:
     """Revoke the invites of every type, including access keys. This is part of a CA rotation."""
-    drop_invites(state, draft, state.all_invites(*GRANTS), command.token_expiry_ms)
+    remove_invites(state, draft, state.all_invites(*GRANTS), command.token_expiry_ms)
     state.tracker_devices.drop_where(lambda node_id, _: node_id not in command.node_ids)
 
 
@@ -280,7 +284,7 @@ def prune_invites(
         invite
         for _, invites in state.invites.items_in(partitions)
         for invite in invites.values()
-        if invite.kept_until_ms < before_ms and may_prune(invite, len(invites))
+        if invite.retained_until_ms < before_ms and may_prune(invite, len(invites))
     ]
     # The tokens of an access key expire with the key, so none of them is valid after `before_ms`.
-    return drop_invites(state, draft, expired, token_expiry_ms=before_ms)
+    return remove_invites(state, draft, expired, token_expiry_ms=before_ms)

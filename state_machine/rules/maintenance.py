@@ -41,7 +41,7 @@ def prune_commands(state: State, before_ms: int, *, is_clock_new: bool) -> list[
         state.peers,
         state.rejections,
         state.removed_files,
-        state.requests.forgotten,
+        state.requests.watermarks,
         state.revocations,
         state.revoked_sessions,
     )
@@ -124,7 +124,7 @@ def _prune_removed_files(state: State, before_ms: int, partitions: frozenset[int
         (group, key)
         for group, rows in state.removed_files.items_in(partitions)
         for key, row in rows.items()
-        if row.removed_ms + limits.REMOVED_KEPT_MS < before_ms
+        if row.removed_ms + limits.REMOVED_RETENTION_MS < before_ms
     ]
     for group, key in removed:
         state.removed_files.drop(group, key)
@@ -138,7 +138,7 @@ def _prune_offline_peers(state: State, draft: Draft, before_ms: int, partitions:
     gone = [
         peer_id
         for peer_id, peer in state.peers.items_in(partitions)
-        if 0 < peer.offline_since_ms < before_ms - limits.COPIES_KEPT_MS
+        if 0 < peer.offline_since_ms < before_ms - limits.OFFLINE_COPY_RETENTION_MS
         and peer_id in state.swarms_by_peer
         and peer_id not in state.leases
     ]

@@ -31,13 +31,13 @@ from state_machine.state.state import State
 
 from .audit_log import log_action
 from .devices.peers import find_own_peer, put_peer
-from .groups.join_requests import add_request
+from .groups.join_requests import add_join_request
 from .groups.members import add_member
 from .operators import add_operator_action
-from .permissions import drop_invites, drop_request, require_user
+from .permissions import remove_invites, remove_join_request, require_user
 from .registry import rule
-from .tracker_owners import may_invite_newcomers, record_tracker_device
-from .users import add_user, check_new_user, end_session
+from .tracker_owners import may_invite_new_users, record_tracker_device
+from .users import add_session_revocation, add_user, check_new_user
 from .validation import check_hash
 
 
@@ -69,7 +69,7 @@ def enter_group(state: State, command: EnterGroup, draft: Draft) -> Any:
 def register_with_invite(state: State, command: RegisterWithInvite, draft: Draft) -> Any:
     """Create an account and redeem a group invite, if the invite's creator may bring in new users."""
     invite = _require_invite(state, GroupGrant, command.group, command.secret_hash, command.at_ms)
-    if not may_invite_newcomers(state, invite.made_by):
+    if not may_invite_new_users(state, invite.made_by):
         raise RuleError(Error.INVITE_NEEDS_ACCOUNT)
     check_new_user(state, command.user, command.password_hash)
     add_user(state, draft, command.user, command.password_hash, command.at_ms)
@@ -85,7 +85,7 @@ def _admit(state: State, draft: Draft, invite: Invite[GroupGrant], user: str, at
         value = {"id": invite.id, "uses_left": uses_left}
         draft.emit("invite.used", f"/groups/{group}/invites/{invite.id}", value)
     else:
-        drop_invites(state, draft, [invite])
+        remove_invites(state, draft, [invite])
     if grant.ask:
         request = JoinRequest(
             at_ms,
@@ -94,12 +94,12 @@ def _admit(state: State, draft: Draft, invite: Invite[GroupGrant], user: str, at
             invite_id=invite.id,
             invited_by=invite.made_by,
         )
-        add_request(state, draft, group, user, request)
+        add_join_request(state, draft, group, user, request)
     else:
         if len(state.members.rows(group)) >= limits.MEMBERS_PER_GROUP_MAX:
             raise RuleError(Error.GROUP_FULL, group=group, limit=limits.MEMBERS_PER_GROUP_MAX)
         if state.join_requests.get(group, user) is not None:
-            drop_request(state, draft, group, user, "accepted")
+            remove_join_request(state, draft, group, user, "accepted")
         add_member(state, draft, group, user, at_ms, is_read_only=grant.read_only)
     action = "ask" if grant.ask else "enter"
     log_action(state, draft, group, at_ms, user, action, invite=invite.id, invited_by=invite.made_by)
@@ -115,7 +115,7 @@ def redeem_device_invite(state: State, command: RedeemDeviceInvite, draft: Draft
     before = state.peers.get(peer_id)
     if before is not None and before.user == user and before.session_id:
         # The row is about to lose this session id, so removing the device could not revoke the session later.
-        end_session(state, draft, user, before.session_id, command.session_expiry_ms)
+        add_session_revocation(state, draft, user, before.session_id, command.session_expiry_ms)
     # The device has no session yet. It signs in with its new password afterwards.
     binding = PutPeer(
         peer_id,
@@ -129,14 +129,14 @@ def redeem_device_invite(state: State, command: RedeemDeviceInvite, draft: Draft
     put_peer(state, binding, draft)  # This rejects a peer of another user.
     # The device's origin is `copy_of`, `added_by` and `added_through` in the grant. The invite is read again,
     # because `put_peer` may have evicted the inviting device, which rewrites the origin in its invites.
-    invite = state.invites_of(DeviceGrant, user)[command.secret_hash]
+    invite = state.invites_in_scope(DeviceGrant, user)[command.secret_hash]
     peer, grant = find_own_peer(state, peer_id, user), invite.grant
     if before is None:  # The origin of a known device never changes, so that an attacker cannot hide it.
         peer = replace(
             peer, copy_of=grant.copy_of, added_by=grant.added_by, added_through=grant.added_through
         )
     state.peers.put(peer_id, replace(peer, password_hash=command.password_hash))
-    drop_invites(state, draft, [invite])
+    remove_invites(state, draft, [invite])
 
 
 @rule
@@ -170,7 +170,7 @@ def redeem_tracker_invite(state: State, command: RedeemTrackerInvite, draft: Dra
     # Record the join in the operator audit log, as an action that is already done.
     parameters = {"invite": invite.id, "invited_by": invite.made_by}
     who = f"node {node.node_id}"
-    act = OperatorAction(
+    action = OperatorAction(
         state.next_action_number,
         command.at_ms,
         who,
@@ -179,5 +179,5 @@ def redeem_tracker_invite(state: State, command: RedeemTrackerInvite, draft: Dra
         action="join_node",
         parameters=parameters,
     )
-    add_operator_action(state, act)
-    state.operator_action_results.put(str(act.number), True)
+    add_operator_action(state, action)
+    state.operator_action_results.put(str(action.number), True)

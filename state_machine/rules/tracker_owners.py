@@ -22,7 +22,7 @@ from state_machine.schema.names import is_key_user
 from state_machine.state.rows import Member, TrackerDevice, TrackerOwner
 from state_machine.state.state import State
 
-from .permissions import drop_invites
+from .permissions import remove_invites
 
 
 @rule
@@ -72,7 +72,7 @@ def record_tracker_device(state: State, node_id: str, peer_id: str) -> None:
 def forget_node(state: State, command: ForgetNode, draft: Draft) -> None:
     """Revoke the invites that a removed node issued. Only a founder stays an owner afterwards."""
     issued = [invite for node_id, invite in _invites_of_nodes(state) if node_id == command.node_id]
-    drop_invites(state, draft, issued)
+    remove_invites(state, draft, issued)
     owner = state.tracker_owners.get(command.node_id)
     if owner is not None and owner.user is not None and not owner.is_founder:
         state.tracker_owners.put(command.node_id, replace(owner, user=None))
@@ -100,7 +100,7 @@ def record_invited(state: State, draft: Draft, user: str) -> None:
         state.invited_users.put(user, draft.revision)
 
 
-def may_invite_newcomers(state: State, user: str) -> bool:
+def may_invite_new_users(state: State, user: str) -> bool:
     """Return whether this user's group invites can currently create accounts."""
     if not _is_closed(state) or user in _owners(state):
         return True
@@ -109,7 +109,7 @@ def may_invite_newcomers(state: State, user: str) -> bool:
 
 def is_uninvited(state: State, user: str) -> bool:
     """Return whether the user registered before the cluster was closed, and shares no group with a tracker owner."""
-    user = state.creator_of(user)  # An access key is judged by the user who created it.
+    user = state.key_creator(user)  # An access key is judged by the user who created it.
     if not _is_closed(state) or user in state.invited_users or user in _owners(state):
         return False
     return not _shared_groups(state, user)

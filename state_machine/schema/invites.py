@@ -150,7 +150,7 @@ GRANTS: Final[dict[str, type[AnyGrant]]] = {
 }
 
 
-def subject_of(invite_type: InviteType, group: str, user: str) -> str:
+def invite_subject(invite_type: InviteType, group: str, user: str) -> str:
     """Return the subject of the invites that a user's request to list or revoke them refers to."""
     return {"group": group, "key": group, "device": user}.get(invite_type, "")
 
@@ -194,7 +194,7 @@ class Invite(Struct, Generic[GrantT_co], frozen=True, array_like=True, gc=False)
         return key_user(self.id, self.revision)
 
     @property
-    def kept_until_ms(self) -> int:
+    def retained_until_ms(self) -> int:
         """When the row may be pruned. A node that has redeemed its invite gets more time to start."""
         is_starting = isinstance(self.grant, TrackerGrant) and self.grant.used_by is not None
         return self.expires_ms + (limits.NODE_START_MS_MAX if is_starting else 0)

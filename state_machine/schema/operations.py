@@ -197,13 +197,13 @@ class Route:
         return self.method != "GET" and self.retry == "key"
 
     @property
-    def in_group(self) -> bool:
+    def is_group_scoped(self) -> bool:
         return self.path.startswith("/v1/groups/{group}")
 
     # The types below are built lazily, so that a client builds them only for the operations that it calls.
 
     @cached_property
-    def answer(self) -> type[ApiResponse] | None:
+    def response_type(self) -> type[ApiResponse] | None:
         """The type of the response, or None if the response is not JSON."""
         operation_base = vars(self.operation)["__orig_bases__"][-1]  # `Operation[Response]`, as declared.
         [answer] = get_args(operation_base)
@@ -216,9 +216,9 @@ class Route:
     @cached_property
     def query_type(self) -> type[Query]:
         """The type of the query. A user's JSON read also gets `ReadQuery`, and a paged one `cursor`."""
-        is_read = self.method == "GET" and self.access is Access.SESSION and self.answer is not None
+        is_read = self.method == "GET" and self.access is Access.SESSION and self.response_type is not None
         fields = self._fields["query"]
-        if self.answer is not None and issubclass(self.answer, Page):
+        if self.response_type is not None and issubclass(self.response_type, Page):
             fields = [("cursor", _Cursor, ""), *fields]
         return self._derive("Query", ReadQuery if is_read else Query, fields)
 

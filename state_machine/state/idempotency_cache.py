@@ -10,7 +10,7 @@ the latest timestamp among the caller's evicted request ids, which are UUIDv7. A
 watermark may have been executed, and is rejected as too old. Watermarks are per caller so that one user's
 fast clock cannot invalidate the requests of other users.
 
-The cache is replicated state, so eviction must be deterministic. The watermarks are in the table `forgotten`,
+The cache is replicated state, so eviction must be deterministic. The watermarks are in the table `watermarks`,
 and `floor_ms` is the one for all callers.
 """
 
@@ -47,11 +47,11 @@ class CachedOutcome(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A cached request and its outcome, packed into two byte strings to save memory."""
 
     key: bytes  # The 16 bytes of the request id, followed by the caller in UTF-8.
-    answer: bytes  # The SHA-256 of the request, followed by the encoded outcome.
+    hash_and_outcome: bytes  # The SHA-256 of the request, followed by the encoded outcome.
     queue: int  # The index of the queue that holds the request.
 
     @classmethod
-    def of(cls, key: bytes, request_hash: bytes, outcome: Outcome, owner: str) -> CachedOutcome:
+    def pack(cls, key: bytes, request_hash: bytes, outcome: Outcome, owner: str) -> CachedOutcome:
         """Pack a request. `owner` selects its queue: the caller, or the user who created the caller's access key."""
         return cls(key, request_hash + _encoder.encode(outcome), crc32(owner.encode()) % _QUEUES)
 
@@ -66,13 +66,13 @@ class CachedOutcome(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     @property
     def memory_bytes(self) -> int:
-        return _ROW_BYTES + len(self.key) + len(self.answer)
+        return _ROW_BYTES + len(self.key) + len(self.hash_and_outcome)
 
     def replay(self, request_hash: bytes, revision: int) -> Outcome:
         """Return the original outcome, or a rejection if the id was used for a different request."""
-        if self.answer[:HASH_BYTES] != request_hash:
+        if self.hash_and_outcome[:HASH_BYTES] != request_hash:
             return RuleRejection(Error.REQUEST_ID_REUSED, revision=revision)
-        first: Outcome = _decoder.decode(memoryview(self.answer)[HASH_BYTES:])
+        first: Outcome = _decoder.decode(memoryview(self.hash_and_outcome)[HASH_BYTES:])
         return msgspec.structs.replace(first, replayed=True)
 
 
@@ -135,10 +135,10 @@ class IdempotencyCache:
     def __init__(self, undo: UndoLog) -> None:
         self._undo = undo
         # The watermark of each caller, in Unix milliseconds.
-        self.forgotten = Table(int, undo, shards=64)
-        # The global watermark, which covers the callers that `prune` has removed from `forgotten`.
+        self.watermarks = Table(int, undo, shards=64)
+        # The global watermark, which covers the callers that `prune` has removed from `watermarks`.
         self.floor_ms = 0
-        self.kept_bytes = 0
+        self.cached_bytes = 0
         self._by_key: dict[bytes, CachedOutcome] = {}
         self._queues = [_Queue(deque(), deque(), []) for _ in range(_QUEUES)]
 
@@ -153,16 +153,16 @@ class IdempotencyCache:
 
     def is_too_old(self, caller: str, created_ms: int) -> bool:
         """Return whether a request with this timestamp may have been executed and then evicted."""
-        forgotten_ms = self.forgotten.get(caller)
+        forgotten_ms = self.watermarks.get(caller)
         return created_ms <= (self.floor_ms if forgotten_ms is None else max(forgotten_ms, self.floor_ms))
 
-    def remember(self, request: CachedOutcome) -> None:
+    def add(self, request: CachedOutcome) -> None:
         """Evict requests until the new one fits within the limits, and add it.
 
         The queues bypass the undo log, so call this only after the command's transaction has ended.
         """
-        bytes_max = limits.REQUESTS_KEPT_BYTES_MAX - request.memory_bytes
-        while self._by_key and (len(self) >= limits.REQUESTS_KEPT_MAX or self.kept_bytes > bytes_max):
+        bytes_max = limits.CACHED_REQUESTS_BYTES_MAX - request.memory_bytes
+        while self._by_key and (len(self) >= limits.CACHED_REQUESTS_MAX or self.cached_bytes > bytes_max):
             self._evict_oldest()
         self.append(request)
 
@@ -171,29 +171,29 @@ class IdempotencyCache:
         assert request.key not in self._by_key, "a request is cached only once"
         self._by_key[request.key] = request
         self._queues[request.queue].append(request)
-        self.kept_bytes += request.memory_bytes
+        self.cached_bytes += request.memory_bytes
 
     def prune(self, before_ms: int, partitions: Container[int]) -> int:
         """Merge the watermarks of inactive callers into the global watermark, and return their number.
 
-        The global watermark affects every caller, so it stays at least `REQUEST_WATERMARKS_KEPT_MS` behind
+        The global watermark affects every caller, so it stays at least `REQUEST_WATERMARK_RETENTION_MS` behind
         `before_ms`.
         """
-        before_ms -= limits.REQUEST_WATERMARKS_KEPT_MS
+        before_ms -= limits.REQUEST_WATERMARK_RETENTION_MS
         old = [
             (caller, watermark_ms)
-            for caller, watermark_ms in self.forgotten.items_in(partitions)
+            for caller, watermark_ms in self.watermarks.items_in(partitions)
             if watermark_ms < before_ms
         ]
         self._undo.on_rollback(self, "floor_ms", self.floor_ms)
         for caller, watermark_ms in old:
-            self.forgotten.drop(caller)
+            self.watermarks.drop(caller)
             self.floor_ms = max(self.floor_ms, watermark_ms)
         return len(old)
 
     def freeze(self) -> tuple[Iterable[CachedOutcome], tuple[dict[str, int], ...]]:
-        """Return a snapshot of the requests and of the shards of `forgotten`. It shares the full chunks."""
-        return _FrozenQueues([queue.copy() for queue in self._queues]), self.forgotten.freeze()
+        """Return a snapshot of the requests and of the shards of `watermarks`. It shares the full chunks."""
+        return _FrozenQueues([queue.copy() for queue in self._queues]), self.watermarks.freeze()
 
     def free_rows(self, rows_max: int) -> bool:
         """Free some requests of a state that is no longer used. Return False once there are none.
@@ -214,7 +214,7 @@ class IdempotencyCache:
         # Of equally large queues, `max` picks the first, so all nodes evict the same request.
         request = max(self._queues, key=attrgetter("memory_bytes")).pop_oldest()
         del self._by_key[request.key]
-        self.kept_bytes -= request.memory_bytes
-        forgotten_ms = self.forgotten.get(request.caller)
+        self.cached_bytes -= request.memory_bytes
+        forgotten_ms = self.watermarks.get(request.caller)
         if forgotten_ms is None or request.created_ms > forgotten_ms:
-            self.forgotten.put(request.caller, request.created_ms)
+            self.watermarks.put(request.caller, request.created_ms)

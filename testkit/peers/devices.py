@@ -325,7 +325,7 @@ class Device(_AsyncView[Client]):
         agent = self.internals.engine.agent
 
         def is_cached() -> bool:
-            view = agent.views.named(GROUP)
+            view = agent.views.by_name(GROUP)
             if view is None or (file := view.by_name(name)) is None:
                 return False
             seeders = [peer.peer_id for peer in agent.cache.peers(GROUP, file.manifest_id) if peer.complete]

@@ -50,7 +50,7 @@ class FakeSeeder:
             is_busy=bool(manifest.busy),
         )
         await self._trackers.publish_file(version)
-        fact = t.FactBody(group=GROUP, name=name, manifest_id=manifest.id, complete=True)
+        fact = t.SwarmUpdateBody(group=GROUP, name=name, manifest_id=manifest.id, complete=True)
         await self._trackers.announce(self._peer_id, t.AnnounceBody(addresses=[self.address], facts=[fact]))
 
     async def answer(self, request: web.Request) -> web.Response:

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import TypeAlias
 
-from peer.chunks import cut
+from peer.chunks import chunk_file
 from peer.manifest import FileEntry, LinkEntry, Manifest
 from peer.paths import is_internal_name
 
@@ -26,7 +26,7 @@ class Shared:
         self.content = content
         files = {path: data for path, data in sorted(content.items()) if isinstance(data, bytes)}
         self.joined = memoryview(b"".join(files.values()))  # All file contents, concatenated in path order.
-        self.lists = [cut(io.BytesIO(data), len(data)) for data in files.values()]
+        self.lists = [chunk_file(io.BytesIO(data), len(data)) for data in files.values()]
         self.manifest = Manifest.of(
             "file" if "" in content else "folder",
             (

@@ -38,7 +38,7 @@ class Member:
         self.folder = folder / user
         self.folder.mkdir(parents=True, exist_ok=True)
         self.key = certificates.load_or_make_key(self.folder / "peer.key")
-        self.peer_id = certificates.peer_id_of_key(self.key.public_key())
+        self.peer_id = certificates.peer_id_from_key(self.key.public_key())
         self.trackers = TrackerClient(urls, ca=ca)
         self.token = ""
         self.expires_at_ms = 0
@@ -47,8 +47,8 @@ class Member:
         """Register the account, sign in, and save a certificate for the peer key."""
         await self.trackers.register(self.user, PASSWORD)
         signed_in = await self.trackers.login(self.user, PASSWORD)
-        self.trackers = self.trackers.as_session(signed_in.session)
-        response = await self.trackers.put_peer(self.peer_id, certificates.peer_request(self.key))
+        self.trackers = self.trackers.with_session(signed_in.session)
+        response = await self.trackers.put_peer(self.peer_id, certificates.make_peer_csr(self.key))
         write_durably(self.folder / "peer.pem", response.certificate_pem.encode())
 
     async def join(self, group: str, owner: TrackerClient) -> None:

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, Final
 from unittest import mock
 
-from peer.bitfield import indices_of
+from peer.bitfield import mask_indices
 from peer.chunks import SMALL_BYTES_MAX
 from peer.home.home import Home
 from peer.home.records import GroupKey, Selection, WorkingCopy
@@ -18,7 +18,7 @@ from peer.paths import staging_name
 from peer.storage import atomic
 from peer.storage.atomic import Tree, remove_tree
 from peer.storage.index import Index, TrashRow
-from peer.storage.plan import Plan, Policy, Selector, make_plan, wanted_of
+from peer.storage.plan import Plan, Policy, Selector, make_plan, target_entries
 from peer.storage.staging import Staging
 from peer.storage.store import Store
 from peer.storage.trash import Trash, location
@@ -73,7 +73,7 @@ class Receiver:
         rows = self.store.index.rows(copy)
         with Tree(copy.folder) as tree:
             look = DiskInspector(tree, copy, rows, self.store, _ignore, reads_all=policy is not Policy.MERGE)
-            wanted = wanted_of(manifest, copy.top, selector)
+            wanted = target_entries(manifest, copy.top, selector)
             return make_plan(wanted, rows, look, policy, selector, conflict_label=LABEL)
 
     def prepare(self, shared: Shared, plan: Plan) -> Staging:
@@ -81,7 +81,7 @@ class Receiver:
         staging = self.staging = self.staging or Staging(self.staging_path, self.copy.group, self.store)
         self.store.stagings[str(self.staging_path)] = self.copy.group
         large = (chunks for chunks in shared.lists if chunks.size_bytes > SMALL_BYTES_MAX)
-        self.store.index.put_lists(self.copy.group, large)
+        self.store.index.put_chunk_lists(self.copy.group, large)
         needed = [step.new.number for step in plan.puts if step.new and step.new.entry]
         staging.want(shared.manifest, needed, _ignore)
         staging.reserve()
@@ -91,14 +91,14 @@ class Receiver:
     def fetch(self, shared: Shared, pieces: list[int] | None = None) -> None:
         """Receive these pieces, or all that are missing."""
         assert self.staging is not None
-        for index in indices_of(self.staging.missing_pieces()[0]) if pieces is None else pieces:
+        for index in mask_indices(self.staging.missing_pieces()[0]) if pieces is None else pieces:
             self.fetched_bytes += self.staging.receive(index, [(0, shared.joined)])[0]
 
     def apply(self, plan: Plan) -> Outcome:
         rows = self.store.index.rows(self.copy)
         updater = Updater(self.copy, rows, self.store, self.staging, self.now, self._policy, umask=0o022)
         outcome = updater.apply_plan(plan, lambda _: True, is_atomic=self.is_atomic)
-        self.store.index.change(self.copy, outcome.rows)
+        self.store.index.apply_row_changes(self.copy, outcome.rows)
         return outcome
 
     def get(self, content: Content, policy: Policy = Policy.MERGE) -> Outcome:

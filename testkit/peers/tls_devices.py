@@ -51,17 +51,17 @@ class TlsDevices:
         await client.register(user, PASSWORD)
         session = (await client.login(user, PASSWORD)).session
         if owner_session := next(iter(self.sessions.values()), None):
-            await client.as_session(session).request_join(GROUP)
-            await client.as_session(owner_session).accept_request(GROUP, user)
+            await client.with_session(session).request_join(GROUP)
+            await client.with_session(owner_session).accept_request(GROUP, user)
         else:
-            await client.as_session(session).create_group(GROUP)
+            await client.with_session(session).create_group(GROUP)
         self.sessions[user] = session
 
     async def token(self, device: Device, *node_ids: str) -> str:
         """Get a token for `GROUP` with the session in a device's home, from these trackers or from any."""
         sign_in = load_sign_in(device.home)
         assert sign_in is not None
-        client = self.trackers.client(*node_ids).as_session(sign_in.session)
+        client = self.trackers.client(*node_ids).with_session(sign_in.session)
         return (await client.issue_token(GROUP, device.peer_id)).token
 
     def client_context(self, device: Device) -> ssl.SSLContext:

@@ -15,7 +15,7 @@ import msgspec
 import orjson
 from aiohttp import web
 
-from cluster.client.idempotency import new_key
+from cluster.client.idempotency import new_idempotency_key
 from cluster.http.server import make_runner
 from cluster.service.service import Service
 from cluster.service.settings import ServiceSettings
@@ -104,7 +104,7 @@ class Trackers:
         if session:
             request_headers["Authorization"] = f"Bearer {session}"
         if key is None and method != "GET":
-            key = new_key()
+            key = new_idempotency_key()
         if key:
             request_headers["Idempotency-Key"] = key
         if body is not None:
@@ -131,7 +131,7 @@ class Trackers:
             # Unlike in a real restore, the same nodes keep running, so they keep their signing keys.
             for key_id, key in keys:
                 node.machine.state.signing_keys.put(key_id, key)
-            node.service.hub.restored()
+            node.service.hub.on_snapshot_restored()
 
     async def user(self, name: str, *, node: int = 0) -> str:
         """Register a user, sign in, and return the session."""

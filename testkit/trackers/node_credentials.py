@@ -20,7 +20,7 @@ class Credentials:
         self.ca.write_text(authority.pem)
         self.key.write_bytes(certificates.key_pem(key))
         self.certificate.write_text(
-            authority.issue_node(certificates.make_request(key, node_id), node_id, ["127.0.0.1"])
+            authority.issue_node(certificates.make_csr(key, node_id), node_id, ["127.0.0.1"])
         )
         self.fingerprint = certificates.key_fingerprint(key.public_key())
 

@@ -127,7 +127,7 @@ class Trackers:
         url = self.nodes[node_id].url
         async with TrackerClient([url], ca=self.ca, insecure=self.insecure) as client:
             with suppress(TrackerError):
-                return await client.within(2.0).status(at=url)
+                return await client.with_timeout(2.0).status(at=url)
         return None
 
     async def until_ready(self, node_id: str, seconds: float = READY_SECONDS) -> None:

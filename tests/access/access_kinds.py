@@ -15,7 +15,7 @@ from access_world import FILE, GROUP, WAIT_SECONDS, ServingPeer, World, is_accep
 
 from cluster.api import certificates
 from cluster.api import types as t
-from cluster.api.invite_links import hash_of, new_secret
+from cluster.api.invite_links import hash_secret, new_secret
 from cluster.api.network.addresses import host_and_port
 from cluster.client.client import TrackerClient
 from cluster.client.errors import ApiProblem
@@ -79,7 +79,7 @@ async def is_served(world: World, peer: ServingPeer, member: Member) -> bool:
 
 async def group_invite(world: World) -> Probe:
     secret, numbers = new_secret(), itertools.count()
-    created = await world.laptop.trackers.create_invite(GroupGrant(GROUP, uses=100), hash_of(secret))
+    created = await world.laptop.trackers.create_invite(GroupGrant(GROUP, uses=100), hash_secret(secret))
     world.revokers.append(lambda: world.owner.revoke_invite("group", created.invite.id, GROUP))
     return lambda: is_accepted(
         world.anonymous.register_with_invite(GROUP, secret, f"new{next(numbers)}", PASSWORD)
@@ -89,15 +89,15 @@ async def group_invite(world: World) -> Probe:
 async def _device_with_key(world: World, name: str) -> tuple[Member, t.KeySessionBody]:
     """Sign in a device with a new access key of Ben's, and fetch a token. Return the device and its sign-in request."""
     secret, pod = new_secret(), Member(name, world.folder / "members", world.laptop.ca, [world.url])
-    await world.laptop.trackers.create_invite(KeyGrant(GROUP, name), hash_of(secret))
+    await world.laptop.trackers.create_invite(KeyGrant(GROUP, name), hash_secret(secret))
     world.revokers.append(lambda: world.owner.revoke_invite("key", name, GROUP))
     world.stack.push_async_callback(pod.close)
     body = t.KeySessionBody(
-        secret=secret, peer_id=pod.peer_id, csr_pem=certificates.peer_request(pod.key), name="pod"
+        secret=secret, peer_id=pod.peer_id, csr_pem=certificates.make_peer_csr(pod.key), name="pod"
     )
     response = await world.anonymous.login_with_key(GROUP, body)
     (pod.folder / "peer.pem").write_text(response.certificate_pem)
-    pod.trackers = world.anonymous.as_session(response.session)
+    pod.trackers = world.anonymous.with_session(response.session)
     await pod.renew(GROUP)
     return pod, body
 
@@ -127,7 +127,7 @@ async def writing(world: World) -> Probe:
 async def _new_device_invite(world: World) -> str:
     secret = new_secret()
     await world.laptop.trackers.create_invite(
-        t.DeviceGrantBody(peer_id=world.laptop.peer_id), hash_of(secret)
+        t.DeviceGrantBody(peer_id=world.laptop.peer_id), hash_secret(secret)
     )
     return secret
 
@@ -160,9 +160,9 @@ async def device_password(world: World) -> Probe:
 
 async def tracker_invite(world: World) -> Probe:
     """The probe alternates between two invites, to cover a used and an unused one. The same key may reuse an invite."""
-    request, joins = certificates.make_request(certificates.new_key(), "n2"), []
+    request, joins = certificates.make_csr(certificates.new_key(), "n2"), []
     for secret in (new_secret(), new_secret()):
-        await world.operator.create_cluster_invite(t.TrackerGrantBody(), hash_of(secret))
+        await world.operator.create_cluster_invite(t.TrackerGrantBody(), hash_secret(secret))
         nowhere = {"http": "https://127.0.0.1:1", "raft": "127.0.0.1:2"}
         joins.append(t.JoinBody(id="n2", secret=secret, csr_pem=request, peer_ca_csr_pem=request, **nowhere))
     world.revokers.append(lambda: world.operator.revoke_cluster_invite("tracker", "all"))
@@ -174,7 +174,7 @@ async def account_invite(world: World) -> Probe:
     """The probe requests a name that is taken, which causes a conflict and so leaves the invite unused."""
     await world.operator.set_policy("invitation")
     code = new_secret()
-    await (await _new_operator(world, "eve")).create_cluster_invite(AccountGrant(), hash_of(code))
+    await (await _new_operator(world, "eve")).create_cluster_invite(AccountGrant(), hash_secret(code))
 
     async def probe() -> bool:
         with pytest.raises(ApiProblem) as rejection:
@@ -254,7 +254,7 @@ async def _new_operator(world: World, name: str) -> TrackerClient:
     """Return the client of a new operator, whose certificate the action "revoke" revokes."""
     certificate, key = world.folder / f"{name}.pem", world.folder / f"{name}.key"
     node = world.trackers.nodes["n1"].config.folder
-    request = certificates.make_request(certificates.load_or_make_key(key), name)
+    request = certificates.make_csr(certificates.load_or_make_key(key), name)
     async with TrackerClient(
         [world.url], ca=world.ca, client_certificate=(node.certificate, node.key)
     ) as client:

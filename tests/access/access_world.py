@@ -132,13 +132,13 @@ class World:
         """Return a tracker client that borrows a peer's session, without the peer's knowledge."""
         sign_in = load_sign_in(peer.home)
         assert sign_in is not None
-        return self.anonymous.as_session(sign_in.session)
+        return self.anonymous.with_session(sign_in.session)
 
     async def act(self, act: str) -> None:
-        bens_phone = self.anonymous.as_session((await self.anonymous.login("ben", PASSWORD)).session)
+        bens_phone = self.anonymous.with_session((await self.anonymous.login("ben", PASSWORD)).session)
         match act:
             case "kick":
-                await self.owner.kick_member(GROUP, "ben")
+                await self.owner.remove_member(GROUP, "ben")
             case "leave":
                 await bens_phone.leave_group(GROUP)
             case "group deleted":

@@ -179,7 +179,7 @@ async def test_only_peers_listed_as_unconfirmed_of_a_kick_serve_the_member_witho
     await world.ben.stop()
     # Cho's existing token is still valid for three days.
     await world.owner.update_group_settings(GROUP, token_lifetime_seconds=60)
-    await world.owner.kick_member(GROUP, "cho")
+    await world.owner.remove_member(GROUP, "cho")
 
     async def is_named(peer: ServingPeer) -> bool:
         response = await world.owner.list_unconfirmed_peers(GROUP, "cho")
@@ -199,7 +199,7 @@ async def test_only_peers_listed_as_unconfirmed_of_a_kick_serve_the_member_witho
 
 
 async def test_removing_a_device_lists_the_peers_that_are_unconfirmed_of_it(world: World) -> None:
-    phone = world.anonymous.as_session((await world.anonymous.login("cho", PASSWORD)).session)
+    phone = world.anonymous.with_session((await world.anonymous.login("cho", PASSWORD)).session)
     await world.ben.stop()
     await phone.remove_peer(world.cho.peer_id)
 

@@ -35,7 +35,7 @@ class MaliciousSeeder:
         site = web.TCPSite(self._runner, "127.0.0.1", 0, ssl_context=tls)
         await site.start()
         self.address = f"https://127.0.0.1:{self._runner.addresses[0][1]}"
-        fact = t.FactBody(
+        fact = t.SwarmUpdateBody(
             group=self.group, name=self.name, manifest_id=self.manifest.id, complete=True
         )  # fmt: skip
         body = t.AnnounceBody(addresses=[self.address], facts=[fact], whole=True)

@@ -9,7 +9,7 @@ import pytest
 from chaos_tests.downloads.campaign import Violation, run_seeds
 from chaos_tests.downloads.unreliable_disk import UnreliableDisk
 from peer.storage import update
-from peer.storage.atomic import At
+from peer.storage.atomic import DirEntryRef
 from peer.storage.staging import Staging
 
 
@@ -17,7 +17,7 @@ def test_downloads_survive_an_unreliable_disk() -> None:
     run_seeds(range(25))
 
 
-def overwrite(new: At, old: At) -> bool:
+def overwrite(new: DirEntryRef, old: DirEntryRef) -> bool:
     """Pretend to exchange two entries, but lose the old one."""
     os.rename(new.name, old.name, src_dir_fd=new.folder, dst_dir_fd=old.folder)
     return True

@@ -61,7 +61,7 @@ async def test_a_watch_continues_across_a_leader_failure(setup: Setup) -> None:
     since = (await owner.list_revocations(GROUP)).revision
     applicant = TrackerClient(setup.cluster.direct_urls(), ca=setup.ca)
     await applicant.register("applicant", PASSWORD)
-    applicant = applicant.as_session((await applicant.login("applicant", PASSWORD)).session)
+    applicant = applicant.with_session((await applicant.login("applicant", PASSWORD)).session)
     last = asyncio.get_running_loop().create_future()
     received: list[tuple[int, Any]] = []
 
@@ -101,13 +101,15 @@ async def test_a_watch_continues_across_a_leader_failure(setup: Setup) -> None:
             async with TrackerClient([setup.cluster.direct_url(node.node_id)], ca=setup.ca) as single_node:
                 session = (await single_node.login(setup.seeder.name, PASSWORD)).session
                 replayed = await asyncio.wait_for(
-                    collect(single_node.as_session(session), since, revision), 20
+                    collect(single_node.with_session(session), since, revision), 20
                 )
             assert replayed == [message for message in received if message[0] <= revision], node.node_id
             # Resuming from the middle on any node yields exactly the remaining messages.
             middle = revisions[len(revisions) // 2]
             async with TrackerClient([setup.cluster.direct_url(node.node_id)], ca=setup.ca) as single_node:
-                rest = await asyncio.wait_for(collect(single_node.as_session(session), middle, revision), 20)
+                rest = await asyncio.wait_for(
+                    collect(single_node.with_session(session), middle, revision), 20
+                )
             assert rest == [message for message in replayed if message[0] > middle]
     finally:
         watching.cancel()
@@ -122,7 +124,7 @@ async def test_a_client_fails_over_when_its_node_dies(setup: Setup, fault: str) 
     first = setup.cluster.direct_url(preferred)
     client = TrackerClient([first, *setup.cluster.direct_urls(preferred)], ca=setup.ca)
     try:
-        client = client.as_session((await client.login(setup.seeder.name, PASSWORD)).session)
+        client = client.with_session((await client.login(setup.seeder.name, PASSWORD)).session)
         await client.list_files(GROUP)
         await setup.inject_fault(preferred, fault)
         for _ in range(5):
@@ -157,7 +159,7 @@ async def test_a_ban_needs_reports_from_several_members(setup: Setup) -> None:
         settings = PeerSettings(home=folder / "home", trackers=trackers, ca=setup.ca, listen="127.0.0.1:0")
         async with TrackerClient(trackers, ca=setup.ca) as client:
             await client.register(name, PASSWORD)
-            await client.as_session((await client.login(name, PASSWORD)).session).request_join(GROUP)
+            await client.with_session((await client.login(name, PASSWORD)).session).request_join(GROUP)
         await owner.accept_request(GROUP, name)
         victim = Device(settings, name, PASSWORD, machine=name)
         await victim.start()

@@ -30,23 +30,23 @@ def test_a_seed_determines_the_run() -> None:
 
 
 def test_it_detects_replicas_that_rely_on_each_other_and_all_delete(monkeypatch: pytest.MonkeyPatch) -> None:
-    needs = CopyCounter.needs
+    needs = CopyCounter.needs_replica
 
     def needs_a_first_copy(counts: CopyCounter, peer_id: str, name: str, version: File) -> bool:
-        is_held = any(counts.has(holder, name, version) for holder in counts.replicas)
+        is_held = any(counts.is_in_replica(holder, name, version) for holder in counts.replicas)
         return not is_held and needs(counts, peer_id, name, version)
 
-    monkeypatch.setattr(CopyCounter, "needs", needs_a_first_copy)
-    monkeypatch.setattr(CopyCounter, "is_covered", lambda *_: True)
+    monkeypatch.setattr(CopyCounter, "needs_replica", needs_a_first_copy)
+    monkeypatch.setattr(CopyCounter, "has_enough_other_replicas", lambda *_: True)
     with pytest.raises(Violation, match="a replica deleted"):
         Year(TEAMS["servers"], seed=2, days=30).run()
 
 
 def test_it_detects_versions_that_are_never_replicated(monkeypatch: pytest.MonkeyPatch) -> None:
-    needs = CopyCounter.needs
+    needs = CopyCounter.needs_replica
     monkeypatch.setattr(
         CopyCounter,
-        "needs",
+        "needs_replica",
         lambda counts, peer_id, name, version: version.number > 1 and needs(counts, peer_id, name, version),
     )
     with pytest.raises(Violation, match="in the end"):

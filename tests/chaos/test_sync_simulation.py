@@ -13,8 +13,8 @@ from chaos_tests.sync_simulation.world import ViolationError, World
 from cluster.api import types as t
 from peer.storage import plan
 from peer.storage.index import Row, Signature
-from peer.sync import merge, planner
-from peer.sync.situation import Confirm, Situation
+from peer.sync.planning import merge, planner
+from peer.sync.planning.situation import Confirm, Situation
 
 SEEDS = 250
 MAKE_PLAN, APPLY_CHANGES = plan.make_plan, merge.apply_changes

@@ -13,10 +13,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from peer.chunks import hash_of
+from peer.chunks import blake3_digest
 from peer.listing import Folder, Item, Listings, Order, Tree
 from peer.manifest import FileEntry, LinkEntry, Manifest
-from peer.paths import with_folders
+from peer.paths import with_ancestors
 from peer.rpc.shares import browse
 from peer.sharing import fetcher
 from peer.web import browsing
@@ -28,7 +28,7 @@ from trimaran.errors import TrimaranError
 
 
 def file(path: str, size_bytes: int = 1, mtime_ns: int = 0) -> FileEntry:
-    return FileEntry(path, size_bytes, hash_of(b"x" * size_bytes), False, mtime_ns)
+    return FileEntry(path, size_bytes, blake3_digest(b"x" * size_bytes), False, mtime_ns)
 
 
 def paths(manifest: Manifest, order: Order, search: str = "") -> list[str]:
@@ -51,7 +51,7 @@ def test_bisection_agrees_with_a_linear_scan(drawn: dict[str, Any], other: str) 
     files = [file(path, len(path), kind) for path, kind in leaves.items() if isinstance(kind, int)]
     links = [LinkEntry(path, "x") for path, kind in leaves.items() if kind == "link"]
     manifest = Manifest.of("folder", files, [path for path in leaves if leaves[path] == "empty"], links)
-    every = with_folders(leaves)
+    every = with_ancestors(leaves)
     assert (item_at(manifest, other) is not None) == (other in every)
     for leaf in (*files, *links):
         assert item_at(manifest, leaf.path) == leaf

@@ -11,7 +11,9 @@ from peer.errors import translate_tracker_error
 from trimaran.errors import Exit
 
 
-def problem(kind: problems.Kind, hint: str = "", retry_after_seconds: float | None = None) -> ApiProblem:
+def problem(
+    kind: problems.ProblemType, hint: str = "", retry_after_seconds: float | None = None
+) -> ApiProblem:
     return ApiProblem(
         Problem(
             type=kind.type,
@@ -27,7 +29,7 @@ def problem(kind: problems.Kind, hint: str = "", retry_after_seconds: float | No
 
 
 @pytest.mark.parametrize("kind", problems.KINDS.values(), ids=lambda kind: kind.code)
-def test_messages_do_not_mention_http_headers_or_fields(kind: problems.Kind) -> None:
+def test_messages_do_not_mention_http_headers_or_fields(kind: problems.ProblemType) -> None:
     told = translate_tracker_error(problem(kind))
     assert told.message == "The detail."
     assert told.outcome == kind.outcome

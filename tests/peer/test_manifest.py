@@ -19,9 +19,9 @@ from peer.chunks import (
     SMALL_BYTES_MAX,
     ChunkList,
     ChunkListError,
+    blake3_digest,
     chunk_bytes_max,
-    cut,
-    hash_of,
+    chunk_file,
 )
 from peer.compression import DecompressionError, compress, decompress, zstd
 from peer.manifest import (
@@ -65,7 +65,7 @@ def forged(**changes: object) -> bytes:
 
 def decode(encoded: bytes) -> Manifest:
     """Decode bytes that a member has shared, so that they have the right id."""
-    return Manifest.decode(compress(encoded), hash_of(encoded).hex())
+    return Manifest.decode(compress(encoded), blake3_digest(encoded).hex())
 
 
 @contextmanager
@@ -83,7 +83,7 @@ def memory_below(size_bytes: int) -> Iterator[None]:
 
 def test_the_cut_points_are_pinned() -> None:
     """If a new release of the chunking library cut elsewhere, every large file would be downloaded again."""
-    chunks = cut(io.BytesIO(NOISE), MIB)
+    chunks = chunk_file(io.BytesIO(NOISE), MIB)
     assert [chunks[number].length for number in range(len(chunks))] == [
         74076, 101526, 32578, 48426, 83135, 41775, 40289, 102718, 58575, 52916, 40424, 115622, 67724, 122128, 66664
     ]  # fmt: skip
@@ -95,7 +95,7 @@ def test_the_cut_points_are_pinned() -> None:
     [(3 * 10**9, 74076), (3 * 10**9 + 1, 208180), (300 * 10**9, 208180), (300 * 10**9 + 1, 4344738)],
 )
 def test_the_cut_points_of_huge_files_are_pinned(size_bytes: int, first: int) -> None:
-    assert cut(io.BytesIO(blake3(b"noise").digest(17 * MIB)), size_bytes)[0].length == first
+    assert chunk_file(io.BytesIO(blake3(b"noise").digest(17 * MIB)), size_bytes)[0].length == first
 
 
 def test_the_id_is_pinned_and_does_not_depend_on_the_order() -> None:
@@ -179,7 +179,7 @@ def test_each_chunk_is_in_exactly_one_piece(sizes: list[int]) -> None:
     for index in range(manifest.pieces):
         for number, start, end in manifest.files_in(*manifest.piece_range(index)):
             assert index in manifest.pieces_of_file(number)
-            found += [(number, index) for index in shared.lists[number].beginning_in(start, end)]
+            found += [(number, index) for index in shared.lists[number].starting_in(start, end)]
     assert found == [
         (number, index) for number, chunks in enumerate(shared.lists) for index in range(len(chunks))
     ]
@@ -270,7 +270,7 @@ def test_a_name_that_is_not_utf8_is_rejected_at_share() -> None:
         forged(files=[file("a", (1 << 64) - 1)]),
         forged(files=[file(name, FILE_BYTES_MAX) for name in "abcde"]),
         forged(files=[file("a", 0)]),
-        forged(files=[file("a", 5, hash_of(b""))]),
+        forged(files=[file("a", 5, blake3_digest(b""))]),
         forged(files=[file("a", 5), file("b", 6)]),
         forged(files=[file("a", 5, HASH[1:])]),
         forged(files=[file("a")[:3]]),
@@ -299,7 +299,7 @@ def test_a_name_that_is_not_utf8_is_rejected_at_share() -> None:
         # This is the same content in a non-canonical encoding: 5 as a 64-bit integer.
         forged().replace(b"\xa1a\x05", b"\xa1a\xcf" + (5).to_bytes(8)),
     ],
-    ids=lambda encoded: hash_of(encoded).hex()[:6],
+    ids=lambda encoded: blake3_digest(encoded).hex()[:6],
 )
 def test_invalid_manifests_are_rejected(encoded: bytes) -> None:
     decode(forged())  # The unchanged manifest is valid.
@@ -316,7 +316,7 @@ def test_changed_bytes_raise_only_manifest_errors(at: int, noise: bytes, length:
 def test_bytes_with_another_id_are_the_fault_of_their_sender() -> None:
     for body in (compress(forged(files=[])), forged(), b""):
         with pytest.raises(ManifestMismatchError):
-            Manifest.decode(body, hash_of(forged()).hex())
+            Manifest.decode(body, blake3_digest(forged()).hex())
 
 
 @pytest.mark.parametrize("count", [(1 << 32) - 1, 4 * MIB])
@@ -364,7 +364,7 @@ def test_any_cuts_within_the_limits_are_accepted() -> None:
         chunk_list((1 << 32) - 1, 300_001),
         chunk_list(1) * 300_000,
     ],
-    ids=lambda encoded: hash_of(encoded).hex()[:6],
+    ids=lambda encoded: blake3_digest(encoded).hex()[:6],
 )
 def test_a_chunk_list_that_cannot_describe_its_file_is_rejected(encoded: bytes) -> None:
     with memory_below(MIB), pytest.raises(ChunkListError):
@@ -372,9 +372,9 @@ def test_a_chunk_list_that_cannot_describe_its_file_is_rejected(encoded: bytes) 
 
 
 def test_a_small_file_with_the_bytes_of_a_chunk_list_has_another_hash() -> None:
-    large = cut(io.BytesIO(NOISE), MIB)
+    large = chunk_file(io.BytesIO(NOISE), MIB)
     assert len(large.encoded) <= SMALL_BYTES_MAX
-    assert cut(io.BytesIO(large.encoded), len(large.encoded)).file_hash != large.file_hash
+    assert chunk_file(io.BytesIO(large.encoded), len(large.encoded)).file_hash != large.file_hash
 
 
 # --- zstd frames and pieces -----------------------------------------------------------------------
@@ -451,7 +451,7 @@ def test_a_piece_is_its_bytes_and_their_ranges() -> None:
         piece(b"", b"\x91" * 5000),
         piece(b"", b"\xdd\xff\xff\xff\xff"),
     ],
-    ids=lambda body: hash_of(body).hex()[:6],
+    ids=lambda body: blake3_digest(body).hex()[:6],
 )
 def test_hostile_pieces_are_rejected_in_bounded_memory(body: bytes) -> None:
     with memory_below(MIB), pytest.raises(PieceError):

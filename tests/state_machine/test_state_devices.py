@@ -61,7 +61,7 @@ def is_valid(machine: StateMachine, session_id: str) -> bool:
 
 
 def names(machine: StateMachine) -> dict[str, str]:
-    return {peer_id: peer.name for peer_id, peer in machine.state.peers_of("ben").items()}
+    return {peer_id: peer.name for peer_id, peer in machine.state.user_peers("ben").items()}
 
 
 def test_names_are_unique_and_permanent(machine: StateMachine) -> None:

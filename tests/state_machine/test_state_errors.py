@@ -46,7 +46,7 @@ def test_the_idempotency_cache_holds_only_a_code_and_bounded_parameters(name: st
     command = c.LeaveGroup(name, "ann", 1, 1)
     run(machine, command, caller="ann", request_id=request_id(1), request_hash=request_hash(""))
     [cached] = machine.state.requests
-    stored = msgspec.msgpack.decode(cached.answer[32:])
+    stored = msgspec.msgpack.decode(cached.hash_and_outcome[32:])
     assert stored == ["rejected", "not_a_member", {"group": name[:256], "user": "ann"}, 1, False]
 
 

@@ -128,7 +128,7 @@ def test_a_flood_of_requests_does_not_evict_the_cached_responses_of_others(
             machine, command, caller=caller, request_id=request_id(created_ms), request_hash=request_hash("")
         )
 
-    monkeypatch.setattr(limits, "REQUESTS_KEPT_MAX", 10)
+    monkeypatch.setattr(limits, "CACHED_REQUESTS_MAX", 10)
     callers = ["mem"] * 30
     if flooder == "many keys":
         keys = [access_key("g", f"k{n}", f"{n:064x}", True, 0, "adm", 9) for n in range(30)]
@@ -148,7 +148,7 @@ def test_removing_junk_does_not_keep_an_admin_from_removing_more(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "REVOCATIONS_PER_GROUP_MAX", 10)
-    world.ok(c.KickMember("g", "two", "adm", 9, 99))
+    world.ok(c.RemoveMember("g", "two", "adm", 9, 99))
     assert all(isinstance(share_and_remove(world, "adm", number), Applied) for number in range(1, 50))
     revocations = world.state.revocations.rows("g").values()
     assert len(revocations) <= 20

@@ -54,7 +54,7 @@ class Granted(World):
 
 
 GRANTS: dict[str, Callable[[Granted], bool]] = {
-    "invite": lambda world: INVITE in world.state.invites_of(GroupGrant, "g"),
+    "invite": lambda world: INVITE in world.state.invites_in_scope(GroupGrant, "g"),
     "join request": lambda world: world.has_request("out"),
     "join request by a used-up invite": lambda world: world.has_request("ida"),
     "access key": lambda world: bool(access_keys_of(world.state, "g")),
@@ -72,7 +72,7 @@ LOSSES: dict[str, tuple[list[c.AnyCommand], set[str]]] = {
     "demote oneself": ([c.DemoteMember("g", "adm", "adm", 9, 99)], {"public link"}),
     "demote and promote again": ([DEMOTE, c.PromoteMember("g", "adm", "own", 9)], {"public link"}),
     "make reader": ([DEMOTE, c.SetRole("g", "adm", "reader", "own", 9)], set()),
-    "kick": ([c.KickMember("g", "adm", "own", 9, 99)], set()),
+    "kick": ([c.RemoveMember("g", "adm", "own", 9, 99)], set()),
     "leave": ([c.LeaveGroup("g", "adm", 9, 99)], set()),
     "leave as owner": ([MAKE_OWNER, c.LeaveGroup("g", "adm", 9, 99)], set()),
     "disable": ([c.DisableUser("adm", 9, 99)], set()),
@@ -150,7 +150,7 @@ def test_a_demoted_admins_report_no_longer_counts_against_an_admin() -> None:
     world = World()
     for user in ("mem", "two"):
         world.ok(c.PromoteMember("g", user, "own", 9))
-    world.announce("own", c.Fact("g", "f", M0, True), whole=True)
+    world.announce("own", c.SwarmUpdate("g", "f", M0, True), whole=True)
 
     def report(user: str) -> bool:
         command = c.ReportPeer("g", "f", M0, world.peer["own"], "bad_piece", user, 9)

@@ -96,7 +96,7 @@ def test_an_id_from_the_future_is_rejected_and_can_be_retried_later() -> None:
 
 
 def test_an_eviction_watermark_applies_only_to_its_caller(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "REQUESTS_KEPT_MAX", 2)
+    monkeypatch.setattr(limits, "CACHED_REQUESTS_MAX", 2)
     machine = StateMachine()
 
     def ask(caller: str, created_ms: int) -> object:
@@ -119,7 +119,7 @@ def test_an_eviction_watermark_applies_only_to_its_caller(monkeypatch: pytest.Mo
 
 def test_the_watermark_is_the_latest_evicted_timestamp(monkeypatch: pytest.MonkeyPatch) -> None:
     """Ids do not arrive in the order of their timestamps."""
-    monkeypatch.setattr(limits, "REQUESTS_KEPT_MAX", 3)
+    monkeypatch.setattr(limits, "CACHED_REQUESTS_MAX", 3)
     machine = StateMachine()
     run(machine, register("ann"))
 
@@ -140,7 +140,7 @@ def test_the_watermark_is_the_latest_evicted_timestamp(monkeypatch: pytest.Monke
 
 
 def test_outcomes_are_bounded_by_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "REQUESTS_KEPT_BYTES_MAX", 5_000)
+    monkeypatch.setattr(limits, "CACHED_REQUESTS_BYTES_MAX", 5_000)
     machine = StateMachine()
     for n in range(100):
         run(
@@ -150,12 +150,12 @@ def test_outcomes_are_bounded_by_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
             request_id=request_id(NOW + n),
             request_hash=request_hash("a"),
         )
-        assert machine.state.requests.kept_bytes <= 5_000
+        assert machine.state.requests.cached_bytes <= 5_000
     assert 5 < len(machine.state.requests) < 20
 
 
 def test_pruning_merges_old_watermarks_into_the_global_one(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "REQUESTS_KEPT_MAX", 1)
+    monkeypatch.setattr(limits, "CACHED_REQUESTS_MAX", 1)
     machine = StateMachine()
 
     def ask(caller: str, created_ms: int) -> bool:
@@ -171,11 +171,11 @@ def test_pruning_merges_old_watermarks_into_the_global_one(monkeypatch: pytest.M
     assert ask("ann", 500)
     assert ask("bob", 900)
     assert ask("cia", 1_000)
-    assert len(machine.state.requests.forgotten) == 2
+    assert len(machine.state.requests.watermarks) == 2
     run(machine, c.Prune(800))
-    assert len(machine.state.requests.forgotten) == 2, "a slow clock is no reason to be rejected"
-    run(machine, c.Prune(800 + limits.REQUEST_WATERMARKS_KEPT_MS))
-    assert len(machine.state.requests.forgotten) == 1
+    assert len(machine.state.requests.watermarks) == 2, "a slow clock is no reason to be rejected"
+    run(machine, c.Prune(800 + limits.REQUEST_WATERMARK_RETENTION_MS))
+    assert len(machine.state.requests.watermarks) == 1
     assert not ask("ann", 500), "still never executed again"
     assert ask("ann", 501)
     assert not ask("bob", 900)
@@ -185,7 +185,7 @@ def test_pruning_merges_old_watermarks_into_the_global_one(monkeypatch: pytest.M
 @settings(deadline=None)
 @given(st.lists(st.tuples(st.sampled_from(["ann", "bob"]), st.integers(1, 12), st.booleans()), max_size=60))
 def test_no_request_is_ever_executed_twice(asked: list[tuple[str, int, bool]]) -> None:
-    usual, limits.REQUESTS_KEPT_MAX = limits.REQUESTS_KEPT_MAX, 3
+    usual, limits.CACHED_REQUESTS_MAX = limits.CACHED_REQUESTS_MAX, 3
     try:
         machine = StateMachine()
         run(machine, register("ann"))
@@ -212,7 +212,7 @@ def test_no_request_is_ever_executed_twice(asked: list[tuple[str, int, bool]]) -
                 assert state_digest(loaded) == state_digest(machine)
                 machine = loaded
     finally:
-        limits.REQUESTS_KEPT_MAX = usual
+        limits.CACHED_REQUESTS_MAX = usual
 
 
 def test_no_secret_is_cached() -> None:
@@ -221,7 +221,7 @@ def test_no_secret_is_cached() -> None:
     run(machine, command, caller="ann", request_id=request_id(NOW), request_hash=request_hash("a"))
     rows = list(machine.state.requests)
     assert len(rows) == 1
-    assert b"the-password-hash" not in rows[0].answer + rows[0].key
+    assert b"the-password-hash" not in rows[0].hash_and_outcome + rows[0].key
 
 
 def test_the_clusters_own_commands_need_no_id() -> None:

@@ -106,7 +106,7 @@ def test_a_taken_name_does_not_use_up_the_invite(machine: StateMachine) -> None:
 @pytest.mark.parametrize(
     ("command", "left"),
     [
-        (c.KickMember("g", "mem", "adm", 2, 9), []),
+        (c.RemoveMember("g", "mem", "adm", 2, 9), []),
         (c.LeaveGroup("g", "adm", 2, 9), ["ann"]),
         (c.DemoteMember("g", "adm", "ann", 2), ["ann"]),
         (c.SetPolicy("invitation"), ["ann", "adm"]),
@@ -174,7 +174,7 @@ def test_a_user_invited_as_a_reader_cannot_ask_again_as_a_member(machine: StateM
         assert isinstance(run(machine, command), Applied)
     assert run(machine, c.AcceptRequest("g", "bob", "ann", 6)).error == "join_request_read_only"
 
-    later_ms = 6 + limits.INVITED_READER_KEPT_MS
+    later_ms = 6 + limits.INVITED_READER_RETENTION_MS
     for command in (c.WithdrawRequest("g", "bob", 7), c.Prune(later_ms), c.RequestJoin("g", "bob", later_ms)):
         run(machine, command)
     assert isinstance(run(machine, c.AcceptRequest("g", "bob", "ann", later_ms)), Applied)

@@ -12,7 +12,7 @@ from state_machine import limits, queries
 from state_machine.errors import Code, Error
 from state_machine.events import Change
 from state_machine.machine import StateMachine
-from state_machine.outcomes import AnnounceResult, Applied, FactDropped, Outcome, RuleRejection
+from state_machine.outcomes import AnnounceResult, Applied, DroppedUpdate, Outcome, RuleRejection
 from state_machine.rules.devices.announcements import plan_announcement
 from state_machine.schema.invites import InvitedNode
 from testkit.invites import account_invite, group_invite, tracker_invite
@@ -60,7 +60,7 @@ class World:
         member = queries.membership(self.state, "g", user)
         return member.role if member else None
 
-    def announce(self, user: str, *facts: c.Fact, **more: Any) -> AnnounceResult:
+    def announce(self, user: str, *facts: c.SwarmUpdate, **more: Any) -> AnnounceResult:
         announcement = c.Announcement(self.peer[user], user, ("a:1",), facts, **more)
         value: AnnounceResult = self.ok(c.AnnouncePeers((announcement,), 9))[0]
         return value
@@ -78,8 +78,8 @@ def publish(name: str, manifest: str, user: str, replace: bool = False) -> c.Pub
     return c.PublishVersion("g", name, "file", 30_000, 2, 16384, manifest, replace, user, 6, 99)
 
 
-def fact(manifest: str = M0, complete: bool = True, **more: Any) -> c.Fact:
-    return c.Fact("g", more.pop("name", "f"), manifest, complete, **more)
+def fact(manifest: str = M0, complete: bool = True, **more: Any) -> c.SwarmUpdate:
+    return c.SwarmUpdate("g", more.pop("name", "f"), manifest, complete, **more)
 
 
 @pytest.fixture
@@ -92,7 +92,7 @@ IN_GROUP = {
     "accept": lambda g, who: c.AcceptRequest(g, "out", who, 9),
     "reject": lambda g, who: c.RejectRequest(g, "out", who, 9),
     "leave": lambda g, who: c.LeaveGroup(g, who, 9, 99),
-    "kick": lambda g, who: c.KickMember(g, "two", who, 9, 99),
+    "kick": lambda g, who: c.RemoveMember(g, "two", who, 9, 99),
     "promote": lambda g, who: c.PromoteMember(g, "two", who, 9),
     "demote": lambda g, who: c.DemoteMember(g, "adm", who, 9),
     "transfer": lambda g, who: c.TransferGroup(g, "two", who, 9),
@@ -143,10 +143,10 @@ def test_permissions_by_role(action: str, may: str, who: str) -> None:
 
 def test_an_admin_cannot_remove_an_admin_or_the_owner(world: World) -> None:
     world.ok(c.PromoteMember("g", "two", "own", 6))
-    assert world.no(c.KickMember("g", "two", "adm", 7, 99)).describe().code == Code.DENIED
-    assert world.no(c.KickMember("g", "own", "adm", 7, 99)).describe().code == Code.DENIED
-    assert world.no(c.KickMember("g", "own", "own", 7, 99)).describe().code == Code.CONFLICT
-    world.ok(c.KickMember("g", "two", "own", 7, 99))
+    assert world.no(c.RemoveMember("g", "two", "adm", 7, 99)).describe().code == Code.DENIED
+    assert world.no(c.RemoveMember("g", "own", "adm", 7, 99)).describe().code == Code.DENIED
+    assert world.no(c.RemoveMember("g", "own", "own", 7, 99)).describe().code == Code.CONFLICT
+    world.ok(c.RemoveMember("g", "two", "own", 7, 99))
 
 
 def test_an_admin_may_step_down_but_not_demote_others(world: World) -> None:
@@ -195,9 +195,12 @@ def test_the_group_is_deleted_when_the_last_member_leaves(world: World) -> None:
         world.ok(c.LeaveGroup("g", user, 7, 99))
     assert world.ok(c.LeaveGroup("g", "mem", 8, 99)) == {"owner": None}
     assert world.events()[-1] == ("group.deleted", "/groups/g")
-    assert queries.counts(world.state) | {"swarm_entries": 0, "files": 0, "members": 0, "groups": 0} == (
-        queries.counts(world.state)
-    )
+    assert queries.table_row_counts(world.state) | {
+        "swarm_entries": 0,
+        "files": 0,
+        "members": 0,
+        "groups": 0,
+    } == (queries.table_row_counts(world.state))
     [revocation] = queries.revocations(world.state, "g")
     assert (revocation.user, revocation.manifest_id, revocation.epoch) == ("", "", world.machine.revision)
     world.ok(c.CreateGroup("g", "out", 9))
@@ -223,7 +226,7 @@ def test_only_the_owner_allows_public_links(world: World) -> None:
 
 
 def test_the_audit_log_records_actors_and_actions(world: World) -> None:
-    world.ok(c.KickMember("g", "two", "adm", 8, 99))
+    world.ok(c.RemoveMember("g", "two", "adm", 8, 99))
     world.ok(c.RequestJoin("g", "out", 9))
     world.ok(c.RejectRequest("g", "out", "adm", 10))
     told = [(e.actor, e.action, e.parameters.get("user")) for e in queries.group_log(world.state, "g")]
@@ -323,15 +326,15 @@ def test_removing_a_file_revokes_all_its_versions(world: World) -> None:
         (M1, 99),
     ]
     assert world.changes[-1].events[0].value["revoked_manifest_ids"] == [M0, M1]
-    assert queries.counts(world.state)["swarm_entries"] == 0
-    assert not world.state.shares_manifest("g", M1)
+    assert queries.table_row_counts(world.state)["swarm_entries"] == 0
+    assert not world.state.references_manifest("g", M1)
 
 
 def test_content_shared_under_another_name_is_not_revoked(world: World) -> None:
     world.ok(publish("copy", M0, "two"))
     world.ok(c.RemoveFile("g", "f", "mem", 9, 99))
     assert queries.revocations(world.state, "g") == []
-    assert world.state.shares_manifest("g", M0)
+    assert world.state.references_manifest("g", M0)
 
 
 def test_publishing_again_lifts_the_revocation(world: World) -> None:
@@ -345,14 +348,14 @@ def test_publishing_again_lifts_the_revocation(world: World) -> None:
 
 
 def test_an_announcement_is_idempotent_and_reports_dropped_items(world: World) -> None:
-    facts = (fact(), fact(M1), c.Fact("q", "f", M0, True))
+    facts = (fact(), fact(M1), c.SwarmUpdate("q", "f", M0, True))
     value = world.announce("mem", *facts, whole=True)
     assert value == AnnounceResult(
         known=True,
         needs_full_announcement=False,
         dropped=(
-            FactDropped("g", "f", M1, "version_not_listed"),
-            FactDropped("q", "f", M0, "not_a_member"),
+            DroppedUpdate("g", "f", M1, "version_not_listed"),
+            DroppedUpdate("q", "f", M0, "not_a_member"),
         ),
     )
     digest = state_digest(world.machine)
@@ -421,7 +424,7 @@ def test_a_removed_members_peers_leave_and_tokens_are_revoked(world: World, end:
     before = queries.membership(world.state, "g", "mem")
     assert before is not None
     if end == "kick":
-        world.ok(c.KickMember("g", "mem", "adm", 9, 99))
+        world.ok(c.RemoveMember("g", "mem", "adm", 9, 99))
     else:
         world.ok(c.LeaveGroup("g", "mem", 9, 99))
     assert world.counts() == (0, 0)
@@ -468,7 +471,7 @@ def test_a_removed_reporter_no_longer_counts(world: World) -> None:
     world.announce("mem", fact(), whole=True)
     report(world, "two", "bad_piece")
     report(world, "adm", "bad_piece")
-    world.ok(c.KickMember("g", "two", "own", 9, 99))
+    world.ok(c.RemoveMember("g", "two", "own", 9, 99))
     assert not report(world, "own", "bad_piece")["banned"]
 
 

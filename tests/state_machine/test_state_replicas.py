@@ -38,7 +38,7 @@ class Fleet(World):
         self.ok(c.AcceptReplica("g", self.peer["two"], "own", self.now_ms))
 
     def has(self, user: str, *manifests: str, kept: bool = True, machine: str = "", name: str = "f") -> None:
-        facts = tuple(c.Fact("g", name, manifest_id, True, kept=kept) for manifest_id in manifests)
+        facts = tuple(c.SwarmUpdate("g", name, manifest_id, True, kept=kept) for manifest_id in manifests)
         announcement = c.Announcement(self.peer[user], user, ("a:1",), facts, True, machine=machine or user)
         self.ok(c.AnnouncePeers((announcement,), self.now_ms))
 
@@ -100,7 +100,10 @@ def test_a_false_device_id_exempts_no_replica(fleet: Fleet, impersonated: str) -
     assert fleet.claims("two")
 
     copy_counter, version = CopyCounter(fleet.state, "g", fleet.now_ms, DAY), fleet.state.files.get("g", "f")
-    assert (copy_counter.kept("f", version), copy_counter.wanted_for("f", version)) == (1, 2)
+    assert (copy_counter.replica_count("f", version), copy_counter.target_replica_count("f", version)) == (
+        1,
+        2,
+    )
     fleet.has("own")
     assert fleet.claims("own")
     fleet.has("own", M0)
@@ -237,7 +240,7 @@ def test_a_replica_is_removed_with_its_users_permissions(fleet: Fleet, end: str)
     fleet.keep("two")
     fleet.ok(c.PutPeer(fleet.peer["two"], "two", 9, "s1"))
     commands: dict[str, c.AnyCommand] = {
-        "kick": c.KickMember("g", "two", "own", 9, 99),
+        "kick": c.RemoveMember("g", "two", "own", 9, 99),
         "leave": c.LeaveGroup("g", "two", 9, 99),
         "user deleted": c.DeleteUser("two", 9, 99),
         "peer removed": c.RemovePeer(fleet.peer["two"], "two", 9, 99, 99),
@@ -290,7 +293,7 @@ def test_a_file_that_is_removed_right_after_its_restore_can_be_restored_again(fl
 def test_a_purged_or_expired_file_cannot_be_restored(fleet: Fleet) -> None:
     fleet.keep("own")
     fleet.ok(c.RemoveFile("g", "f", "mem", fleet.now_ms, 99))
-    end_ms = fleet.now_ms + limits.REMOVED_KEPT_MS
+    end_ms = fleet.now_ms + limits.REMOVED_RETENTION_MS
     fleet.ok(c.Prune(end_ms))
     fleet.ok(c.Prune(end_ms + 1, is_clock_new=True))
     fleet.ok(c.PurgeFile("g", "f", "adm", 9))
@@ -331,7 +334,7 @@ def test_a_decoy_with_the_same_name_does_not_get_a_removed_file_purged(fleet: Fl
 
 def test_new_peers_do_not_evict_a_device_that_stores_a_password(fleet: Fleet) -> None:
     stolen = fleet.peer["out"]
-    fleet.state.peers.put(stolen, replace(fleet.state.peers.get(stolen), keeps_account_password=True))
+    fleet.state.peers.put(stolen, replace(fleet.state.peers.get(stolen), stores_account_password=True))
     for number in range(limits.PEERS_PER_USER_MAX):
         fleet.ok(c.PutPeer(peer_id(str(number)), "out", 9))
     assert stolen in fleet.state.peers
@@ -346,9 +349,9 @@ def test_new_peers_do_not_evict_an_offline_replica(fleet: Fleet) -> None:
 
 def test_the_copies_of_a_device_that_never_returns_are_pruned(fleet: Fleet) -> None:
     fleet.off("mem")
-    fleet.ok(c.Prune(fleet.now_ms + limits.COPIES_KEPT_MS))
+    fleet.ok(c.Prune(fleet.now_ms + limits.OFFLINE_COPY_RETENTION_MS))
     assert fleet.count().all == 1
-    fleet.ok(c.Prune(fleet.now_ms + limits.COPIES_KEPT_MS + 1))
+    fleet.ok(c.Prune(fleet.now_ms + limits.OFFLINE_COPY_RETENTION_MS + 1))
     assert fleet.count().all == 0
 
 

@@ -36,7 +36,7 @@ def fleet() -> Followers:
 def test_done_needs_the_report_and_the_lease(fleet: Followers) -> None:
     fleet.ok(fleet.put("two"))
     assert fleet.stand(1) == ["done"], "there may be no room for its holding"
-    fetches = c.Announcement(fleet.peer["two"], "two", (), (c.Fact("g", "f", M0, False),), False)
+    fetches = c.Announcement(fleet.peer["two"], "two", (), (c.SwarmUpdate("g", "f", M0, False),), False)
     fleet.ok(c.AnnouncePeers((fetches,), 9))
     assert fleet.stand(1) == ["done"], "only the device knows whether it has all that it wants"
     fleet.has("two", M0)
@@ -62,7 +62,7 @@ def test_done_needs_the_report_and_the_lease(fleet: Followers) -> None:
 def test_a_sync_status_is_removed_with_its_membership_or_group(fleet: Followers) -> None:
     for user in ("two", "adm"):
         fleet.ok(fleet.put(user))
-    fleet.ok(c.KickMember("g", "two", "own", 9, 99))
+    fleet.ok(c.RemoveMember("g", "two", "own", 9, 99))
     assert list(fleet.state.sync_reports.rows("g")) == [fleet.peer["adm"]]
     assert fleet.code(fleet.put("two")) == Code.DENIED
     fleet.ok(c.DeleteGroup("g", "own", 9, 99))

@@ -38,7 +38,7 @@ def test_only_a_self_hosted_cluster_defaults_to_three_days() -> None:
     assert group_token_lifetime(cluster().state, "g") == 3 * 86_400
     assert group_token_lifetime(cluster(is_founder=False).state, "g") == 0
     machine = cluster(is_founder=False)
-    ok(machine, c.KickMember("g", "bob", "ann", 0, EXPIRY_MS))
+    ok(machine, c.RemoveMember("g", "bob", "ann", 0, EXPIRY_MS))
     assert [revocation.expires_ms for revocation in queries.revocations(machine.state, "g")] == [EXPIRY_MS]
 
 
@@ -46,7 +46,7 @@ def test_only_a_self_hosted_cluster_defaults_to_three_days() -> None:
 @pytest.mark.parametrize(
     "act",
     [
-        c.KickMember("g", "bob", "ann", 0, EXPIRY_MS),
+        c.RemoveMember("g", "bob", "ann", 0, EXPIRY_MS),
         c.LeaveGroup("g", "bob", 0, EXPIRY_MS),
         c.DeleteGroup("g", "ann", 0, EXPIRY_MS),
         c.RemoveFile("g", "x", "ann", 0, EXPIRY_MS),
@@ -82,7 +82,7 @@ def test_a_revocation_is_acknowledged_only_by_the_peers_user_and_not_in_advance(
     ok(
         machine,
         c.AcknowledgeRevocations(PEERS[0], "ann", 10**9),
-        c.KickMember("g", "bob", "ann", 0, EXPIRY_MS),
+        c.RemoveMember("g", "bob", "ann", 0, EXPIRY_MS),
     )
     (kick,) = queries.revocations(machine.state, "g")
     ok(machine, c.AcknowledgeRevocations(PEERS[0], "bob", kick.epoch), c.PutPeer(PEERS[2], "ann", 0, "s2"))
@@ -99,6 +99,6 @@ def test_the_token_lifetime_and_the_list_of_peers_have_limits(monkeypatch: pytes
             Applied,
         )
     monkeypatch.setattr(limits, "UNCONFIRMED_PEERS_MAX", 1)
-    ok(machine, c.PutPeer(PEERS[2], "ann", 0, "s2"), c.KickMember("g", "bob", "ann", 0, EXPIRY_MS))
+    ok(machine, c.PutPeer(PEERS[2], "ann", 0, "s2"), c.RemoveMember("g", "bob", "ann", 0, EXPIRY_MS))
     (kick,) = queries.revocations(machine.state, "g")
     assert len(queries.unconfirmed_peers(machine.state, "g", kick)) == 1

@@ -76,7 +76,9 @@ def test_an_approval_is_void_once_its_device_is_locked_out(
         "left": c.LeaveGroup(group="g", actor="mem"),
     }
     world.ok(commands[loss])
-    assert not world.state.invites_of(TrackerGrant), "the leader admits the node of every redeemed invite"
+    assert not world.state.invites_in_scope(TrackerGrant), (
+        "the leader admits the node of every redeemed invite"
+    )
     assert world.no(JOIN).error is Error.INVITE_INVALID
 
 
@@ -84,4 +86,4 @@ def test_a_lost_only_device_loses_the_account_password_and_its_replica(world: Wo
     world.ok(c.RecoverUser("mem", RECOVERY, 99, 9, 99, world.peer["mem"], 99))
     assert queries.password_hash(world.state, "mem") == NO_PASSWORD
     assert world.state.replicas.get("g", world.peer["mem"]) is None
-    assert list(world.state.invites_of(DeviceGrant, "mem")) == [RECOVERY]
+    assert list(world.state.invites_in_scope(DeviceGrant, "mem")) == [RECOVERY]

@@ -73,7 +73,7 @@ class World:
     def hold(self, peers: list[str], name: str, version: int = 1) -> None:
         for peer in peers:
             self.state.swarm_entries.put(
-                swarm_key("g", name, manifest(version)), peer, SwarmEntry(True, kept=True)
+                swarm_key("g", name, manifest(version)), peer, SwarmEntry(True, is_in_replica=True)
             )
 
     def replicate(self, peers: list[str], name: str, versions: int) -> None:
@@ -92,7 +92,7 @@ def release(peer: str, names: list[str]) -> c.ChangeClaims:
     return c.ChangeClaims("g", peer, (), tuple(names), False, DAY_MS, "eve", 0)
 
 
-def announce(peer: str, facts: list[c.Fact]) -> c.AnnouncePeers:
+def announce(peer: str, facts: list[c.SwarmUpdate]) -> c.AnnouncePeers:
     return c.AnnouncePeers((c.Announcement(peer, "eve", ("a:1",), tuple(facts), False),), 0)
 
 
@@ -143,14 +143,14 @@ def test_an_announcement_scans_a_bounded_number_of_offline_peers(
     world.hold(world.add_peers("offline", 1_000, online=False), "f")
     world.hold(world.add_peers("online", 10), "f")
     (peer,) = world.add_peers("eve", 1)
-    assert world.cost(announce(peer, [c.Fact("g", "f", manifest(1), False)] * 100)) < 15_000
+    assert world.cost(announce(peer, [c.SwarmUpdate("g", "f", manifest(1), False)] * 100)) < 15_000
 
 
 def test_a_seeder_that_joins_a_large_offline_swarm_is_announced_without_a_full_scan(world: World) -> None:
     world.add_file("f")
     world.hold(world.add_peers("offline", 8_000, online=False), "f")
     (peer,) = world.add_peers("eve", 1)
-    assert world.cost(announce(peer, [c.Fact("g", "f", manifest(1), True)])) < 3_000
+    assert world.cost(announce(peer, [c.SwarmUpdate("g", "f", manifest(1), True)])) < 3_000
     assert [event.type for event in world.changes[-1].events] == ["swarm.changed"]
 
 
@@ -184,7 +184,7 @@ def test_replacing_and_removing_devices_does_not_visit_each_group_for_each_devic
     world.state.replicas.put("g", original, Replica("eve"))
     assert world.cost(c.PutPeer(peer_id("new"), "eve", 0)) < 5_000
     assert world.cost(c.RemovePeer(original, "eve", 0, session_expiry_ms=9, token_expiry_ms=9)) < 90_000
-    assert list(world.state.peers_of("eve")) == [peer_id("new")]
+    assert list(world.state.user_peers("eve")) == [peer_id("new")]
 
 
 def test_what_a_password_change_must_revoke_is_bounded(world: World, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -222,14 +222,14 @@ def test_long_listing_is_complete_or_fails(fs: Any, monkeypatch: pytest.MonkeyPa
     monkeypatch.setattr("trimaran.filesystem.ENTRIES_MAX", 4)
     assert fs.find("crew/tree/odd") == [f"crew/tree/odd/{name}" for name in sorted(ODD)]
 
-    reach = trimaran.rpc.files.Files._reach
+    reach = trimaran.rpc.files.Files._resolve_tree
 
     def removed(self: Any, shared: str, depth: int | None, offset: int, limit: int) -> Any:
         if not offset:
             return reach(self, shared, depth, offset, limit)
         raise trimaran.errors.NotFoundError("It was removed meanwhile.", code="not-found")
 
-    monkeypatch.setattr("trimaran.rpc.files.Files._reach", removed)
+    monkeypatch.setattr("trimaran.rpc.files.Files._resolve_tree", removed)
     with pytest.raises(TrimaranError, match="meanwhile"):
         fs.find("crew/tree/odd")
 

@@ -21,7 +21,7 @@ from testkit.network.ports import free_base_port
 from testkit.processes import wait_until
 from testkit.wheel import install_wheel
 from trimaran.home import lock_holder
-from trimaran.settings import options_of_home
+from trimaran.settings import load_home_options
 
 pytestmark = pytest.mark.slow
 
@@ -233,7 +233,7 @@ assert not client.share("model", "lab").is_group_new
         assert [file["name"] for file in lab.answer("ls")] == ["model"]
 
         two = Person(ben.folder / "home-of-ben")
-        foreign = ["--trackers", options_of_home(lab.home).trackers, "--ca", str(lab.home / "ca.pem")]
+        foreign = ["--trackers", load_home_options(lab.home).trackers, "--ca", str(lab.home / "ca.pem")]
         assert (
             "different cluster"
             in two.rejection("share", str(ben.folder / "model"), "-g", "crew", *foreign)[1]

@@ -27,7 +27,7 @@ class Nodes:
         self.digests: dict[str, int] = {}
         self.indexes: dict[str, int] = {}  # The applied and committed index of a node, by default 7.
 
-    def within(self, seconds: float) -> Nodes:
+    def with_timeout(self, seconds: float) -> Nodes:
         return self
 
     async def status(self, *, at: str | None = None) -> StatusResponse:

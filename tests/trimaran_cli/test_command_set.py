@@ -11,7 +11,7 @@ import pytest
 from cyclopts import App
 
 from trimaran.errors import Exit
-from trimaran_cli.cli.arguments import command_first, with_streams
+from trimaran_cli.cli.arguments import command_first, expand_stdio_dashes
 from trimaran_cli.cli.command_tree import build_app
 from trimaran_cli.cli.main import dispatch
 from trimaran_cli.cli.renamed import RENAMED
@@ -76,7 +76,9 @@ def test_the_help_shows_examples_that_the_parser_accepts(
         # An example may be part of a pipeline, or set environment variables.
         example = next(part for part in line.split(" | ") if "trimaran " in part).partition("trimaran ")[2]
         words = shlex.split(example.partition(" < ")[0].partition(" > ")[0], comments=True)
-        build_app().parse_args(with_streams(command_first(words)), exit_on_error=False, print_error=False)
+        build_app().parse_args(
+            expand_stdio_dashes(command_first(words)), exit_on_error=False, print_error=False
+        )
 
 
 @pytest.mark.parametrize(("former", "replacement"), RENAMED.items())

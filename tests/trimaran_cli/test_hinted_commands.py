@@ -19,7 +19,7 @@ from hypothesis import strategies as st
 from trimaran.hints import command_line, shell_line
 from trimaran_cli.cli.arguments import command_first
 from trimaran_cli.cli.command_tree import COMMANDS, build_app
-from trimaran_cli.menu.choices import FIRST, MORE, SIGNED_IN, SIGNED_OUT
+from trimaran_cli.menu.choices import FIRST_RUN_MENU, MORE_CHOICE, SIGNED_IN_MENU, SIGNED_OUT_MENU
 from trimaran_cli.menu.questions import Questions
 
 ROOT = Path(__file__).parents[2]
@@ -129,19 +129,25 @@ def test_the_menu_offers_every_core_step_as_a_valid_command() -> None:
     for question in (
         "text",
         "path",
-        "my_group",
-        "other_group",
+        "choose_own_group",
+        "choose_other_group",
         "group_to_share_with",
-        "file_of",
-        "member_of",
-        "download",
+        "choose_share",
+        "choose_member",
+        "choose_transfer",
     ):
         getattr(answers, question).return_value = "x"
-    answers.files_of.return_value = ["x"]
-    answers.role.return_value = "admin"
-    answers.request_of.return_value = Mock(user="x", role="member")
-    choices = [choice for section in (*FIRST, *SIGNED_IN, *SIGNED_OUT) for choice in section.choices]
-    lines = [shell_line("trimaran", *choice.arguments(answers)) for choice in choices if choice is not MORE]
+    answers.choose_shares.return_value = ["x"]
+    answers.choose_role.return_value = "admin"
+    answers.choose_join_request.return_value = Mock(user="x", role="member")
+    choices = [
+        choice
+        for section in (*FIRST_RUN_MENU, *SIGNED_IN_MENU, *SIGNED_OUT_MENU)
+        for choice in section.choices
+    ]
+    lines = [
+        shell_line("trimaran", *choice.arguments(answers)) for choice in choices if choice is not MORE_CHOICE
+    ]
     for line in lines:
         parsed(line)
     core = (

@@ -13,7 +13,7 @@ from peer.settings import peer_settings
 from testkit.cli_users import Person
 from trimaran import settings
 from trimaran.errors import Exit, TrimaranError
-from trimaran.home import home_of_group
+from trimaran.home import home_for_group
 from trimaran_cli.cli.arguments import command_first
 from trimaran_cli.cli.command_tree import build_app
 from trimaran_cli.common_options import CommonOptions
@@ -150,7 +150,7 @@ def test_a_group_of_another_cluster_cannot_claim_further_names(tmp_path: Path) -
     other.mkdir(parents=True)
     add_group_route(other, "fun\nwork")
     (other / "config.toml").touch()
-    assert home_of_group(tmp_path, "work") == tmp_path
+    assert home_for_group(tmp_path, "work") == tmp_path
 
 
 @pytest.mark.parametrize("written", ['trackers=["a:1"]', 'trackers = [\n  "a:1",  # old\n  "[::1]:2",\n]'])

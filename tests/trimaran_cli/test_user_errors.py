@@ -7,7 +7,7 @@ from pathlib import Path
 import orjson
 import pytest
 
-from peer.errors import sentence
+from peer.errors import as_sentence
 from trimaran.errors import Exit, TrimaranError
 from trimaran_cli.cli import main as front
 
@@ -28,7 +28,7 @@ from trimaran_cli.cli import main as front
     ],
 )
 def test_messages_are_sentences(text: str, expected: str) -> None:
-    assert sentence(text) == expected
+    assert as_sentence(text) == expected
 
 
 def test_unexpected_error_writes_a_crash_log_instead_of_a_traceback(

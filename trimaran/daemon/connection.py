@@ -5,7 +5,7 @@ the daemon has not accepted it, which means that it had no effect.
 
 A home is the directory with a device's keys, settings and state, and its daemon is the background process
 that serves it. An on-demand daemon was started by a call and may be replaced, whereas a foreground daemon
-belongs to a service manager or a terminal. Client and daemon must have the same build id (`build`). A client
+belongs to a service manager or a terminal. Client and daemon must have the same build id (`build_id`). A client
 cancels a call by shutting down its side of the socket.
 """
 
@@ -23,7 +23,7 @@ from typing import Any, Final, Self
 import msgspec
 
 from trimaran.daemon.lifecycle import start_daemon, wait_for_exit
-from trimaran.errors import Exit, TrimaranError, UnfinishedError, interrupted
+from trimaran.errors import Exit, TrimaranError, UnfinishedError, interrupted_error
 from trimaran.home import CONTROL_SOCKET, lock_holder
 from trimaran.ownership import is_trusted
 from trimaran.protocol import (
@@ -36,13 +36,13 @@ from trimaran.protocol import (
     Event,
     Failure,
     Result,
-    build,
-    daemon_stopped,
+    build_id,
+    daemon_stopped_error,
     encode_message,
     short_path,
 )
 from trimaran.rpc.method import RpcMethod
-from trimaran.settings import HomeOptions, options_of_home, uses_cluster_of_home
+from trimaran.settings import HomeOptions, load_home_options, uses_cluster_of_home
 
 ACCEPT_SECONDS_MAX: Final = 30.0  # How long a call waits for a daemon that is starting or exiting.
 EXIT_RESPONSE_SECONDS_MAX: Final = 10.0
@@ -68,14 +68,14 @@ class Connection:
         """The options for the next call. With `follows_home`, this reads `config.toml` and may raise."""
         if not self.follows_home:
             return self._options
-        return replace(options_of_home(self._options.home_folder), overrides=self._options.overrides)
+        return replace(load_home_options(self._options.home_folder), overrides=self._options.overrides)
 
-    def to(self, options: HomeOptions) -> Self:
+    def for_home(self, options: HomeOptions) -> Self:
         """Return a connection of the same kind to another home."""
         return type(self)(options)
 
     def close(self) -> None:
-        """Cancel this process's running calls, which raise `interrupted`, and reject later ones."""
+        """Cancel this process's running calls, which raise `interrupted_error`, and reject later ones."""
         self.is_closed = True
         for sock, pid in self._calls.copy().items():
             if pid == os.getpid():
@@ -99,8 +99,8 @@ class Connection:
         except TrimaranError as error:
             # If the code on disk changed after this process loaded it, the client is the outdated side, and
             # restarting the daemon would not help.
-            # `build()` is cached, and `build.__wrapped__()` reads the files again.
-            is_daemon_outdated = error.code == "other-version" and build() == build.__wrapped__()
+            # `build_id()` is cached, and `build_id.__wrapped__()` reads the files again.
+            is_daemon_outdated = error.code == "other-version" and build_id() == build_id.__wrapped__()
             if not is_daemon_outdated:
                 raise
             if not ask_to_exit(self._options.home_folder, if_idle=False):
@@ -120,17 +120,17 @@ class Connection:
                     try:
                         # Another thread's `close` may have run before the socket was in `_calls`.
                         if not self.is_closed:
-                            message = encode_message(Call(method.name, data, build(), options))
+                            message = encode_message(Call(method.name, data, build_id(), options))
                             return _exchange(sock, method, message, arguments, options.home_folder)
                     finally:
                         del self._calls[sock]
             except TrimaranError as error:
                 may_retry = error.code == "not-accepted" and time.monotonic() < deadline
-                # After `close`, every error is replaced: the loop ends, and `interrupted` is raised below.
+                # After `close`, every error is replaced: the loop ends, and `interrupted_error` is raised below.
                 if not may_retry and not self.is_closed:
                     raise
             time.sleep(RETRY_SECONDS)
-        raise interrupted()
+        raise interrupted_error()
 
     def _open(self, options: HomeOptions) -> socket.socket:
         """Connect to the daemon, starting it first if necessary."""
@@ -171,7 +171,7 @@ def _exchange(
         raise _not_accepted()
     # The connection closed without a result. A crashed daemon leaves its socket file behind. A stopped daemon removes
     # the file, but cannot deliver its error to a client that is not reading.
-    raise _daemon_died() if (home / CONTROL_SOCKET).exists() else daemon_stopped()
+    raise _daemon_died() if (home / CONTROL_SOCKET).exists() else daemon_stopped_error()
 
 
 def connect_to_daemon(home: Path) -> socket.socket | None:
@@ -205,7 +205,7 @@ def ask_to_exit(home: Path, *, if_idle: bool) -> bool:
         return True
     with sock, suppress(OSError):
         sock.settimeout(EXIT_RESPONSE_SECONDS_MAX)
-        sock.sendall(encode_message(Call(EXIT, {"if_idle": if_idle}, build())))
+        sock.sendall(encode_message(Call(EXIT, {"if_idle": if_idle}, build_id())))
         if _receive(sock) == Result(False):
             return False
     # `wait_for_exit` eventually kills the process, so call it only once nothing accepts calls in the home.

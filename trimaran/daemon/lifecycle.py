@@ -23,7 +23,7 @@ import msgspec
 
 from trimaran.child_processes import child_options, module_command
 from trimaran.errors import TrimaranError, usage_error
-from trimaran.home import BACKGROUND_LOG, KEEP_RUNNING, RESUME, is_kept_running, lock_holder
+from trimaran.home import BACKGROUND_LOG, KEEP_RUNNING, RESUME, is_started, lock_holder
 from trimaran.protocol import Failure, Result
 from trimaran.settings import HomeOptions
 
@@ -91,7 +91,7 @@ def _starting(home: Path) -> Iterator[BinaryIO]:
 
 def restart_daemon(options: HomeOptions) -> None:
     """Start the daemon if `start` asked for it and it has died. For commands that need only the home's tracker."""
-    if is_kept_running(options.home_folder):
+    if is_started(options.home_folder):
         start_daemon(options)
 
 

@@ -19,10 +19,10 @@ from typing import Any, get_args
 from trimaran.daemon.connection import Connection
 from trimaran.errors import NotFoundError, TrimaranError, usage_error
 from trimaran.hints import command_line, shell_line
-from trimaran.home import home_of_group, other_homes
+from trimaran.home import home_for_group, nested_homes
 from trimaran.rpc.groups import Groups
 from trimaran.rpc.method import Routing, RpcMethod
-from trimaran.settings import options_of_home
+from trimaran.settings import load_home_options
 
 
 class Clusters:
@@ -40,18 +40,20 @@ class Clusters:
         """Return the connections to the additional clusters. There are none if an option overrides the trackers."""
         homes = []
         if self._has_others and self.first.follows_home:
-            homes = other_homes(self.first.options.home_folder)
+            homes = nested_homes(self.first.options.home_folder)
         # The homes are listed on each call, because `join` adds them. Their connections are kept for `close`.
-        others = [self._others.setdefault(home, self.first.to(options_of_home(home))) for home in homes]
+        others = [
+            self._others.setdefault(home, self.first.for_home(load_home_options(home))) for home in homes
+        ]
         if self.first.is_closed:  # Connections that were created after `close` must be closed too.
             self.close()
         return others
 
-    def of_group(self, group: str | None) -> Connection:
+    def for_group(self, group: str | None) -> Connection:
         """Return the connection to the group's cluster, which defaults to the primary cluster."""
         if group is None:
             return self.first
-        home = home_of_group(self.first.options.home_folder, unicodedata.normalize("NFC", group))
+        home = home_for_group(self.first.options.home_folder, unicodedata.normalize("NFC", group))
         return next((other for other in self.others() if other.options.home_folder == home), self.first)
 
     def close(self) -> None:
@@ -78,7 +80,7 @@ class Clusters:
         if not isinstance(target, str):  # The call names no group.
             return self.first.call(method, arguments)
         group = target.partition("/")[0]
-        connection = self.of_group(group)
+        connection = self.for_group(group)
         if connection is not self.first and method.routing is Routing.UNAMBIGUOUS_GROUP:
             self._reject_if_ambiguous(group, connection)
         return connection.call(method, arguments)
@@ -100,7 +102,7 @@ class Clusters:
                 f"You are in several groups: {', '.join(names)}.", "Specify the group.", code="group-needed"
             )
         ((name, connection),) = found
-        if self.of_group(name) is not connection:
+        if self.for_group(name) is not connection:
             raise usage_error(
                 f"The name of your only group, {name}, refers to a different cluster. Nothing was done.",
                 f"Add: {shell_line('--home', connection.options.home_folder)}",

@@ -138,7 +138,7 @@ class Status(Struct, frozen=True, kw_only=True):
     key_warnings: list[str] = []  # Describes access keys that have expired or expire soon.
     tracker_reached_at: str | None = None  # When another member last reached this home's tracker.
     own_tracker: str = ""  # Describes whether members can reach this home's tracker.
-    followed: list[SyncFolder] = []  # The synced folders, with their failed hooks and skipped shares.
+    synced_folders: list[SyncFolder] = []  # The synced folders, with their failed hooks and skipped shares.
 
 
 class StartResult(Struct, frozen=True, kw_only=True):

@@ -17,9 +17,9 @@ from .files import (
     BannedPeer,
 )
 
-# The changes that support a dry run. "member" and "reader" are role changes, "kick" removes a member,
+# The changes that support a dry run. "member" and "reader" are role changes, "remove-member" removes a member,
 # and "remove-replica" removes a replica.
-DryRunAction = Literal["kick", "member", "reader", "leave", "delete", "remove-replica"]
+DryRunAction = Literal["remove-member", "member", "reader", "leave", "delete", "remove-replica"]
 
 
 class Group(Struct, frozen=True, kw_only=True):
@@ -82,7 +82,7 @@ class LogEntry(Struct, frozen=True, kw_only=True):
     revision: int
     at: str
     actor: str
-    action: str  # A code, such as "kick" or "create_key".
+    action: str  # A code, such as "remove-member" or "create_key".
     parameters: dict[str, str | int | bool]
 
 
@@ -136,7 +136,7 @@ class Impact(Struct, frozen=True, kw_only=True):
     For another member, `last_copies` may be incomplete, because the trackers count copies per device.
     """
 
-    links: int = 0  # The number of group invites.
+    invites: int = 0  # The number of group invites.
     keys: list[AccessKey] = []
     replicas: list[str] = []  # Each is USER/DEVICE.
     last_copies: list[str] = []  # Human-readable warnings about files that would lose their last copy.

@@ -86,7 +86,7 @@ class DeviceSyncStatus(Device, frozen=True, kw_only=True):
         return self.device if self.user.startswith("key:") else f"{self.user}/{self.device}"
 
     @property
-    def words(self) -> str:
+    def description(self) -> str:
         """The status and its reason, in human-readable form."""
         sync_status = "excludes it" if self.sync_status == "unwanted" else self.sync_status
         return f"{sync_status}: {self.why}" if self.why else sync_status
@@ -124,7 +124,7 @@ class Rollout(Struct, frozen=True, kw_only=True):
         return f"{check}On each device that should have it: {command_line('sync add', self.group)}"
 
     @property
-    def sentence(self) -> str:
+    def summary(self) -> str:
         """A one-line summary, such as "prod/model@3: 8 of 10 done, 2 fetching."."""
         counts = {"fetching": self.fetching, "failed": self.failed, "off": self.off}
         total = self.done + sum(counts.values())

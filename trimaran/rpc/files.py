@@ -17,7 +17,7 @@ from trimaran import reports as r
 from trimaran.errors import UnfinishedError, usage_error
 from trimaran.hints import command_line
 from trimaran.rpc.method import AnyPath, Routing, RpcNamespace, rpc
-from trimaran.values import Source, source_of
+from trimaran.values import Source, classify_source
 
 WEEK_SECONDS = 7 * 86_400
 
@@ -64,7 +64,7 @@ class Files(RpcNamespace):
         if isinstance(shared, r.Entry):
             return shared if shared.kind == "file" else self._follow(shared)
         shared = str(shared)
-        if source_of(shared) is Source.SEND_LINK:
+        if classify_source(shared) is Source.SEND_LINK:
             raise usage_error(
                 "A send link cannot be opened for random access.",
                 f"Download it with `get`, or stream it: {command_line('cat', 'LINK')}",
@@ -80,7 +80,7 @@ class Files(RpcNamespace):
         """Resolve an entry to a file."""
 
     @rpc()
-    def _reach(self, shared: str, depth: int | None, offset: int, limit: int) -> r.ResolvedTree:
+    def _resolve_tree(self, shared: str, depth: int | None, offset: int, limit: int) -> r.ResolvedTree:
         """Resolve a path, and return one page of the entries up to `depth` levels below it, following links.
 
         For fsspec.

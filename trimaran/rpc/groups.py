@@ -45,10 +45,10 @@ class Groups(RpcNamespace):
         """
 
     @rpc(web_ui=True)
-    def impact(self, group: str, act: r.DryRunAction, whom: str = "") -> r.Impact:
+    def impact(self, group: str, action: r.DryRunAction, target: str = "") -> r.Impact:
         """Do a dry run: report what a change would revoke, and which files would lose their last copy.
 
-        `whom` is a member or, for "remove-replica", a replica. The default is you, or this device.
+        `target` is a member or, for "remove-replica", a replica. The default is you, or this device.
         """
 
     @rpc()

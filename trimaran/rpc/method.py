@@ -26,7 +26,7 @@ from typing import Any, Final, Protocol, TypeAlias, TypeVar, cast, get_args, get
 
 import msgspec
 
-from trimaran.errors import not_utf8, usage_error
+from trimaran.errors import not_utf8_error, usage_error
 
 AnyPath: TypeAlias = str | os.PathLike[str]
 Method = TypeVar("Method", bound=Callable[..., Any])
@@ -77,7 +77,7 @@ class RpcMethod:
                     data[name] = str(Path(value).expanduser().absolute())
             msgspec.msgpack.encode(data)  # A trial run, so that a bad argument becomes a usage error here.
         except UnicodeEncodeError as error:
-            raise not_utf8(error) from None
+            raise not_utf8_error(error) from None
         except (TypeError, OverflowError, OSError, RuntimeError) as error:
             raise usage_error(f"An argument of {self.name} cannot be used: {error}.") from None
         return data
@@ -105,7 +105,7 @@ class RpcNamespace:
 RPC_METHODS: Final[dict[str, RpcMethod]] = {}  # All declared methods, by name.
 
 
-def name_of(method: Callable[..., Any]) -> str:
+def rpc_name(method: Callable[..., Any]) -> str:
     """Return a method's RPC name: its qualified name in snake case, without the underscore of a private method."""
     return re.sub(r"(?<=.)(?=[A-Z])", "_", method.__qualname__).lower().replace("._", ".")
 
@@ -114,7 +114,7 @@ def rpc(*, web_ui: bool = False, routing: Routing = Routing.GROUP) -> Callable[[
     """Declare a method of an `RpcNamespace` as an RPC method. With `web_ui`, the web UI may call it."""
 
     def declare(method: Method) -> Method:
-        declared = RpcMethod(name_of(method), method, web_ui, routing)
+        declared = RpcMethod(rpc_name(method), method, web_ui, routing)
         RPC_METHODS[declared.name] = declared
 
         @functools.wraps(method)

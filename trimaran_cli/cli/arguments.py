@@ -12,7 +12,7 @@ from itertools import pairwise
 from pathlib import Path
 
 from trimaran.home import home_folder
-from trimaran.settings import variable_of
+from trimaran.settings import environment_variable
 
 _WITH_SUBCOMMANDS = frozenset(
     {
@@ -79,11 +79,11 @@ def menu_environment(arguments: Sequence[str]) -> dict[str, str] | None:
             value = "true"
         if not value or option not in (*_OPTIONS_WITH_VALUE, "--insecure"):
             return None
-        variables[variable_of(option.removeprefix("--"))] = value
+        variables[environment_variable(option.removeprefix("--"))] = value
     return variables
 
 
-def with_streams(words: Sequence[str]) -> list[str]:
+def expand_stdio_dashes(words: Sequence[str]) -> list[str]:
     """Replace `-` with /dev/stdin or /dev/stdout, because the parser would read it as an option."""
     # `words[0]` is the command, because `command_first` has run. The options listed for `share` and `send`
     # take text, so a `-` after one of them is its value.
@@ -98,7 +98,7 @@ def with_streams(words: Sequence[str]) -> list[str]:
     return changed
 
 
-def home_of(arguments: Sequence[str]) -> Path:
+def selected_home(arguments: Sequence[str]) -> Path:
     """Return the home that a command line selects, even if the line is invalid. Crash logs are written there."""
     home = os.environ.get("TRIMARAN_HOME", "")
     for index, word in enumerate(arguments):

@@ -22,10 +22,10 @@ from typing import NoReturn
 from cyclopts import CycloptsError
 
 from trimaran.daemon.lifecycle import restart_daemon
-from trimaran.errors import Exit, TrimaranError, interrupted, usage_error
+from trimaran.errors import Exit, TrimaranError, interrupted_error, usage_error
 from trimaran.hints import command_line, shell_line
-from trimaran.home import NO_HOME, has_tracker, is_kept_running
-from trimaran.ownership import reject_planted
+from trimaran.home import NO_HOME, has_tracker, is_started
+from trimaran.ownership import reject_foreign_owner
 from trimaran.settings import KEY_VARIABLES, HomeOptions, key_in_environment
 from trimaran.spool import INPUT_DISCARDED
 from trimaran_cli.client import CommandClient, release_daemons
@@ -33,7 +33,7 @@ from trimaran_cli.common_options import DEFAULTS
 from trimaran_cli.output import Output
 from trimaran_cli.signals import treat_signals_as_ctrl_c
 
-from .arguments import command_first, home_of, menu_environment, with_streams
+from .arguments import command_first, expand_stdio_dashes, menu_environment, selected_home
 from .command_tree import build_app, overview
 from .usage_errors import parser_error
 
@@ -100,7 +100,7 @@ def _run(arguments: list[str]) -> int:
         print(overview(), flush=True)
         return 2  # A missing command is a usage error.
     # From here on, `words[0]` is the command if there is one, and `-` has become /dev/stdin or /dev/stdout.
-    words = with_streams(command_first(arguments))
+    words = expand_stdio_dashes(command_first(arguments))
     if words[0] == "help":
         words = [*words[1:], "--help"]
     app = build_app(words[0])
@@ -111,7 +111,9 @@ def _run(arguments: list[str]) -> int:
         # `resolved` completes the flags from the environment and the settings files.
         common = bound.arguments["common"] = bound.arguments.get("common", DEFAULTS).resolved()
     for folder in filter(None, map(bound.arguments.get, _FOLDERS_WITH_KEYS)):
-        reject_planted(Path(folder))  # This raises if another user has created it in a place such as /tmp.
+        reject_foreign_owner(
+            Path(folder)
+        )  # This raises if another user has created it in a place such as /tmp.
     if (
         common is not None
         and common.home_folder == NO_HOME
@@ -134,7 +136,7 @@ def _run(arguments: list[str]) -> int:
     if inspect.iscoroutine(result):
         from .async_commands import run_async  # noqa: PLC0415
 
-        result = run_async(result, common.home_folder if common is not None else home_of(words))
+        result = run_async(result, common.home_folder if common is not None else selected_home(words))
     return int(result) if isinstance(result, int) else 0
 
 
@@ -148,7 +150,7 @@ def _use_key(options: HomeOptions, key: str) -> None:
 
 def _report(error: BaseException, arguments: Sequence[str]) -> int:
     """Print an error and return its exit code."""
-    home = home_of(arguments)
+    home = selected_home(arguments)
     match error:
         case SystemExit():
             return error.code if isinstance(error.code, int) else 0
@@ -158,7 +160,7 @@ def _report(error: BaseException, arguments: Sequence[str]) -> int:
         case TrimaranError():
             shown = error
         case KeyboardInterrupt():
-            shown = interrupted()
+            shown = interrupted_error()
             # `share` and `send` attach notes to the exception if their input came from a pipe, which cannot
             # be read again. The notes say what became of the input, and replace the hint to repeat the
             # command.
@@ -171,7 +173,7 @@ def _report(error: BaseException, arguments: Sequence[str]) -> int:
             from peer.rpc.errors import user_error  # noqa: PLC0415
 
             shown = user_error(error, home)
-    if shown.exit_code is Exit.CLUSTER_UNAVAILABLE and has_tracker(home) and not is_kept_running(home):
+    if shown.exit_code is Exit.CLUSTER_UNAVAILABLE and has_tracker(home) and not is_started(home):
         shown.hint = f"{shown.hint} The tracker of this home runs only after: {command_line('start')}".strip()
     # The parser may have failed before it knew the options.
     out = Output(
@@ -180,8 +182,8 @@ def _report(error: BaseException, arguments: Sequence[str]) -> int:
     )
     try:
         out.error(shown)
-        # The commands in a hint lack `--home`. `home_of([])` is the home that they would use.
-        if shown.hint and not out.json and not isinstance(error, CycloptsError) and home != home_of([]):
+        # The commands in a hint lack `--home`. `selected_home([])` is the home that they would use.
+        if shown.hint and not out.json and not isinstance(error, CycloptsError) and home != selected_home([]):
             out.note(f"  For this home, add to each command: {shell_line('--home', home)}")
     except BrokenPipeError:
         _discard(2)

@@ -10,7 +10,7 @@ from typing import Annotated
 
 from cyclopts import Parameter
 
-from trimaran.settings import SETTINGS, variable_of
+from trimaran.settings import SETTINGS, environment_variable
 from trimaran_cli.client import CommandClient
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.output import Output
@@ -35,7 +35,7 @@ def config(
         trimaran config
         trimaran config limit_upload 2M
     """
-    out, key = Output.of(common), key and key.replace("-", "_")
+    out, key = Output.from_options(common), key and key.replace("-", "_")
     with CommandClient(common) as client:
         entries = client.config(key, value)
     if key is not None and value is None:
@@ -44,4 +44,4 @@ def config(
     rows = [(entry.key, entry.value or "-", entry.source, SETTINGS[entry.key].help) for entry in entries]
     out.result_table(entries, ("SETTING", "VALUE", "SOURCE", "DESCRIPTION"), rows, empty="")
     if key in common.overrides and common.overrides[key].source == "environment":
-        out.note(f"{variable_of(key)} is set, and overrides this value when the daemon starts.")
+        out.note(f"{environment_variable(key)} is set, and overrides this value when the daemon starts.")

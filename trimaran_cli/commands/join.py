@@ -22,7 +22,7 @@ from trimaran.hints import command_line
 from trimaran.reports import JoinResult
 from trimaran_cli.client import CommandClient
 from trimaran_cli.commands.common.arguments import check_name
-from trimaran_cli.commands.common.prompts import ask_text, confirm, with_name
+from trimaran_cli.commands.common.prompts import ask_text, confirm, prompt_for_name_if_needed
 from trimaran_cli.commands.files.replica import offer_replica
 from trimaran_cli.commands.start import suggest_autostart
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
@@ -59,7 +59,7 @@ def join(
 
         trimaran join --name ben
     """
-    out = Output.of(common)
+    out = Output.from_options(common)
     text = link or os.environ.get("TRIMARAN_LINK") or ask_text("Paste the invite: ")
     with CommandClient(common) as client:
 
@@ -84,8 +84,8 @@ def join(
                 )
             return use_link(name, takes_group_name=True)  # `confirm` has raised if the user declined.
 
-        # `with_name` prompts for a user name and calls again, if an account needs one or the name is taken.
-        report = with_name(name, use_link)
+        # `prompt_for_name_if_needed` prompts for a user name and calls again, if an account needs one or the name is taken.
+        report = prompt_for_name_if_needed(name, use_link)
     tracker = report.tracker
     if report.group is None and tracker is None:
         out.result(

@@ -30,7 +30,7 @@ from trimaran_cli.commands.common.arguments import (
     UploadLimit,
     check_name,
 )
-from trimaran_cli.commands.common.prompts import with_name
+from trimaran_cli.commands.common.prompts import prompt_for_name_if_needed
 from trimaran_cli.common_options import DEFAULTS, CommonOptions, login_name
 from trimaran_cli.output import Output
 
@@ -68,7 +68,7 @@ def start(
         trimaran start
         trimaran start --foreground --listen 0.0.0.0:7300
     """
-    out = Output.of(common)
+    out = Output.from_options(common)
     options = common.with_flags(
         listen=listen,
         advertise=advertise,
@@ -87,8 +87,12 @@ def start(
             start_as = partial(
                 client.start, tracker_port=base_port or None, at_login=at_login, on_note=out.note
             )
-            # `with_name` prompts for a user name if one is needed. A service has nobody to answer.
-            report = start_as(name=name) if foreground else with_name(name, lambda name: start_as(name=name))
+            # `prompt_for_name_if_needed` prompts for a user name if one is needed. A service has nobody to answer.
+            report = (
+                start_as(name=name)
+                if foreground
+                else prompt_for_name_if_needed(name, lambda name: start_as(name=name))
+            )
         if foreground:
             out.result(
                 report, f"The daemon of {report.user} listens on {report.listen} (process {report.pid})."
@@ -164,4 +168,4 @@ def stop(*, common: CommonOptions = DEFAULTS) -> None:
         message = f"Stopped {stopped}. To start again: {command_line('start')}"
     else:
         message = "The daemon is not running."
-    Output.of(common).result({"stopped": was_running}, message)
+    Output.from_options(common).result({"stopped": was_running}, message)

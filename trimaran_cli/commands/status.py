@@ -44,7 +44,7 @@ def status(*, common: CommonOptions = DEFAULTS) -> int:
 
         trimaran status
     """
-    out = Output.of(common)
+    out = Output.from_options(common)
 
     def read(client: Client) -> Status:
         status = client.status()

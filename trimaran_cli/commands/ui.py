@@ -18,7 +18,7 @@ from typing import Annotated
 from cyclopts import Parameter
 
 from trimaran.daemon.autostart import enable_autostart, install_launcher
-from trimaran.settings import options_of_home
+from trimaran.settings import load_home_options
 from trimaran_cli.client import CommandClient
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.output import Output
@@ -38,7 +38,7 @@ def ui(
 
         trimaran ui
     """
-    out = Output.of(common)
+    out = Output.from_options(common)
 
     def show(address: str) -> None:
         out.result({"address": address}, f"Web UI: {address}")
@@ -61,7 +61,7 @@ def _has_screen() -> bool:
 
 def _begin(out: Output, home: Path, name: str, link: str, at_login: bool) -> str:
     """Create the account, start the daemon and install the launcher. Return the URL of its web UI."""
-    with CommandClient(options_of_home(home)) as client:
+    with CommandClient(load_home_options(home)) as client:
         if link:
             client.join(link, name=name or None)
         else:

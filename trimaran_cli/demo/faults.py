@@ -61,7 +61,7 @@ class FaultInjector:
     def _tell(self, line: str, *, style: str = "", swarm: SwarmSnapshot | None = None) -> None:
         """Print a line, and optionally a still of the swarm, above the live view."""
         with self._display.hidden():
-            self._narrator.tell(line, style=style)
+            self._narrator.say(line, style=style)
             if swarm is not None:
                 self._narrator.show(swarm)
 

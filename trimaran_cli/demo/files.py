@@ -27,7 +27,7 @@ def make_random_file(path: Path, size_bytes: int) -> None:
             file.write(os.urandom(1 << 20))
 
 
-def sha256_of(path: Path) -> str:
+def sha256_digest(path: Path) -> str:
     """Return the SHA-256 of a file or, for a folder, a digest of its sorted relative paths and file hashes."""
     if not path.is_dir():
         with path.open("rb") as file:
@@ -36,5 +36,5 @@ def sha256_of(path: Path) -> str:
     for entry in sorted(path.rglob("*")):
         digest.update(entry.relative_to(path).as_posix().encode("utf-8", "surrogateescape") + b"\0")
         if entry.is_file():
-            digest.update(sha256_of(entry).encode())
+            digest.update(sha256_digest(entry).encode())
     return digest.hexdigest()

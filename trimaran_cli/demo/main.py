@@ -19,13 +19,13 @@ from .scenario import Scenario
 async def run_demo(*, file: str, keep: bool, kill: bool, picture: str, common: CommonOptions) -> int:
     """Run the demo and stop everything that it started. Returns the exit code."""
     folder = Path(tempfile.mkdtemp(prefix="trimaran-demo-"))
-    out = Output.of(common)
+    out = Output.from_options(common)
     narrator = Narrator(out, record=bool(picture))
     network = Network(folder)
     try:
         story = Scenario(network, narrator, out, kill)
         document = await story.run(Path(file).expanduser().absolute() if file else None)
-        narrator.tell("Stopping all trackers and peers.")
+        narrator.say("Stopping all trackers and peers.")
     finally:
         await network.stop()
         if keep:

@@ -30,7 +30,7 @@ class Narrator:
             width=110 if record or not stream.isatty() else None,
         )
 
-    def tell(self, *lines: str, style: str = "") -> None:
+    def say(self, *lines: str, style: str = "") -> None:
         """Print a paragraph. `style` is the colour of its first line."""
         time_stamp = f"{time.monotonic() - self._started_at:5.1f} s  "
         first, *others = map(printable, lines)

@@ -47,7 +47,7 @@ async def remove_member_during_download(network: Network, narrator: Narrator, gr
     beginning.cancel()
     await network.call("ana", lambda ana: ana.members.remove(group, "cho"))
     removed_at = time.monotonic()
-    narrator.tell("ana removes cho from the group while cho downloads another file from ana.")
+    narrator.say("ana removes cho from the group while cho downloads another file from ana.")
     try:
         async with asyncio.timeout(ERROR_SECONDS_MAX):
             await download
@@ -63,7 +63,7 @@ async def remove_member_during_download(network: Network, narrator: Narrator, gr
             code="not-rejected",
             hint="Run the demo again with --keep, and report its folder.",
         )
-    narrator.tell(
+    narrator.say(
         f"cho's last byte arrived {seconds:.1f} s later, at {received_bytes / FILE_BYTES:.0%} of the file. "
         "The error that cho gets:",
         message,

@@ -22,7 +22,7 @@ from trimaran_cli.output import Output
 from trimaran_cli.progress import ProgressDisplay
 
 from .faults import FaultInjector
-from .files import make_library_archive, sha256_of
+from .files import make_library_archive, sha256_digest
 from .lost_device import destroy_sharing_device
 from .narrator import Narrator
 from .network import Network
@@ -82,7 +82,7 @@ class Scenario:
     async def _start_trackers(self) -> None:
         await self.network.start_trackers()
         status = await self.network.status()
-        self.narrator.tell(
+        self.narrator.say(
             f"Three trackers run on this device. Their leader is {status.leader}, in term {status.term}.",
             *(f"{node['id']}  {node['http']}  process {node['pid']}" for node in self.network.nodes),
         )
@@ -90,21 +90,21 @@ class Scenario:
     async def _start_peers(self) -> None:
         await asyncio.gather(*(self.network.start_peer(user) for user in USERS))
         peers = [(user, self.network.peers[user]) for user in USERS]
-        self.narrator.tell(
+        self.narrator.say(
             "Four users run a peer each.",
             *(f"{user}  {peer.listen}  process {peer.pid}" for user, peer in peers),
         )
 
     async def _create_group(self) -> None:
         await self.network.create_group(GROUP, "ana", USERS[1:])
-        self.narrator.tell(f"ana created the group {GROUP}, and accepted ben, cho and dan as members.")
+        self.narrator.say(f"ana created the group {GROUP}, and accepted ben, cho and dan as members.")
 
     async def _share(self, file: Path) -> int:
         """Share the file from two peers. Returns its size."""
         with ProgressDisplay(self.out) as display:
             size_bytes = await self.network.share("ana", GROUP, file, display.update)
             await self.network.share("ben", GROUP, file, display.update)
-        self.narrator.tell(f"ana and ben share {file.name}, {format_size(size_bytes)}.")
+        self.narrator.say(f"ana and ben share {file.name}, {format_size(size_bytes)}.")
         return size_bytes
 
     @asynccontextmanager
@@ -127,7 +127,7 @@ class Scenario:
         try:
             await has_part.wait()
             await limit(max(RATE_MIN, size_bytes // 100))
-            self.narrator.tell("dan has downloaded a part of it, and now has a slow connection.")
+            self.narrator.say("dan has downloaded a part of it, and now has a slow connection.")
             yield
             await limit(0)
             await download
@@ -137,7 +137,7 @@ class Scenario:
     async def _download(self, name: str, size_bytes: int) -> tuple[DownloadResult, dict[str, Any]]:
         """Download the file as cho. Return the result, and a record of the killed processes."""
         bytes_per_second = max(RATE_MIN, int(size_bytes / DOWNLOAD_SECONDS))
-        self.narrator.tell(f"cho downloads it at {format_rate(bytes_per_second)}, slowly enough to watch.")
+        self.narrator.say(f"cho downloads it at {format_rate(bytes_per_second)}, slowly enough to watch.")
         with ProgressDisplay(self.out) as display:
             kills = FaultInjector(self.network, self.narrator, display)
 
@@ -154,7 +154,7 @@ class Scenario:
                     await kills.finish()
             finally:
                 kills.cancel()
-        self.narrator.tell(
+        self.narrator.say(
             f"Complete: {format_size(report.received_bytes)} in {report.seconds:.1f} s, every piece verified. Sources:",
             *(
                 f"{source.user or source.peer_id[:12]}  {format_size(source.bytes)}  "
@@ -166,9 +166,9 @@ class Scenario:
 
     async def _compare(self, source: Path, copy: Path) -> tuple[str, str]:
         """Print and return the SHA-256 of the original and of the copy."""
-        of_source = await asyncio.to_thread(sha256_of, source)
-        of_copy = await asyncio.to_thread(sha256_of, copy)
-        self.narrator.tell(
+        of_source = await asyncio.to_thread(sha256_digest, source)
+        of_copy = await asyncio.to_thread(sha256_digest, copy)
+        self.narrator.say(
             f"sha256 of ana's file  {of_source}",
             f"sha256 of cho's copy  {of_copy}",
             style="green" if of_source == of_copy else "red",

@@ -1,7 +1,7 @@
 """The menu's entries. Each prompts for its arguments, and returns the argv of a `trimaran` command.
 
 `Questions` prompts, and raises `GoBackError` to return to the menu. A logged-in user sees the short menu
-`FIRST`, and the full menu `SIGNED_IN` on request. Everyone else sees `SIGNED_OUT`.
+`FIRST_RUN_MENU`, and the full menu `SIGNED_IN_MENU` on request. Everyone else sees `SIGNED_OUT_MENU`.
 """
 
 from __future__ import annotations
@@ -26,8 +26,8 @@ class Section:
 
 
 def _get(ask: Questions) -> list[str]:
-    group = ask.my_group()
-    names = [f"{group}/{name}" for name in ask.files_of(group)]
+    group = ask.choose_own_group()
+    names = [f"{group}/{name}" for name in ask.choose_shares(group)]
     return ["get", *names, "-o", ask.text("Download into which folder", ".")]
 
 
@@ -40,66 +40,68 @@ def _share(ask: Questions) -> list[str]:
 
 
 def _shared_name(ask: Questions) -> str:
-    group = ask.my_group()
-    return f"{group}/{ask.file_of(group)}"
+    group = ask.choose_own_group()
+    return f"{group}/{ask.choose_share(group)}"
 
 
 def _limits(ask: Questions) -> list[str]:
-    key = "limit_upload" if ask.yes("Limit uploads (no: limit downloads)") else "limit_download"
+    key = "limit_upload" if ask.confirm("Limit uploads (no: limit downloads)") else "limit_download"
     return ["config", key, ask.text("At most, per second (like 2M; 0 is unlimited)")]
 
 
 def _accept_request(ask: Questions) -> list[str]:
-    group = ask.my_group()
-    request = ask.request_of(group)
+    group = ask.choose_own_group()
+    request = ask.choose_join_request(group)
     return ["member", "accept", group, request.user, "--role", request.role]
 
 
 def _reject_request(ask: Questions) -> list[str]:
-    group = ask.my_group()
-    return ["member", "remove", group, ask.request_of(group).user]
+    group = ask.choose_own_group()
+    return ["member", "remove", group, ask.choose_join_request(group).user]
 
 
 def _remove_member(ask: Questions) -> list[str]:
-    group = ask.my_group()
-    return ["member", "remove", group, ask.member_of(group)]
+    group = ask.choose_own_group()
+    return ["member", "remove", group, ask.choose_member(group)]
 
 
 def _change_role(ask: Questions) -> list[str]:
-    group = ask.my_group()
-    return ["member", "role", group, ask.member_of(group), ask.role()]
+    group = ask.choose_own_group()
+    return ["member", "role", group, ask.choose_member(group), ask.choose_role()]
 
 
-MORE = Choice("More choices", lambda _: [])  # The menu loop recognizes this entry, and shows `SIGNED_IN`.
+MORE_CHOICE = Choice(
+    "More choices", lambda _: []
+)  # The menu loop recognizes this entry, and shows `SIGNED_IN_MENU`.
 
-FIRST: tuple[Section, ...] = (
+FIRST_RUN_MENU: tuple[Section, ...] = (
     Section(
         "Files and people",
         (
             Choice("Open the web UI", lambda _: ["ui"]),
             Choice("Share a file or a folder", _share),
             Choice("Download files", _get),
-            Choice("Invite a person to a group", lambda ask: ["invite", "create", ask.my_group()]),
+            Choice("Invite a person to a group", lambda ask: ["invite", "create", ask.choose_own_group()]),
             Choice("Join a group with an invite", lambda _: ["join"]),
-            MORE,
+            MORE_CHOICE,
         ),
     ),
 )
 
-SIGNED_IN: tuple[Section, ...] = (
+SIGNED_IN_MENU: tuple[Section, ...] = (
     Section(
         "Files",
         (
-            Choice("List a group's files", lambda ask: ["ls", ask.my_group()]),
+            Choice("List a group's files", lambda ask: ["ls", ask.choose_own_group()]),
             Choice("Download files", _get),
             Choice("Share a file or a folder", _share),
             Choice("Show transfers", lambda _: ["transfer", "list"]),
             Choice("Show which peers have a file", lambda ask: ["ls", "--peers", _shared_name(ask)]),
-            Choice("Pause a download", lambda ask: ["transfer", "pause", ask.download()]),
-            Choice("Resume a download", lambda ask: ["transfer", "resume", ask.download()]),
-            Choice("Cancel a download", lambda ask: ["transfer", "cancel", ask.download()]),
-            Choice("Verify a file", lambda ask: ["verify", ask.download()]),
-            Choice("Stop sharing a file", lambda ask: ["unshare", ask.download()]),
+            Choice("Pause a download", lambda ask: ["transfer", "pause", ask.choose_transfer()]),
+            Choice("Resume a download", lambda ask: ["transfer", "resume", ask.choose_transfer()]),
+            Choice("Cancel a download", lambda ask: ["transfer", "cancel", ask.choose_transfer()]),
+            Choice("Verify a file", lambda ask: ["verify", ask.choose_transfer()]),
+            Choice("Stop sharing a file", lambda ask: ["unshare", ask.choose_transfer()]),
             Choice("Remove a file from its group", lambda ask: ["rm", _shared_name(ask)]),
         ),
     ),
@@ -108,22 +110,22 @@ SIGNED_IN: tuple[Section, ...] = (
         (
             Choice("List all groups", lambda _: ["group", "list"]),
             Choice("Create a group", lambda ask: ["group", "create", ask.text("The new group's name")]),
-            Choice("Ask to join a group", lambda ask: ["group", "join", ask.other_group()]),
-            Choice("Withdraw my request", lambda ask: ["group", "leave", ask.other_group()]),
-            Choice("List a group's members", lambda ask: ["member", "list", ask.my_group()]),
-            Choice("Leave a group", lambda ask: ["group", "leave", ask.my_group()]),
+            Choice("Ask to join a group", lambda ask: ["group", "join", ask.choose_other_group()]),
+            Choice("Withdraw my request", lambda ask: ["group", "leave", ask.choose_other_group()]),
+            Choice("List a group's members", lambda ask: ["member", "list", ask.choose_own_group()]),
+            Choice("Leave a group", lambda ask: ["group", "leave", ask.choose_own_group()]),
         ),
     ),
     Section(
         "Managing a group",
         (
-            Choice("List requests to join", lambda ask: ["member", "list", ask.my_group()]),
+            Choice("List requests to join", lambda ask: ["member", "list", ask.choose_own_group()]),
             Choice("Accept a request", _accept_request),
             Choice("Reject a request", _reject_request),
             Choice("Remove a member", _remove_member),
             Choice("Change a member's role", _change_role),
-            Choice("Read the group's log", lambda ask: ["group", "log", ask.my_group()]),
-            Choice("Delete a group", lambda ask: ["group", "delete", ask.my_group()]),
+            Choice("Read the group's log", lambda ask: ["group", "log", ask.choose_own_group()]),
+            Choice("Delete a group", lambda ask: ["group", "delete", ask.choose_own_group()]),
         ),
     ),
     Section(
@@ -139,7 +141,7 @@ SIGNED_IN: tuple[Section, ...] = (
     ),
 )
 
-SIGNED_OUT: tuple[Section, ...] = (
+SIGNED_OUT_MENU: tuple[Section, ...] = (
     Section(
         "Getting started",
         (

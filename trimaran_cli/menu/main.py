@@ -24,7 +24,7 @@ from trimaran.hints import shell_line
 from trimaran_cli.output import recorded_errors
 from trimaran_cli.signals import signal_handlers
 
-from .choices import FIRST, MORE, SIGNED_IN, SIGNED_OUT, Section
+from .choices import FIRST_RUN_MENU, MORE_CHOICE, SIGNED_IN_MENU, SIGNED_OUT_MENU, Section
 from .questions import GoBackError, Questions, ask_choice
 from .session import MenuSession
 
@@ -63,15 +63,15 @@ def _loop(console: Console, background: MenuSession, dispatch: Dispatch) -> None
             if user:
                 background.start_peer()  # This keeps the daemon running, and does nothing if repeated.
             if not user:
-                sections = SIGNED_OUT
+                sections = SIGNED_OUT_MENU
             elif wants_more:
-                sections = SIGNED_IN
+                sections = SIGNED_IN_MENU
             else:
-                sections = FIRST
+                sections = FIRST_RUN_MENU
             if shown is None:
                 _print_menu(console, sections, user, background.summary())
                 if user:
-                    for line in Questions(console).waiting_requests():
+                    for line in Questions(console).pending_join_requests():
                         console.print(Text(printable(line), "bold yellow"))
                 shown = sections
             # After a command, repeat only the prompt, so that the output stays visible on a small terminal.
@@ -84,7 +84,7 @@ def _loop(console: Console, background: MenuSession, dispatch: Dispatch) -> None
             if number == 0 or shown is not sections:
                 shown, wants_more = None, False
                 continue
-            if choices[number - 1] is MORE:
+            if choices[number - 1] is MORE_CHOICE:
                 shown, wants_more = None, True
                 continue
             questions = Questions(console)
@@ -118,7 +118,7 @@ def _run_command(console: Console, questions: Questions, arguments: list[str], d
     needs_replace = "--replace" not in arguments and any(
         (arguments[0], error.code) in FIXED_BY_REPLACE for error in errors
     )
-    if needs_replace and questions.yes("Replace the existing content"):
+    if needs_replace and questions.confirm("Replace the existing content"):
         _run_command(console, questions, [*arguments, "--replace"], dispatch)
 
 

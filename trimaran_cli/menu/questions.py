@@ -61,7 +61,7 @@ class Questions:
             raise GoBackError
         return answer
 
-    def yes(self, question: str) -> bool:
+    def confirm(self, question: str) -> bool:
         return Confirm.ask(Text(printable(question)), console=self._console, default=False)
 
     def path(self, question: str) -> str:
@@ -78,7 +78,7 @@ class Questions:
                 Text(f"There is no {printable(str(path))}. (An empty answer goes back.)", "yellow")
             )
 
-    def my_group(self) -> str:
+    def choose_own_group(self) -> str:
         """Prompt for a group of which the user is a member."""
         none = "You are not in a group yet. Create one, or ask to join one."
         return self._pick("Which group", self._my_groups(), none)
@@ -104,7 +104,7 @@ class Questions:
 
         return self._fetch(fetch)
 
-    def waiting_requests(self) -> list[str]:
+    def pending_join_requests(self) -> list[str]:
         """Return a line for each pending join request to the user's groups, or an empty list on an error."""
         with suppress(TrimaranError), CommandClient(HomeOptions().resolved()) as client:
             return [
@@ -114,15 +114,15 @@ class Questions:
             ]
         return []
 
-    def other_group(self) -> str:
+    def choose_other_group(self) -> str:
         """Prompt for a group of which the user is not a member."""
         names = [group.name for group in self._groups(own=False) if not group.role]
         return self._pick("Which group", names, "There is no other group.")
 
-    def file_of(self, group: str) -> str:
-        return self.files_of(group, several=False)[0]
+    def choose_share(self, group: str) -> str:
+        return self.choose_shares(group, several=False)[0]
 
-    def files_of(self, group: str, *, several: bool = True) -> list[str]:
+    def choose_shares(self, group: str, *, several: bool = True) -> list[str]:
         files = self._fetch(lambda client: client.ls(group))
         titles = [
             f"{file.name}  ({format_size(file.size_bytes)}, {format_count(file.seeders, 'seeder')})"
@@ -132,20 +132,20 @@ class Questions:
         picked = self._pick_indexes(question, titles, f"{group} has no files yet.", several=several)
         return [files[index].name for index in picked]
 
-    def member_of(self, group: str) -> str:
+    def choose_member(self, group: str) -> str:
         members = self._fetch(lambda client: client.members.list(group)).members
         titles = [f"{member.user}  ({member.role})" for member in members]
         return members[self._pick_indexes("Which member", titles, "There are no members.")[0]].user
 
-    def role(self) -> str:
+    def choose_role(self) -> str:
         return self._pick("Which role", get_args(Role), "")
 
-    def request_of(self, group: str) -> JoinRequest:
+    def choose_join_request(self, group: str) -> JoinRequest:
         requests = self._fetch(lambda client: client.members.list(group)).requests
         titles = [f"{request.user} (as a {request.role})" for request in requests]
         return requests[self._pick_indexes("Whose request", titles, f"Nobody asks to join {group}.")[0]]
 
-    def download(self) -> str:
+    def choose_transfer(self) -> str:
         """Prompt for one of this device's transfers, and return its GROUP/NAME."""
 
         names = [f"{row.group}/{row.name}" for row in self._fetch(lambda client: client.transfers.list())]

@@ -190,7 +190,7 @@ class Process:
         return self.connections is not None and node_id in self.connections.wanted
 
     def knows(self, node_id: str) -> bool:
-        return self.core is not None and self.core.membership.knows(node_id)
+        return self.core is not None and self.core.membership.may_connect(node_id)
 
     def deliver(self, call: Callable[[], None]) -> None:
         if self.runtime is not None:

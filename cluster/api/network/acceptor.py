@@ -28,12 +28,12 @@ _PAUSE_SECONDS: Final = 0.1  # The pause after a failed accept, such as when des
 _ROUND_SECONDS: Final = 0.25  # The handshake rate limit's window. Clients wait at least twice this long.
 
 
-def plain_address(address: str) -> str:
+def unmap_ipv4(address: str) -> str:
     """Convert an IPv4-mapped address such as `::ffff:192.0.2.1` to plain IPv4. Other addresses are unchanged."""
     return address.removeprefix("::ffff:") if "." in address else address
 
 
-def network_of(address: str) -> str:
+def client_network(address: str) -> str:
     """Return the key for per-client limits: the IPv4 address, or the /64 prefix of an IPv6 address.
 
     An IPv6 host usually controls a whole /64, so limits on single addresses would be easy to evade.
@@ -173,7 +173,7 @@ class Acceptor:
     def add(self, opened: socket.socket, address: str) -> None:
         """Handle a socket that was opened elsewhere as if it had been accepted from `address`."""
         pending = _Pending(opened)
-        evicted = self._pending.take(pending, network_of(address))
+        evicted = self._pending.take(pending, client_network(address))
         if evicted is not None:
             self.dropped += 1
             evicted.cancel()
@@ -209,7 +209,7 @@ class HandshakeRateLimiter:
 
         The first half of a window's budget is open to all. After that, each network is limited to its fair
         share. The budget is therefore not a hard limit: every network may start at least one handshake per
-        window. `network` is the result of `network_of` for the client's address.
+        window. `network` is the result of `client_network` for the client's address.
         """
         loop = asyncio.get_running_loop()
         while not _is_closed_by_remote(opened):

@@ -22,7 +22,7 @@ _DEFAULT_ROUTE_PROBE: Final = (
 _VIRTUAL_INTERFACES: Final = ("docker", "br-", "virbr", "veth", "lxcbr", "lxdbr", "podman", "cni", "vmnet")
 
 
-def own_hosts(towards: Iterable[str] = ()) -> list[str]:
+def local_ip_addresses(towards: Iterable[str] = ()) -> list[str]:
     """Return up to `HOSTS_MAX` addresses, excluding loopback and link-local. May block on DNS.
 
     The source addresses for the hosts in `towards` come first, then the source address of the default route,

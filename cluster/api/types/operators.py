@@ -70,7 +70,7 @@ class OperatorActionView(Struct, frozen=True, kw_only=True):
 
 
 class OperatorsLogResponse(Page, frozen=True, kw_only=True):
-    acts: list[OperatorActionView]  # Newest first.
+    entries: list[OperatorActionView]  # Newest first.
 
 
 @Route("GET", "/v1/cluster/log", Access.OPERATOR, allows_nodes=True)

@@ -68,7 +68,7 @@ class RemovePeer(Operation[Done]):
     peer_id: PeerId
 
 
-class FactBody(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
+class SwarmUpdateBody(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
     """One entry of an announcement: the peer has all (`complete`) or part of a version of a file.
 
     `gone` withdraws the entry. `kept` means that a replica has the complete version in its own storage.
@@ -96,13 +96,13 @@ class AnnounceBody(Body, frozen=True, kw_only=True):
     """
 
     addresses: Annotated[list[Address], Meta(max_length=limits.ADDRESSES_PER_PEER_MAX)]
-    facts: Annotated[list[FactBody], Meta(max_length=limits.FACTS_PER_ANNOUNCE_MAX)]
+    facts: Annotated[list[SwarmUpdateBody], Meta(max_length=limits.UPDATES_PER_ANNOUNCE_MAX)]
     whole: bool = False  # On a first page, the list is complete only up to `Announce.until`.
     leaving: bool = False
     machine: MachineId = ""
 
 
-class DroppedFact(Struct, frozen=True, kw_only=True):
+class DroppedUpdateBody(Struct, frozen=True, kw_only=True):
     """A fact that the trackers did not accept."""
 
     group: str
@@ -115,14 +115,14 @@ class AnnounceResponse(ApiResponse, frozen=True, kw_only=True):
     lease_seconds: float
     announce_seconds: float  # The peer must announce again within this time, even if nothing has changed.
     needs_full_announcement: bool  # The next announcement must be a complete list (`whole`).
-    dropped: list[DroppedFact]
+    dropped: list[DroppedUpdateBody]
     # A run is numbered by the revision at which it began, and a new run takes over the peer's key. If an
     # earlier run is still alive, it takes the key back with `ClaimRun`, which marks the later run as a clone.
     run: int = 0  # The number of the run that currently owns the peer's key. See `ClaimRun`.
     copy_run: int = 0  # The runs after `run`, up to and including this number, belong to cloned homes.
 
 
-_FACT_BYTES_MAX = 1024  # The JSON size of a `FactBody` with names of maximum length.
+_FACT_BYTES_MAX = 1024  # The JSON size of a `SwarmUpdateBody` with names of maximum length.
 
 
 @Route(
@@ -132,7 +132,7 @@ _FACT_BYTES_MAX = 1024  # The JSON size of a `FactBody` with names of maximum le
     allows_keys=True,
     retry="safe",
     counts_as_change=True,
-    body_bytes_max=limits.FACTS_PER_ANNOUNCE_MAX * _FACT_BYTES_MAX,
+    body_bytes_max=limits.UPDATES_PER_ANNOUNCE_MAX * _FACT_BYTES_MAX,
 )
 class Announce(Operation[AnnounceResponse]):
     """Announce a peer's addresses and files."""

@@ -19,7 +19,7 @@ from cluster.api import problems as kinds
 from cluster.api import types as t
 from cluster.api.snapshot_file import SnapshotDescription, encode
 from cluster.consensus import MembershipError, MembershipUnknownError
-from cluster.http.admin.operators import revoke_operators_of
+from cluster.http.admin.operators import revoke_node_operators
 from cluster.http.handlers import handler
 from cluster.service.problems import ProblemError
 from cluster.service.request import Request
@@ -110,10 +110,10 @@ async def remove_node(service: Service, request: Request, args: t.RemoveNode) ->
     if was_member:
         deadline_seconds = service.settings.membership_seconds
         await _change_membership(service.consensus.remove_node(node_id, deadline_seconds=deadline_seconds))
-    retirements = service.retirements(node_id)
+    retirements = service.key_retirement_commands(node_id)
     for retirement in retirements:
         await service.write_idempotent(retirement)
-    revoked = await revoke_operators_of(service, node_id, request.operator)
+    revoked = await revoke_node_operators(service, node_id, request.operator)
     if not (was_member or retirements or revoked):
         raise ProblemError(
             kinds.NOT_FOUND,

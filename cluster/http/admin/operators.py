@@ -25,7 +25,7 @@ from aiohttp import web
 
 from cluster.api import problems as kinds
 from cluster.api import types as t
-from cluster.api.network.acceptor import plain_address
+from cluster.api.network.acceptor import unmap_ipv4
 from cluster.http.endpoints.peers import problem_from_authority_error
 from cluster.http.handlers import handler
 from cluster.http.pagination import paginate
@@ -35,7 +35,7 @@ from cluster.service.request import Request
 from cluster.service.service import Service
 from state_machine import queries
 from state_machine.commands import FinishOperatorAction, PutOperator, RecordOperatorAction, RevokeOperator
-from state_machine.rules.operators import is_listed
+from state_machine.rules.operators import is_active_operator
 from state_machine.schema.invites import invite_id
 from trimaran.hints import command_line
 
@@ -73,13 +73,13 @@ async def _identify_operator(service: Service, request: Request) -> Operator:
     connection = transport.get_extra_info("ssl_object") if transport is not None else None
     if connection is None:
         raise ProblemError(kinds.OPERATORS_ONLY, "This needs an operator's client certificate.")
-    operator = service.authority.operator_of(connection)
+    operator = service.authority.authenticated_operator(connection)
     if operator is not None:
-        # `is_listed` means registered and not revoked. Until the cluster has registered its first operator,
+        # `is_active_operator` means registered and not revoked. Until the cluster has registered its first operator,
         # it is true for every key.
-        if not is_listed(service.machine.state, operator.key):
+        if not is_active_operator(service.machine.state, operator.key):
             await service.barrier()  # This node may not have applied the operator's registration yet.
-        if is_listed(service.machine.state, operator.key):
+        if is_active_operator(service.machine.state, operator.key):
             return operator
         raise ProblemError(
             kinds.OPERATORS_ONLY,
@@ -87,7 +87,7 @@ async def _identify_operator(service: Service, request: Request) -> Operator:
             hint=f"Create a new operator from the data directory of a member node: {command_line('cluster operator add', data_dir='DIR')}",
         )
     # The caller has no operator certificate, but some routes also admit the certificate of a member node.
-    key = service.authority.node_key_of(connection)
+    key = service.authority.node_key_fingerprint(connection)
     if key is not None and request.route.allows_nodes:
         for node in service.consensus.status().nodes:
             if node.info.key_fingerprint == key:
@@ -153,7 +153,7 @@ async def _record_request(service: Service, request: Request) -> int:
             parameters["id"] = grant["only_for"][0]
         if grant.get("peer_id"):
             parameters["peer_id"] = grant["peer_id"]
-    operator, address = request.operator, plain_address(request.http_request.remote or "")
+    operator, address = request.operator, unmap_ipv4(request.http_request.remote or "")
     log.info("operator %s at %s: %s %s", operator.name, address, name, " ".join(parameters.values()))
     command = RecordOperatorAction(operator.key, operator.name, address, name, parameters, service.wall_ms())
     try:
@@ -222,10 +222,10 @@ async def operators_log(service: Service, request: Request, args: t.OperatorsLog
             outcome=queries.operator_action_result(state, entry),
         ),
     )
-    return t.OperatorsLogResponse(acts=entries, next=cursor)
+    return t.OperatorsLogResponse(entries=entries, next=cursor)
 
 
-async def revoke_operators_of(service: Service, node_id: str, caller: Operator) -> list[str]:
+async def revoke_node_operators(service: Service, node_id: str, caller: Operator) -> list[str]:
     """Revoke the operators whose private keys are stored on a removed node, and return their names.
 
     The calling operator is never revoked, even if its key is stored on that node.
@@ -247,7 +247,7 @@ def _is_local_program(http_request: web.BaseRequest) -> bool:
     host = urlsplit(f"//{http_request.host}").hostname or ""
     if "Origin" in http_request.headers or not (host == "localhost" or _is_ip_address(host)):
         return False
-    remote = plain_address(http_request.remote or "")
+    remote = unmap_ipv4(http_request.remote or "")
     return _is_ip_address(remote) and ipaddress.ip_address(remote).is_loopback
 
 

@@ -82,7 +82,7 @@ def _members_page(service: Service, request: Request) -> tuple[list[t.MemberView
     return paginate(
         service,
         request,
-        service.machine.state.people(request.group).items(),
+        service.machine.state.human_members(request.group).items(),
         key=lambda item: (roles.index(item[1].role), f"{item[1].role_epoch:020}/{item[0]}"),
         view=lambda item: t.MemberView(user=item[0], role=item[1].role, since=rfc3339(item[1].since_ms)),
     )

@@ -18,7 +18,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 from prometheus_client.registry import Collector
 
 from cluster.api import types as t
-from cluster.api.openapi import document
+from cluster.api.openapi import openapi_document
 from cluster.consensus import ConsensusStatus, Role
 from cluster.http.handlers import handler
 from cluster.service.metrics import gauge, gauge_by
@@ -46,7 +46,7 @@ async def metrics(service: Service, request: Request, _: t.Metrics) -> web.Respo
     """Return the node's counters and the current gauges in the Prometheus text format."""
     collector = _ServiceMetrics(service, await replication_metrics(service))
     return web.Response(
-        body=await asyncio.to_thread(service.metrics.text) + generate_latest(collector),
+        body=await asyncio.to_thread(service.metrics.render) + generate_latest(collector),
         headers={"Content-Type": "text/plain; version=0.0.4; charset=utf-8"},
     )
 
@@ -58,7 +58,7 @@ async def openapi(service: Service, request: Request, _: t.Openapi) -> web.Respo
 
 @cache
 def _document(version: str) -> bytes:
-    return orjson.dumps(document(version))
+    return orjson.dumps(openapi_document(version))
 
 
 class _ServiceMetrics(Collector):
@@ -119,7 +119,7 @@ class _ServiceMetrics(Collector):
         closed_watches = CounterMetricFamily(
             "trimaran_watch_closures", "Event streams closed by this node", labels=["reason"]
         )
-        for reason, count in service.hub.cuts.items():
+        for reason, count in service.hub.ended_stream_counts.items():
             closed_watches.add_metric([reason], count)
         yield closed_watches
         announcements = CounterMetricFamily(
@@ -130,7 +130,7 @@ class _ServiceMetrics(Collector):
         announcements.add_metric(["no"], service.announcer.local)
         announcements.add_metric(["yes"], service.announcer.logged)
         yield announcements
-        rows = queries.counts(service.machine.state)
+        rows = queries.table_row_counts(service.machine.state)
         yield gauge_by("kind", "trimaran_state", "Number of rows in the replicated state", rows)
         yield from _operating_metrics(service)
         yield from self._replica_metrics

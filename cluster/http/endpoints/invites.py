@@ -18,7 +18,7 @@ from msgspec.structs import asdict
 
 from cluster.api import problems as kinds
 from cluster.api import types as t
-from cluster.api.invite_links import hash_of
+from cluster.api.invite_links import hash_secret
 from cluster.http.endpoints.redemption import cluster_authority
 from cluster.http.endpoints.users import check_password, last_session_expiry_ms
 from cluster.http.handlers import execute_command, handler
@@ -30,8 +30,8 @@ from cluster.service.service import Service
 from state_machine import commands as c
 from state_machine import queries
 from state_machine.outcomes import Applied
-from state_machine.rules.invites import expiry_ms, require_manager
-from state_machine.rules.tracker_owners import may_invite_newcomers
+from state_machine.rules.invites import expiry_ms, require_invite_permission
+from state_machine.rules.tracker_owners import may_invite_new_users
 from state_machine.schema.invites import (
     GRANTS,
     NEVER_MS,
@@ -41,7 +41,7 @@ from state_machine.schema.invites import (
     Issuer,
     KeyGrant,
     TrackerGrant,
-    subject_of,
+    invite_subject,
 )
 from state_machine.schema.timestamps import rfc3339
 
@@ -49,7 +49,7 @@ from state_machine.schema.timestamps import rfc3339
 @handler
 async def create_invite(service: Service, request: Request, args: t.CreateInvite) -> t.InviteResponse:
     """Create a group invite, an access key or a device invite for the calling user."""
-    user, keeps_account_password = request.user, False
+    user, stores_account_password = request.user, False
     grant: AnyGrant
     if isinstance(args.grant, t.DeviceGrantBody):
         peer_id = args.grant.peer_id
@@ -58,7 +58,7 @@ async def create_invite(service: Service, request: Request, args: t.CreateInvite
         await service.barrier()
         await require_own_peer(service, request, peer_id)
         # True if the inviting device stores the account's password, which its removal must then revoke.
-        keeps_account_password = await _is_account_password(service, request, args.saved_password)
+        stores_account_password = await _is_account_password(service, request, args.saved_password)
         grant = DeviceGrant(user, added_by=peer_id, copy_of=peer_id if args.grant.is_for_copy else "")
     else:
         grant = args.grant
@@ -70,7 +70,7 @@ async def create_invite(service: Service, request: Request, args: t.CreateInvite
         expires_ms,
         actor=user,
         at_ms=now_ms,
-        keeps_account_password=keeps_account_password,
+        stores_account_password=stores_account_password,
     )
     # The request hash is written to the Raft log, so it must not depend on the password.
     outcome = await service.write(request, command, request_hash=request.request_hash({"saved_password": ""}))
@@ -85,7 +85,7 @@ async def _is_account_password(service: Service, request: Request, password: str
     the account's.
     """
     state, user = service.machine.state, request.user
-    if password is None or queries.peer_with_password(state, user, hash_of(password)) is not None:
+    if password is None or queries.peer_with_password(state, user, hash_secret(password)) is not None:
         return False
     return await check_password(service, request, user, password, queries.password_hash(state, user))
 
@@ -143,8 +143,8 @@ async def list_invites(
     grant_type = GRANTS[args.invite_type]
     # The subject is what the invites belong to, and determines who manages them: a group (its admins), a user
     # (that user), or "" for the cluster (its operators).
-    subject = subject_of(args.invite_type, group, request.user)
-    require_manager(state, args.invite_type, subject, request.user)
+    subject = invite_subject(args.invite_type, group, request.user)
+    require_invite_permission(state, args.invite_type, subject, request.user)
 
     def view(invite: Invite[AnyGrant]) -> t.InviteView | None:
         # Some unusable invites are still listed. Admins need to see an expired key that has locked devices
@@ -154,7 +154,7 @@ async def list_invites(
             return _view(service, invite)
         return None
 
-    invites = state.invites_of(grant_type, subject).values()
+    invites = state.invites_in_scope(grant_type, subject).values()
     views, cursor = paginate(service, request, invites, key=lambda invite: (invite.revision, ""), view=view)
     return t.InvitesResponse(invites=views, next=cursor)
 
@@ -171,7 +171,7 @@ async def revoke_cluster_invite(
 def _created(service: Service, outcome: Applied) -> t.InviteResponse:
     """Build the response from the result of a command that created an invite."""
     invite = msgspec.json.decode(outcome.value, type=Invite[AnyGrant])
-    makes_accounts = invite.grant.type == "group" and may_invite_newcomers(
+    makes_accounts = invite.grant.type == "group" and may_invite_new_users(
         service.machine.state, invite.made_by
     )
     return t.InviteResponse(

@@ -36,14 +36,14 @@ from cluster.service.access import (
     require_relay_access,
 )
 from cluster.service.authority import AuthorityError
-from cluster.service.peers.announcements import Span
+from cluster.service.peers.announcements import KeyRange
 from cluster.service.problems import ProblemError
 from cluster.service.replica_counts import COPIES_PER_ROW
 from cluster.service.request import Request
 from cluster.service.service import Service
 from state_machine import commands as c
 from state_machine import queries
-from state_machine.commands import Announcement, Fact, PutPeer, RemovePeer
+from state_machine.commands import Announcement, PutPeer, RemovePeer, SwarmUpdate
 from state_machine.rules.content.files import find_file
 from state_machine.schema.invites import NEVER_MS
 from state_machine.schema.timestamps import rfc3339
@@ -61,7 +61,7 @@ async def show_swarm(service: Service, request: Request, args: t.ShowSwarm) -> t
     """Return a random sample of the peers that have a version, by default the current one."""
     group, name, state = args.group, args.name, service.machine.state
     manifest_id = args.manifest_id or find_file(state, group, name).manifest_id
-    if state.version_with(group, name, manifest_id) is None:
+    if state.newest_version_with_manifest(group, name, manifest_id) is None:
         raise ProblemError(
             kinds.NOT_FOUND, f"Group {group!r} shares no such version of {name!r}.", field="manifest_id"
         )
@@ -143,7 +143,7 @@ async def list_peers(service: Service, request: Request, _: t.ListPeers) -> t.Ow
     """Return one page of the caller's peers, and the tracker nodes that run on the caller's devices."""
     state, made_at, expires_at = service.machine.state, None, None
     owners = state.tracker_owners
-    if (key := state.key_of(request.user)) and key.expires_ms != NEVER_MS:
+    if (key := state.access_key(request.user)) and key.expires_ms != NEVER_MS:
         made_at, expires_at = rfc3339(key.made_ms), rfc3339(key.expires_ms)
     # Each item is (time of binding, view), and the newest peer comes first.
     peers, cursor = paginate(
@@ -225,14 +225,14 @@ async def announce(service: Service, request: Request, args: t.Announce) -> t.An
     service.check_session(request)  # The session may have been revoked while the body was in transit.
     body = args.body
     addresses = validate_addresses(service, body.addresses)
-    facts = msgspec.convert(body.facts, tuple[Fact, ...], from_attributes=True)
+    facts = msgspec.convert(body.facts, tuple[SwarmUpdate, ...], from_attributes=True)
     announcement = Announcement(
         peer_id, request.user, addresses, facts, body.whole, body.leaving, body.machine
     )
-    span = Span(args.after, args.until)
+    span = KeyRange(args.after, args.until)
     has_span = any(span)  # The announcement is one page of the peer's complete list.
     if body.whole or has_span:  # A complete list is compared with all of the peer's swarm entries.
-        service.row_rate.take(request, len(service.machine.state.swarms_of(peer_id)) // _SWARMS_PER_ROW)
+        service.row_rate.take(request, len(service.machine.state.peer_swarms(peer_id)) // _SWARMS_PER_ROW)
     result = await service.announcer.announce(announcement, span if has_span else None)
     peer = service.machine.state.peers.get(peer_id)
     # The peer is not bound to this user, or was removed while the announcement was processed.
@@ -244,7 +244,7 @@ async def announce(service: Service, request: Request, args: t.Announce) -> t.An
         lease_seconds=service.settings.lease_seconds,
         announce_seconds=service.settings.announce_seconds,
         needs_full_announcement=result.needs_full_announcement,
-        dropped=msgspec.convert(result.dropped, list[t.DroppedFact], from_attributes=True),
+        dropped=msgspec.convert(result.dropped, list[t.DroppedUpdateBody], from_attributes=True),
     )
 
 
@@ -268,13 +268,13 @@ async def relay_peer(service: Service, request: Request, args: t.RelayPeer) -> w
     peer_id = args.peer_id
     is_allowed = partial(may_use_relay, service, request.session, peer_id)
     require_relay_access(service, request, peer_id)
-    with service.relay.waiting(peer_id, request.owner, is_allowed) as peer:
+    with service.relay.register_target(peer_id, request.owner, is_allowed) as peer:
         response = web.StreamResponse(
             headers={"Content-Type": "application/x-ndjson", "Cache-Control": "no-store"}
         )
         response.force_close()
         await response.prepare(request.http_request)
-        while service.relay.serves(peer):
+        while service.relay.is_eligible(peer):
             message: t.RelayMessage | None = t.RelayMessage()  # An empty message is a heartbeat.
             with suppress(TimeoutError):
                 async with asyncio.timeout(_RELAY_HEARTBEAT_SECONDS):

@@ -23,14 +23,14 @@ from msgspec.structs import asdict
 from cluster.api import certificates
 from cluster.api import problems as kinds
 from cluster.api import types as t
-from cluster.api.invite_links import hash_of, pin_of
-from cluster.api.network.acceptor import plain_address
+from cluster.api.invite_links import ca_pin_from_pem, hash_secret
+from cluster.api.network.acceptor import unmap_ipv4
 from cluster.http.endpoints.peers import certify, problem_from_authority_error
 from cluster.http.endpoints.users import last_session_expiry_ms, registration_caller, signed_session
 from cluster.http.handlers import handler
 from cluster.service.auth.sessions import key_inactive_error
 from cluster.service.authority import Authority, AuthorityError
-from cluster.service.peers.key_peers import session_id_of
+from cluster.service.peers.key_peers import key_session_id
 from cluster.service.problems import ProblemError, command_rejected
 from cluster.service.request import Request
 from cluster.service.service import Service
@@ -49,7 +49,7 @@ from state_machine.schema.invites import DeviceGrant, InvitedNode, KeyGrant, Tra
 @handler
 async def enter_group(service: Service, request: Request, args: t.EnterGroup) -> t.GroupEntryResponse:
     """Redeem a group invite for the signed-in user."""
-    secret_hash = hash_of(args.secret)
+    secret_hash = hash_secret(args.secret)
     command = EnterGroup(args.group, secret_hash, request.user, service.wall_ms())
     return await _redeem_group_invite(
         service, request, command, request.user, request.request_hash({"secret": secret_hash})
@@ -68,7 +68,7 @@ async def register_with_invite(
         request_id=request.request_id,
         is_registration=True,
     )
-    secret_hash = hash_of(args.secret)
+    secret_hash = hash_secret(args.secret)
     # A node on a user's device must record its owner first, which restricts who can create accounts.
     await service.claim_tracker()
     command = RegisterWithInvite(args.user, password_hash, args.group, secret_hash, service.wall_ms())
@@ -111,13 +111,15 @@ async def login_with_key(service: Service, request: Request, args: t.LoginWithKe
     """
     body = args.body
     await service.barrier()
-    key = service.machine.state.valid_invite(KeyGrant, args.group, hash_of(body.secret), service.wall_ms())
+    key = service.machine.state.valid_invite(
+        KeyGrant, args.group, hash_secret(body.secret), service.wall_ms()
+    )
     if key is None:
         raise key_inactive_error()
     user = key.key_user
-    service.key_peers.count_change(user)  # Apply the key's write rate limit before the costly signing.
+    service.key_peers.charge_write(user)  # Apply the key's write rate limit before the costly signing.
     certificate_pem, _ = await certify(service, body.peer_id, body.csr_pem)
-    session_id = session_id_of(body.peer_id, body.name)
+    session_id = key_session_id(body.peer_id, body.name)
     await service.key_peers.bind(user, session_id)
     # An access key has no session epoch. Its sessions are valid while the key exists.
     session = signed_session(service, user, session_id, epoch=0)
@@ -128,12 +130,12 @@ async def login_with_key(service: Service, request: Request, args: t.LoginWithKe
 async def redeem_device_invite(service: Service, request: Request, args: t.RedeemDeviceInvite) -> t.Done:
     """Add a device to an account. The device signs in afterwards, with the password whose hash it sends."""
     body = args.body
-    secret_hash = hash_of(body.secret)
+    secret_hash = hash_secret(body.secret)
     await service.barrier()
     # An unknown invite is still proposed: the rule rejects it, unless the request is a retry whose result is
     # in the idempotency cache. Such a command names no peer, in case the invite is created in the meantime.
     proven_peer_id = ""
-    if secret_hash in service.machine.state.invites_of(DeviceGrant, body.user):
+    if secret_hash in service.machine.state.invites_in_scope(DeviceGrant, body.user):
         # The certificate is discarded. Issuing it proves that the caller has the key of this peer id.
         await certify(service, body.peer_id, body.csr_pem)
         proven_peer_id = body.peer_id
@@ -162,12 +164,12 @@ async def join_node(service: Service, request: Request, args: t.JoinNode) -> t.J
     The invite is redeemed last, after the response is ready, so that a failed request does not consume it.
     """
     body = args.body
-    secret_hash = hash_of(body.secret)
+    secret_hash = hash_secret(body.secret)
     with cluster_authority(service) as authority:
         await service.barrier()
         # Check the secret first, so that unauthenticated clients cannot cause signing work or Raft log
         # entries.
-        invite = service.machine.state.invites_of(TrackerGrant).get(secret_hash)
+        invite = service.machine.state.invites_in_scope(TrackerGrant).get(secret_hash)
         if invite is None:
             raise command_rejected(RuleRejection(Error.INVITE_INVALID))
         # An invite that a node created is void once that node has been removed. An operator has no node id.
@@ -184,11 +186,13 @@ async def join_node(service: Service, request: Request, args: t.JoinNode) -> t.J
             password, owner=request.owner, user=user, request_id=secret_hash, is_registration=True
         )
         account = (user, password_hash)
-    key = certificates.key_fingerprint(certificates.request_key(body.csr_pem))
+    key = certificates.key_fingerprint(certificates.verify_csr(body.csr_pem))
     node = InvitedNode(body.id, body.raft, body.http, key)
-    address = plain_address(request.http_request.remote or "")
+    address = unmap_ipv4(request.http_request.remote or "")
     await service.write_idempotent(
-        RedeemTrackerInvite(secret_hash, pin_of(response.ca_pem), node, account, address, service.wall_ms())
+        RedeemTrackerInvite(
+            secret_hash, ca_pin_from_pem(response.ca_pem), node, account, address, service.wall_ms()
+        )
     )
     return response
 

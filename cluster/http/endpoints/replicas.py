@@ -5,7 +5,7 @@ files that lack copies, and *releases* those that have too many. A `CopyCounter`
 valid only until the next `await`.
 
 The dispatcher has already checked the caller's membership on current state. `service.row_rate` limits the
-rows that a caller reads: `take` charges in advance, and `admit` followed by `owe` charges afterwards. A
+rows that a caller reads: `take` charges in advance, and `admit` followed by `charge_after` charges afterwards. A
 response's `era` is the group's `restored_floor`, which changes when the cluster is restored from a backup.
 """
 
@@ -27,7 +27,7 @@ from state_machine import queries, redundancy
 from state_machine.redundancy import NAMES_SHOWN_MAX
 from state_machine.rules.content.files import find_version
 from state_machine.rules.content.history import group_row
-from state_machine.rules.content.removed_files import may_see
+from state_machine.rules.content.removed_files import may_see_removed
 from state_machine.state.meter import METER
 from state_machine.state.rows import RemovedFile, swarm_key
 
@@ -48,7 +48,7 @@ async def list_copies(service: Service, request: Request, args: t.ListCopies) ->
     holders, cursor = paginate(
         service,
         request,
-        [peer_id for peer_id, _ in copy_counter.copies(name, version)],
+        [peer_id for peer_id, _ in copy_counter.trusted_copies(name, version)],
         key=lambda peer_id: (copy_counter.peer(peer_id).bound_revision, peer_id),
         view=lambda peer_id: copy_counter.holder_view(peer_id, name, version),
     )
@@ -60,7 +60,7 @@ async def list_copies(service: Service, request: Request, args: t.ListCopies) ->
 async def show_risk(service: Service, request: Request, args: t.ShowRisk) -> t.RiskResponse:
     """Assess the group's redundancy by scanning the versions of all its files."""
     replicas = await list_replicas(service, request, t.ListReplicas(args.group))
-    risk = redundancy.RiskAssessment(group_row(service.machine.state, args.group).kept_since_ms)
+    risk = redundancy.RiskAssessment(group_row(service.machine.state, args.group).replicated_since_ms)
     async for copy_counter, name, history in file_histories(service, args.group, request):
         risk.add(copy_counter, name, history)
     return t.RiskResponse(
@@ -106,7 +106,9 @@ async def list_replicas(service: Service, request: Request, args: t.ListReplicas
     replicas = redundancy.replica_views(
         service.machine.state, copy_counter, args.group, service.members(), service.wall_ms()
     )
-    return t.ReplicasResponse(copies=copy_counter.setting, wanted=copy_counter.wanted, replicas=replicas)
+    return t.ReplicasResponse(
+        copies=copy_counter.replication_factor, wanted=copy_counter.target_count, replicas=replicas
+    )
 
 
 @handler
@@ -128,7 +130,7 @@ async def list_assignments(
             rows = versions + (METER.accesses - accesses_before) // ACCESSES_PER_ROW
             if rows >= ASSIGNMENT_ROWS_MAX:
                 break
-    service.row_rate.owe(request, rows)
+    service.row_rate.charge_after(request, rows)
     return t.AssignmentsResponse(
         assignments=assignments,
         answered=answered,
@@ -156,7 +158,7 @@ async def list_removed(service: Service, request: Request, args: t.ListRemoved) 
 
     def view(item: tuple[str, RemovedFile]) -> t.RemovedView | None:
         key, row = item
-        if not may_see(state, group, request.user, key, row):
+        if not may_see_removed(state, group, request.user, key, row):
             return None
         return redundancy.removed_view(state, copy_counter, group, key, row, service.wall_ms())
 

@@ -53,5 +53,5 @@ async def show_rollout(service: Service, request: Request, args: t.ShowRollout) 
         version,
         key=args.key_name,
         now_ms=service.wall_ms(),
-        is_locked_out=service.key_peers.is_locked_out,
+        is_locked_out=service.key_peers.is_throttled,
     )

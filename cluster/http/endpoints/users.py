@@ -23,10 +23,10 @@ import secrets
 
 from cluster.api import problems as kinds
 from cluster.api import types as t
-from cluster.api.invite_links import hash_of
+from cluster.api.invite_links import hash_secret
 from cluster.api.tokens import SessionClaims
 from cluster.http.handlers import handler
-from cluster.service.auth.sessions import session_ended
+from cluster.service.auth.sessions import session_revoked_error
 from cluster.service.problems import ProblemError
 from cluster.service.request import Request
 from cluster.service.service import Service
@@ -57,7 +57,7 @@ async def register(service: Service, request: Request, args: t.Register) -> t.Re
         args.user,
         password_hash,
         service.wall_ms(),
-        hash_of(args.invite) if args.invite else "",
+        hash_secret(args.invite) if args.invite else "",
     )
     # The request hash is written to the Raft log, so it is computed from the hashes of the secrets.
     secret_fields = {"password": password_hash, "invite": command.invite_hash}
@@ -78,7 +78,7 @@ def registration_caller(user: str, secret_hash: str) -> str:
     Anyone can claim a user name, so the caller name also depends on the invite's secret. The leading "/"
     cannot occur in a user name.
     """
-    return f"/{hash_of(f'{secret_hash}/{user}')}"[: limits.USER_NAME_CHARS_MAX]
+    return f"/{hash_secret(f'{secret_hash}/{user}')}"[: limits.USER_NAME_CHARS_MAX]
 
 
 @handler
@@ -92,7 +92,7 @@ async def login(service: Service, request: Request, args: t.Login) -> t.SessionR
     # Read the epoch together with the hash. If the password changes during the check below, the new session
     # has the old epoch, and is therefore revoked.
     password_hash, epoch = queries.password_hash(state, args.user), queries.session_epoch(state, args.user)
-    session_id, fast_hash = secrets.token_urlsafe(18), hash_of(args.password)
+    session_id, fast_hash = secrets.token_urlsafe(18), hash_secret(args.password)
     # A device's own password is random, so a fast hash is enough. Other passwords need the argon2 check.
     if peer_id := queries.peer_with_password(state, args.user, fast_hash):
         # The session id names the peer, which restricts the session to that device.
@@ -131,7 +131,7 @@ def signed_session(service: Service, user: str, session_id: str, epoch: int) -> 
 
 def cap_at_key_expiry(service: Service, user: str, expires_ms: int) -> int:
     """Cap the expiry of a session or token at the expiry of the access key, if `user` is one."""
-    key = service.machine.state.key_of(user)
+    key = service.machine.state.access_key(user)
     return min(expires_ms, key.expires_ms) if key else expires_ms
 
 
@@ -226,7 +226,7 @@ async def change_password(service: Service, request: Request, args: t.ChangePass
     is_retry = state.requests.find(request_key(request.user, request.request_id)) is not None
     if not is_retry:
         if not service.sessions.is_valid(request.session):
-            raise session_ended(request.user)
+            raise session_revoked_error(request.user)
         if not await _may_change_password(service, request, args.password):
             raise ProblemError(
                 kinds.BAD_CREDENTIALS,
@@ -257,6 +257,6 @@ async def _may_change_password(service: Service, request: Request, password: str
     password to recover from a stolen device.
     """
     state, user = service.machine.state, request.user
-    if queries.peer_with_password(state, user, hash_of(password)):
+    if queries.peer_with_password(state, user, hash_secret(password)):
         return not queries.has_chosen_password(state, user)
     return await check_password(service, request, user, password, queries.password_hash(state, user))

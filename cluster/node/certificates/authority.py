@@ -7,7 +7,7 @@
             └── peer certificate  URI trimaran:peer:<peer_id>; server and client; valid for days
 
 The CA sets the subject of every certificate itself; a CSR only proves possession of the key. Only the root CA
-can create operators and nodes: `operator_of` and `node_key_of` reject certificates that a peer CA signed.
+can create operators and nodes: `authenticated_operator` and `node_key_fingerprint` reject certificates that a peer CA signed.
 
 `tracker init` creates the CA, `NodeAuthority` uses it in a running node, and `CertificateRenewal` renews the
 node's certificates.
@@ -36,7 +36,7 @@ from cluster.api.certificate_authority import (
     NODE_DAYS,
     SERVER,
     CertificateAuthority,
-    pem_of,
+    certificate_to_pem,
     root_certificate,
     utc_now,
 )
@@ -113,7 +113,7 @@ class ClusterAuthority(CertificateAuthority):
         """
         # The first CA's key file contains no certificates, so that key must belong to `published`. The
         # constructor checks that the key matches `root`.
-        root, *chain = certificates.certificates_in(key_pem) or [published]
+        root, *chain = certificates.parse_certificates(key_pem) or [published]
         authority = cls(root, certificates.parse_key(key_pem, "the CA's key"), chain)
         # Each certificate must be signed by the key of the next one. That includes `root`, because `chain[0]`
         # certifies the same key. Keys are compared because one CA can have two certificates.
@@ -143,31 +143,31 @@ class ClusterAuthority(CertificateAuthority):
         names: list[x509.GeneralName] = [x509.UniformResourceIdentifier(NODE_URI + node_id)]
         names.extend(_host_name(host) for host in dict.fromkeys(hosts))
         issued = self.issue(
-            certificates.request_key(request_pem),
+            certificates.verify_csr(request_pem),
             f"Trimaran node {node_id}",
             names=names,
             usages=(SERVER, CLIENT),
             days=NODE_DAYS,
             now=now or utc_now(),
         )
-        return pem_of(issued) + self.chain_pem
+        return certificate_to_pem(issued) + self.chain_pem
 
     def issue_operator(self, request_pem: str, name: str, *, now: datetime | None = None) -> str:
         """Return an operator's client certificate chain in PEM."""
         issued = self.issue(
-            certificates.request_key(request_pem),
+            certificates.verify_csr(request_pem),
             f"Trimaran operator {name}",
             names=[x509.UniformResourceIdentifier(OPERATOR_URI + name)],
             usages=(CLIENT,),
             days=OPERATOR_DAYS,
             now=now or utc_now(),
         )
-        return pem_of(issued) + self.chain_pem
+        return certificate_to_pem(issued) + self.chain_pem
 
     def issue_peer_authority(self, request_pem: str, node_id: str, *, now: datetime | None = None) -> str:
         """Return the certificate chain of a node's intermediate CA for peers, in PEM."""
         issued = self.issue(
-            certificates.request_key(request_pem),
+            certificates.verify_csr(request_pem),
             f"Trimaran peers at {node_id}",
             names=[],
             usages=(SERVER, CLIENT),
@@ -176,7 +176,7 @@ class ClusterAuthority(CertificateAuthority):
             constraints=x509.BasicConstraints(ca=True, path_length=0),
             forbidden=_NO_HOSTS,
         )
-        return pem_of(issued) + self.chain_pem
+        return certificate_to_pem(issued) + self.chain_pem
 
 
 def load_cluster_authority(folder: DataFolder) -> ClusterAuthority:
@@ -213,12 +213,12 @@ def issued_by(certificate: x509.Certificate, authority: x509.Certificate) -> boo
     return True
 
 
-def operator_of(connection: SSLInfo | None, *authorities: x509.Certificate) -> Operator | None:
+def authenticated_operator(connection: SSLInfo | None, *authorities: x509.Certificate) -> Operator | None:
     """Return the operator that the client certificate identifies, or None."""
     return _certified(connection, authorities, OPERATOR_URI)
 
 
-def node_key_of(connection: SSLInfo | None, *authorities: x509.Certificate) -> str | None:
+def node_key_fingerprint(connection: SSLInfo | None, *authorities: x509.Certificate) -> str | None:
     """Return the key fingerprint of the node on the other side of a connection, or None if it is not a node."""
     # `Operator` serves only as a pair of name and key here.
     node = _certified(connection, authorities, NODE_URI)
@@ -234,10 +234,10 @@ def _certified(
     `authorities`, the cluster's current and former root CAs, must therefore have signed the certificate
     directly.
     """
-    certificate = certificates.certificate_of(connection)
+    certificate = certificates.remote_certificate(connection)
     if certificate is None or not any(issued_by(certificate, authority) for authority in authorities):
         return None
-    name = certificates.identity_of(certificate, prefix)
+    name = certificates.identity_in_certificate(certificate, prefix)
     return None if name is None else Operator(name, certificates.key_fingerprint(certificate.public_key()))
 
 
@@ -252,7 +252,7 @@ def https_context(ca: Path, certificate: Path, key: Path) -> ssl.SSLContext:
     context.set_alpn_protocols(["http/1.1"])
     context.num_tickets = 0  # Peers never resume TLS sessions.
     certificates.load_chain(context, certificate, key)
-    certificates.trust(context, ca, certificate)
+    certificates.trust_cas(context, ca, certificate)
     return context
 
 

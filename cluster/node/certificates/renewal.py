@@ -53,14 +53,14 @@ def renew_if_due(config: NodeConfig, now: datetime) -> bool:
 
 def _renew_peer_authority(config: NodeConfig, authority: tls.ClusterAuthority, now: datetime) -> None:
     folder = config.folder
-    request = certificates.make_request(certificates.load_key(folder.peer_authority_key), config.node_id)
+    request = certificates.make_csr(certificates.load_key(folder.peer_authority_key), config.node_id)
     pem = authority.issue_peer_authority(request, config.node_id, now=now)
     write_durably(folder.peer_authority, pem.encode())
 
 
 def _renew_node_certificate(config: NodeConfig, authority: tls.ClusterAuthority, now: datetime) -> None:
     folder = config.folder
-    request = certificates.make_request(certificates.load_key(folder.key), config.node_id)
+    request = certificates.make_csr(certificates.load_key(folder.key), config.node_id)
     pem = authority.issue_node(request, config.node_id, config.http_hosts, now=now)
     write_durably(folder.certificate, pem.encode())
 
@@ -89,13 +89,13 @@ class CertificateRenewal:
         self._write_lock = asyncio.Lock()  # Serializes changes to the certificate files.
         self._warned_at: datetime | None = None
 
-    async def keep_checking(self) -> None:
+    async def run(self) -> None:
         """Run `check` every `CHECK_SECONDS` until cancelled."""
         while True:
             await self.check()
             await asyncio.sleep(CHECK_SECONDS)
 
-    async def follow(self, config: NodeConfig) -> None:
+    async def reconfigure(self, config: NodeConfig) -> None:
         """Adopt a new configuration, and reissue the certificate if it lacks one of the new hosts."""
         self._config = config
         await self.check()

@@ -43,7 +43,7 @@ from state_machine.recovery import begin_new_cluster, replace_operators_of_nodes
 from state_machine.state.rows import Operator
 from trimaran.hints import command_line
 
-ANSWER_SECONDS_MAX = 2.0
+RESPONSE_SECONDS_MAX = 2.0
 _FIRST_INDEX = 2
 """The lowest index at which a restored log starts.
 
@@ -219,7 +219,7 @@ async def _reachable_nodes(config: NodeConfig, cluster_id: str, others: Sequence
 
         async def is_reachable(node: NodeInfo) -> bool:
             try:
-                status = await client.within(ANSWER_SECONDS_MAX).status(at=node.http)
+                status = await client.with_timeout(RESPONSE_SECONDS_MAX).status(at=node.http)
             except TrackerError:
                 return False
             return (status.cluster_id, status.node) == (cluster_id, node.node_id)

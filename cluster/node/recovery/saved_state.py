@@ -28,7 +28,7 @@ from cluster.raft.storage.journal_format import Identity
 from state_machine import codec
 from state_machine.commands import Command, Entry
 from state_machine.machine import StateMachine
-from state_machine.queries import counts
+from state_machine.queries import table_row_counts
 from state_machine.schema.timestamps import rfc3339
 from trimaran.hints import command_line
 
@@ -77,7 +77,7 @@ class SavedState:
 
     def summary(self) -> dict[str, object]:
         """Describe the state for JSON output."""
-        rows = counts(self.machine.state)
+        rows = table_row_counts(self.machine.state)
         return {
             "cluster_id": self.cluster_id,
             "revision": self.machine.revision,

@@ -32,7 +32,7 @@ class Follower:
             return False
         self._elections.on_leader_contact()
         try:
-            state.follow(node_id, term)
+            state.recognize_leader(node_id, term)
         except DiskFullError:
             state.set_disk_full(True)
         state.notify_if_changed()
@@ -49,7 +49,7 @@ class Follower:
         if m.quorum_age_seconds >= 0:
             self.quorum_contact_at = max(self.quorum_contact_at, self._runtime.now() - m.quorum_age_seconds)
         if state.disk_full:
-            state.follow(node_id, m.term)
+            state.recognize_leader(node_id, m.term)
             self.reject(node_id, m.sent_at)
             return
         # From here on, use these values instead of the message's. `verified` is the last index that the

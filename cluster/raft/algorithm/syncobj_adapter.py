@@ -154,7 +154,7 @@ class SyncObjAdapter:
         self._syncobj._SyncObj__setState(FOLLOWER)
         self._syncobj._SyncObj__raftLeader = None
 
-    def follow(self, leader_id: str, term: int) -> None:
+    def recognize_leader(self, leader_id: str, term: int) -> None:
         """Recognize the leader of `term`, without changing the log or the commit index."""
         self._receive(
             leader_id,

@@ -35,7 +35,7 @@ class MemberConnections:
         for node_id in sorted(members):
             node, before = members[node_id], self._dialled.get(node_id)
             if before is not None and before != node:
-                self._connections.hang_up(node_id)  # The connection leads to the old address or key.
+                self._connections.disconnect(node_id)  # The connection leads to the old address or key.
             if before != node or node_id in self._leaving:
                 self._connections.dial(self._with_address_override(node))
             self._dialled[node_id] = node
@@ -60,4 +60,4 @@ class MemberConnections:
         if node_id in self._leaving:  # The node may have been added again in the meantime.
             self._leaving.discard(node_id)
             del self._dialled[node_id]
-            self._connections.hang_up(node_id)
+            self._connections.disconnect(node_id)

@@ -149,7 +149,7 @@ class Membership:
             return ()
         return self._introduced.configuration.members
 
-    def knows(self, node_id: str) -> bool:
+    def may_connect(self, node_id: str) -> bool:
         """Whether the node may connect."""
         return any(node.node_id == node_id for node in self._may_connect())
 

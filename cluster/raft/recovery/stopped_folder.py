@@ -31,7 +31,7 @@ from cluster.raft.storage import journal_recovery
 from cluster.raft.storage.checked_block import RECOVERY_HINT
 from cluster.raft.storage.journal import Journal
 from cluster.raft.storage.journal_format import Identity, Replay
-from cluster.raft.storage.snapshot_format import is_snapshot, open_stored
+from cluster.raft.storage.snapshot_format import is_snapshot, open_snapshot_file
 from cluster.raft.storage.snapshot_store import PIECE_BYTES, SnapshotStore
 
 
@@ -57,7 +57,7 @@ def read_folder(folder: Path, identity: Identity, state_machine: ReplicatedState
     # Load the newest snapshot that is intact. Names sort by index.
     for name in reversed([name for name in disk.list() if is_snapshot(name)]):
         try:
-            stored = open_stored(disk, name, identity.cluster_id)
+            stored = open_snapshot_file(disk, name, identity.cluster_id)
             load_snapshot(stored.read, stored.meta, state_machine, PIECE_BYTES)
         except ConsensusStartError as error:
             problems.append(str(error))

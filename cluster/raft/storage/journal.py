@@ -139,16 +139,16 @@ class Journal(pysyncobj.journal.Journal):
 
     def clear(self) -> None:
         """Remove all entries. The next entry may have any index."""
-        self.writer.record_cut(0)  # Index 0 clears the log.
+        self.writer.record_truncate(0)  # Index 0 clears the log.
         self._log.clear()
-        self._hash.cut(0)
+        self._hash.truncate(0)
 
     def deleteEntriesFrom(self, entryFrom: int) -> None:
         """Truncate the log from the list offset `entryFrom` onwards."""
         if entryFrom < len(self._log):
-            self.writer.record_cut(index_of(self._log[entryFrom]))
+            self.writer.record_truncate(index_of(self._log[entryFrom]))
             del self._log[entryFrom:]
-            self._hash.cut(entryFrom)
+            self._hash.truncate(entryFrom)
 
     def deleteEntriesTo(self, entryTo: int) -> None:
         """Discard the entries before the list offset `entryTo`, which must be committed.
@@ -156,7 +156,7 @@ class Journal(pysyncobj.journal.Journal):
         On disk, only whole segments are deleted.
         """
         del self._log[:entryTo]
-        self._hash.drop(entryTo)
+        self._hash.compact(entryTo)
         if self._log:
             self.writer.remove_segments(self.first_index)
 
@@ -171,7 +171,7 @@ class Journal(pysyncobj.journal.Journal):
         first_stored = self.writer.first_stored_index  # 0 if no segment contains an entry.
         if first_stored and self._log and self.first_index < first_stored:
             count = first_stored - self.first_index
-            self._hash.drop(count)
+            self._hash.compact(count)
             del self._log[:count]
 
     def reset_to(self, index: int, term: int) -> None:
@@ -185,7 +185,7 @@ class Journal(pysyncobj.journal.Journal):
             return
         self.writer.record_reset(index, term)
         self._log[:] = [(b"", index, term)]
-        self._hash.cut(0)
+        self._hash.truncate(0)
 
     def setRaftCommitIndex(self, raftCommitIndex: int) -> None:
         """Store the commit hint, up to which a restarted node may apply entries before it hears from a leader.

@@ -103,7 +103,7 @@ class IndexRange:
             self.first = self.first or first
             self.last = last
 
-    def cut(self, index: int) -> None:
+    def truncate(self, index: int) -> None:
         """Remove the indexes from `index` onwards."""
         if self.last >= index:
             self.last = index - 1
@@ -172,7 +172,7 @@ def encode_term(term: int, voted_for: str | None, seed: int) -> tuple[bytes, int
     return _record(TERM, _TERM_PAYLOAD.pack(term, voted_for is not None) + name, seed)
 
 
-def encode_cut(index: int, seed: int) -> tuple[bytes, int]:
+def encode_truncate(index: int, seed: int) -> tuple[bytes, int]:
     return _record(CUT, _CUT_PAYLOAD.pack(index), seed)
 
 
@@ -302,7 +302,7 @@ class Replay:
 
     def _cut(self, index: int, segments: list[Segment]) -> None:
         for segment in segments:
-            segment.entries.cut(index)
+            segment.entries.truncate(index)
         if index == 0 or not self.log or index <= index_of(self.log[0]):
             self.log.clear()
         else:

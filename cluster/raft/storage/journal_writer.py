@@ -36,10 +36,10 @@ from cluster.raft.storage.journal_format import (
     IndexRange,
     Segment,
     SegmentHeader,
-    encode_cut,
     encode_mark,
     encode_reset,
     encode_term,
+    encode_truncate,
     segment_name,
 )
 from cluster.raft.storage.journal_recovery import RecoveredJournal
@@ -161,9 +161,9 @@ class JournalWriter:
         self.term, self.voted_for = term, voted_for
         self._record(encode_term(term, voted_for, self._checksum))
 
-    def record_cut(self, index: int) -> None:
+    def record_truncate(self, index: int) -> None:
         """Record a truncation from `index` onwards. With 0, the log is cleared and may continue at any index."""
-        self._record(encode_cut(index, self._checksum))
+        self._record(encode_truncate(index, self._checksum))
         self._remove_entries(index)
         self.next_index = index
 
@@ -187,8 +187,8 @@ class JournalWriter:
         self._last_truncation = self.last_position
         below = max(index - 1, 0)
         for segment in self._segments:
-            segment.entries.cut(index)
-        self._buffer_entries.cut(index)
+            segment.entries.truncate(index)
+        self._buffer_entries.truncate(index)
         self.synced_index = min(self.synced_index, below)
         if self._batch is not None:
             self._batch.last_index = min(self._batch.last_index, below)

@@ -21,7 +21,7 @@ _HEAD: Final = Struct("<QQ")
 
 
 class RunningHash:
-    """Lazily computed hashes for a prefix of `log`. The owner must call `cut` or `drop` when it removes entries."""
+    """Lazily computed hashes for a prefix of `log`. The owner must call `truncate` or `compact` when it removes entries."""
 
     def __init__(self, log: list[tuple[bytes, int, int]]) -> None:
         self._log = log  # The owner's list of (command, index, term), which it must change in place.
@@ -44,10 +44,10 @@ class RunningHash:
             hashes.append(value)
         return hashes[offset]
 
-    def cut(self, offset: int) -> None:
+    def truncate(self, offset: int) -> None:
         """Forget the hashes from `offset` onwards, after the log was truncated."""
         del self._hashes[offset:]
 
-    def drop(self, count: int) -> None:
+    def compact(self, count: int) -> None:
         """Forget the first `count` hashes, after the log was compacted."""
         del self._hashes[:count]

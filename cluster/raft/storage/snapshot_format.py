@@ -77,7 +77,7 @@ class _Footer(msgspec.Struct, frozen=True, array_like=True):
     checksums: bytes  # One u32 per CHECKED_BYTES of payload.
 
 
-class Sums:
+class PayloadChecksums:
     """Incrementally computes the digest and the per-block checksums of a payload."""
 
     def __init__(self, header: Header) -> None:
@@ -132,7 +132,7 @@ def _block_count(size_bytes: int) -> int:
     return (size_bytes + CHECKED_BYTES - 1) // CHECKED_BYTES
 
 
-class Stored:
+class SnapshotFileReader:
     """A complete snapshot and its open file."""
 
     def __init__(self, name: str, meta: SnapshotMeta, file: File, start: int, checksums: bytes) -> None:
@@ -163,7 +163,7 @@ class Stored:
         return data if (first, last) == (offset, end) else data[offset - first : end - first]
 
 
-def open_stored(disk: Disk, name: str, cluster_id: str) -> Stored:
+def open_snapshot_file(disk: Disk, name: str, cluster_id: str) -> SnapshotFileReader:
     """Open a snapshot and validate its header and footer. The payload is verified later, as it is read.
 
     Raises `ConsensusStartError` or `OSError`.
@@ -211,4 +211,4 @@ def open_stored(disk: Disk, name: str, cluster_id: str) -> Stored:
             f"The snapshot is damaged: its header does not match its file name ({name}). {RECOVERY_HINT}"
         )
     meta = SnapshotMeta(header.index, header.term, header.config, footer.size_bytes, footer.digest)
-    return Stored(name, meta, file, start, footer.checksums)
+    return SnapshotFileReader(name, meta, file, start, footer.checksums)

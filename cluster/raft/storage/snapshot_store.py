@@ -24,13 +24,13 @@ from cluster.raft.storage.snapshot_format import (
     RECEIVING,
     WRITING,
     Header,
+    PayloadChecksums,
     SnapshotDamagedError,
+    SnapshotFileReader,
     SnapshotMeta,
-    Stored,
-    Sums,
     is_snapshot,
     is_unfinished,
-    open_stored,
+    open_snapshot_file,
     snapshot_name,
     temporary_name,
 )
@@ -60,7 +60,7 @@ class _Output:
         self._busy = False  # Whether the sync thread has one of this file's operations.
         self._error: OSError | None = None  # The first failed write. Later writes are skipped.
         self._file: File | None = None
-        self._sums = Sums(header)
+        self._sums = PayloadChecksums(header)
         self._start = 0  # The file offset of the payload.
         self._queue_write(self._create, size=0)
 
@@ -87,7 +87,7 @@ class _Output:
         """Verify the payload against `digest`, if given, and make this file the latest snapshot."""
         self.closed = True
         self._flush()
-        stored: list[Stored] = []  # Carries the result of `work` from the sync thread to `done`.
+        stored: list[SnapshotFileReader] = []  # Carries the result of `work` from the sync thread to `done`.
 
         def work() -> None:
             if self._error is None:
@@ -166,7 +166,7 @@ class _Output:
         self._file.append(data)
         self._file.sync()
 
-    def _complete(self, digest: bytes | None) -> Stored:
+    def _complete(self, digest: bytes | None) -> SnapshotFileReader:
         file, header, disk = self._file, self.header, self.store.disk
         assert file is not None
         found = self._sums.digest()
@@ -184,7 +184,7 @@ class _Output:
         if older:
             disk.sync_folder()
         meta = SnapshotMeta(header.index, header.term, header.config, self.taken_bytes, found)
-        return Stored(name, meta, file, self._start, self._sums.checksums())
+        return SnapshotFileReader(name, meta, file, self._start, self._sums.checksums())
 
     def _discard(self) -> None:
         """Schedule the deletion of the temporary file. Unlike its neighbours, this runs on the event loop."""
@@ -287,7 +287,7 @@ class SnapshotStore:
         self.syncer = runtime.syncer
         self.cluster_id = cluster_id
         self.piece_bytes = piece_bytes
-        self._latest: Stored | None = None
+        self._latest: SnapshotFileReader | None = None
         self._writer: _Output | None = None
         self._receiver: _Output | None = None
         self._count = 0
@@ -304,7 +304,7 @@ class SnapshotStore:
         try:
             names = disk.list()
             complete = sorted(name for name in names if is_snapshot(name))
-            latest = open_stored(disk, complete[-1], cluster_id) if complete else None
+            latest = open_snapshot_file(disk, complete[-1], cluster_id) if complete else None
             for name in complete[:-1] + [name for name in names if is_unfinished(name)]:
                 disk.remove(name)
         except OSError as error:
@@ -364,7 +364,7 @@ class SnapshotStore:
         self._count += 1
         return temporary_name(index, term, self._count, suffix)
 
-    def _adopt(self, stored: Stored) -> None:
+    def _adopt(self, stored: SnapshotFileReader) -> None:
         """Make a completed snapshot the latest, which `read` uses from now on, unless a newer one exists."""
         latest = self._latest
         if latest is not None and latest.meta.index > stored.meta.index:

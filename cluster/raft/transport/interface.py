@@ -21,7 +21,7 @@ class Connections(Protocol):
     def dial(self, node: NodeInfo) -> None:
         """Connect to this node, and reconnect whenever the connection is lost."""
 
-    def hang_up(self, node_id: str) -> None:
+    def disconnect(self, node_id: str) -> None:
         """Close the connection to this node, and stop dialling it."""
 
 

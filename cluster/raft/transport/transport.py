@@ -147,7 +147,7 @@ class Transport:
         if self._opened:
             self._begin_dialling(remote)
 
-    def hang_up(self, node_id: str) -> None:
+    def disconnect(self, node_id: str) -> None:
         """Close the connections to this node and stop dialling it. The node can still connect if it is authorized."""
         remote = self._remote_nodes.get(node_id)
         if remote is None:

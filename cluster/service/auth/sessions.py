@@ -81,10 +81,10 @@ class Passwords:
 
         if is_registration:
             # All registrations also share one quota. Its name starts with "/", which no user name does.
-            with self._queue.hold(owner, {"/registrations": (self._queue.size + 1) // 2}):
+            with self._queue.reserve(owner, {"/registrations": (self._queue.size + 1) // 2}):
                 async with self._registration:
                     return await self._run(work)
-        with self._queue.hold(owner, {}):
+        with self._queue.reserve(owner, {}):
             return await self._run(work)
 
     async def verify(self, password: str, password_hash: str | None, *, owner: str) -> bool:
@@ -100,7 +100,7 @@ class Passwords:
             except (Argon2Error, InvalidHashError):
                 return False
 
-        with self._queue.hold(owner, {}):
+        with self._queue.reserve(owner, {}):
             return await self._run(work)
 
     async def _run(self, work: Callable[[], _R]) -> _R:
@@ -207,9 +207,9 @@ class Sessions:
                 or peer_of_session(claims.session_id)  # The session names a device, which may be new.
             )
             if may_be_stale:
-                revoked = session_ended(claims.user)
+                revoked = session_revoked_error(claims.user)
                 raise MaybeStaleError(revoked.kind, revoked.detail, hint=revoked.hint)
-            raise session_ended(claims.user)
+            raise session_revoked_error(claims.user)
         return claims
 
     def read(self, authorization: str | None, *, check_times: bool = True) -> SessionClaims:
@@ -256,7 +256,7 @@ _DETAIL_BY_FAULT: Final[dict[Any, str]] = {
 _REVOKED_DETAIL: Final = "The session was revoked by a sign-out, a password change or an operator."
 
 
-def session_ended(user: str) -> ProblemError:
+def session_revoked_error(user: str) -> ProblemError:
     """Return the error for a revoked session of a user or an access key."""
     return key_inactive_error() if is_key_user(user) else _unauthenticated(_REVOKED_DETAIL)
 

@@ -21,7 +21,7 @@ from typing import Final, TypeAlias
 
 from cluster.api import types as t
 from cluster.api.certificates import DATE_ERRORS
-from cluster.api.network.acceptor import network_of
+from cluster.api.network.acceptor import client_network
 from cluster.api.network.addresses import HELLO_PATH, host_and_port
 from cluster.service.rate_limits import Pool
 
@@ -56,7 +56,7 @@ class DialBack:
         `caller` is the source IP address of the request, and `owner` is the name under which the caller's
         quotas are counted. Raises `ProblemError` if too many checks are running.
         """
-        with self._running.hold(owner, {f"/{network_of(caller)}": RUNNING_PER_NETWORK_MAX}):
+        with self._running.reserve(owner, {f"/{client_network(caller)}": RUNNING_PER_NETWORK_MAX}):
             context = await asyncio.to_thread(self._tls) if self._tls is not None else None
             return await asyncio.gather(
                 *(self._check(peer_id, address, caller, context) for address in addresses)

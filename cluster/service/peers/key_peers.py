@@ -24,7 +24,7 @@ from cluster.service.rate_limits import CHANGES_BURST_SECONDS, KeyRateLimit, Rat
 from cluster.service.settings import ServiceSettings
 from state_machine.commands import AnyCommand, ExpirePeers, PutKeyPeer, RemoveKeyPeers
 from state_machine.machine import StateMachine
-from state_machine.rules.devices.access_keys import eviction_candidates, is_due
+from state_machine.rules.devices.access_keys import eviction_candidates, is_due_for_deletion
 
 PEER_DELETION_SECONDS: Final = 30.0  # The interval between rounds that delete offline peers.
 _DELETIONS_PER_COMMAND_MAX: Final = 256
@@ -34,7 +34,7 @@ _LOCKOUT_MS: Final = 300_000
 _EVICTIONS_PER_SECOND: Final = 5
 
 
-def session_id_of(peer_id: str, device_name: str) -> str:
+def key_session_id(peer_id: str, device_name: str) -> str:
     """Return the session id for a peer of an access key. `KeyPeers.bind` parses this format."""
     return f"{peer_id}.{device_name}"
 
@@ -69,13 +69,13 @@ class KeyPeers:
         self._rejected_ms: dict[str, int] = {}  # The time of the last rejected announcement, by peer id.
 
     def _creator_of(self, user: str) -> str:
-        return self._machine.state.creator_of(user)
+        return self._machine.state.key_creator(user)
 
-    def count_change(self, user: str) -> None:
+    def charge_write(self, user: str) -> None:
         """Count one write by an access key. Raises `ProblemError` (`overloaded`, which clients retry)."""
         self._changes.take(user, 1, kinds.OVERLOADED)
 
-    def note_rejected(self, peer_id: str) -> None:
+    def record_throttled(self, peer_id: str) -> None:
         """Record that this node rejected a peer's announcement because a quota was exhausted.
 
         Anyone who has the key can exhaust its quotas, which makes the key's other peers lose their leases.
@@ -84,14 +84,14 @@ class KeyPeers:
         if peer_id in self._machine.state.key_peers:
             self._rejected_ms[peer_id] = self._wall_ms()
 
-    def is_locked_out(self, peer_id: str) -> bool:
+    def is_throttled(self, peer_id: str) -> bool:
         """Return whether this node recently rejected an announcement from the peer because of a quota."""
         return self._wall_ms() < self._rejected_ms.get(peer_id, 0) + _LOCKOUT_MS
 
-    def prune_rejected(self) -> None:
+    def prune_throttled(self) -> None:
         """Forget the rejections that are too old to count."""
         self._rejected_ms = {
-            peer_id: at_ms for peer_id, at_ms in self._rejected_ms.items() if self.is_locked_out(peer_id)
+            peer_id: at_ms for peer_id, at_ms in self._rejected_ms.items() if self.is_throttled(peer_id)
         }
 
     async def bind(self, user: str, session_id: str) -> None:
@@ -102,7 +102,7 @@ class KeyPeers:
         peer_id, _, device_name = session_id.partition(".")
         peer = self._machine.state.peers.get(peer_id)
         if peer is None or peer.user != user:
-            self.count_change(user)
+            self.charge_write(user)
             must_evict_a_peer = eviction_candidates(self._machine.state, user, peer_id) is not None
             if must_evict_a_peer:
                 self._evictions.take(self._creator_of(user), kind=kinds.OVERLOADED)
@@ -134,7 +134,7 @@ class KeyPeers:
             due += [
                 peer_id
                 for peer_id, _ in shard
-                if is_due(state, peer_id, now_ms) and not self.is_locked_out(peer_id)
+                if is_due_for_deletion(state, peer_id, now_ms) and not self.is_throttled(peer_id)
             ]
             await asyncio.sleep(0)
         for start in range(0, len(due), _DELETIONS_PER_COMMAND_MAX):

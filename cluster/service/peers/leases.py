@@ -7,7 +7,7 @@ have timed out (`Expiry`). The proposal includes the counter, so it has no effec
 in the meantime.
 
 A new leader restarts all timers, so a failover never expires a lease early. Wall clocks are not used.
-`Service` calls `Renewals.renew` and `Expiry.round` every few seconds.
+`Service` calls `Renewals.renew` and `Expiry.expire_due` every few seconds.
 
 The counter is the revision of the latest renewal, so a value never repeats, even across leases. `propose`
 writes a command to the Raft log, and returns False if it was not confirmed.
@@ -115,7 +115,7 @@ class Expiry:
         self.timer = timer
         self._propose = propose
 
-    async def round(self, parts: Iterable[Iterable[tuple[str, int]]], now: float) -> int:
+    async def expire_due(self, parts: Iterable[Iterable[tuple[str, int]]], now: float) -> int:
         """Scan all shards, propose the expiries, and return how many leases have timed out.
 
         If a proposal fails, the next round finds the same leases again.

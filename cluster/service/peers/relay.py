@@ -34,7 +34,7 @@ from typing import Final, TypeAlias
 
 from cluster.api import problems as kinds
 from cluster.api import types as t
-from cluster.api.network.acceptor import ConnectionSlots, network_of, until_readable
+from cluster.api.network.acceptor import ConnectionSlots, client_network, until_readable
 from cluster.service.problems import ProblemError
 from cluster.service.settings import ServiceSettings
 
@@ -69,7 +69,7 @@ class _UserQuota:
     def has_quota(self, now: float) -> bool:
         """Return whether any of the daily quota is left at the loop time `now`.
 
-        Only this method resets the counter for a new day. `Relay.close_unserved` calls it regularly.
+        Only this method resets the counter for a new day. `Relay.disconnect_ineligible` calls it regularly.
         """
         day = int(now // DAY_SECONDS)
         if day != self._day:
@@ -124,16 +124,16 @@ class Relay:
         for circuit in self._circuits:
             circuit.cancel()
 
-    def serves(self, peer: WaitingPeer) -> bool:
+    def is_eligible(self, peer: WaitingPeer) -> bool:
         """Return whether the peer may still use the relay, and its user has quota left."""
         return peer.is_allowed() and self._users[peer.user].has_quota(asyncio.get_running_loop().time())
 
-    def close_unserved(self) -> None:
+    def disconnect_ineligible(self) -> None:
         """Disconnect the peers that have lost their permission or quota.
 
         Call this several times per second.
         """
-        unserved = {peer for peer in set(self._circuits.values()) if not self.serves(peer)}
+        unserved = {peer for peer in set(self._circuits.values()) if not self.is_eligible(peer)}
         for peer in unserved:
             peer.messages.put_nowait(None)
         for circuit, peer in self._circuits.items():
@@ -143,7 +143,9 @@ class Relay:
     # --- control requests ---------------------------------------------------------------------------
 
     @contextmanager
-    def waiting(self, peer_id: str, user: str, is_allowed: Callable[[], bool]) -> Iterator[WaitingPeer]:
+    def register_target(
+        self, peer_id: str, user: str, is_allowed: Callable[[], bool]
+    ) -> Iterator[WaitingPeer]:
         """Register a peer as a relay target for the duration of the `with` block.
 
         Its circuits stay open while `is_allowed` returns True. Raises `ProblemError` if the relay is disabled
@@ -216,7 +218,7 @@ class Relay:
         At a connection limit, the network or user with the most circuits loses one.
         """
         peer = self._peers.get(peer_id)
-        if peer is None or not self.serves(peer):
+        if peer is None or not self.is_eligible(peer):
             caller.close()
             return
         user = self._users[peer.user]
@@ -224,7 +226,7 @@ class Relay:
         self._circuits[circuit] = peer
         # Callers' networks compete for the user's slots, and users for the node's. `take` never fails, and
         # returns the circuit that must make room, if any.
-        evicted_from_user = user.slots.take(circuit, network_of(address))
+        evicted_from_user = user.slots.take(circuit, client_network(address))
         evicted_from_node = self._slots.take(circuit, peer.user)
         for evicted in (evicted_from_user, evicted_from_node):
             if evicted is not None:

@@ -124,7 +124,10 @@ class SwarmSamples:
         for peer in seeders:
             by_user[peer.user].append(peer)
         leechers = [peer for peer in peers if not peer.complete]
-        version, replicas = state.version_with(group, name, manifest_id), state.replicas.rows(group)
+        version, replicas = (
+            state.newest_version_with_manifest(group, name, manifest_id),
+            state.replicas.rows(group),
+        )
         sharers = []
         if version:
             for peer in by_user.get(version.shared_by, []):

@@ -12,11 +12,11 @@ from collections.abc import Iterable, Sequence
 
 import orjson
 
-from cluster.service.watch.views import Scope, View, prefixes_of
+from cluster.service.watch.views import Scope, View, path_prefixes
 from state_machine.events import Change, Event
 
 
-def frame(revision: int, events: Iterable[Event]) -> bytes:
+def encode_frame(revision: int, events: Iterable[Event]) -> bytes:
     """Encode the events of one revision as a server-sent event (WHATWG HTML, 9.2.5)."""
     document = {"revision": revision, "events": _documents(events)}
     return b"id: %d\ndata: %b\n\n" % (revision, orjson.dumps(document))
@@ -53,7 +53,7 @@ class Batch:
         # batch when the state changes.
         self.scope = Scope(events, min((change.revision for change in changes), default=revision))
         # Every prefix that matches an event. Watchers share more frames if they pass only these to `encoded`.
-        self.prefixes = frozenset(prefix for event in events for prefix in prefixes_of(event.path))
+        self.prefixes = frozenset(prefix for event in events for prefix in path_prefixes(event.path))
 
     def take_work(self) -> int:
         """Return how many events were indexed or checked since the last call."""
@@ -69,7 +69,7 @@ class Batch:
                 events = [
                     event
                     for event in change.events
-                    if not prefixes.isdisjoint(prefixes_of(event.path))
+                    if not prefixes.isdisjoint(path_prefixes(event.path))
                     and view.may_see(event, change.revision)
                 ]
                 if events:
@@ -77,6 +77,6 @@ class Batch:
             if self._is_ahead and visible_changes:
                 data = _ahead_frame(event for _, events in visible_changes for event in events)
             else:
-                data = b"".join(frame(revision, events) for revision, events in visible_changes)
+                data = b"".join(encode_frame(revision, events) for revision, events in visible_changes)
             self._encoded[view, prefixes] = data
         return self._encoded[view, prefixes]

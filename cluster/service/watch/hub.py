@@ -40,13 +40,13 @@ from typing import Final, Literal, NamedTuple, Protocol
 import orjson
 
 from cluster.api.tokens import SessionClaims
-from cluster.service.rate_limits import quota_owner_of
+from cluster.service.rate_limits import resolve_quota_owner
 from cluster.service.settings import ServiceSettings
 from cluster.service.watch.fair_queue import FairQueue
-from cluster.service.watch.frames import Batch, frame
+from cluster.service.watch.frames import Batch, encode_frame
 from cluster.service.watch.history import HistoryGoneError, WatchHistory
 from cluster.service.watch.swarm_rate import SwarmEventLimiter
-from cluster.service.watch.views import Scope, audience_path, prefixes_of
+from cluster.service.watch.views import Scope, audience_path, path_prefixes
 from state_machine import queries
 from state_machine.events import Change
 from state_machine.machine import StateMachine
@@ -100,7 +100,7 @@ class Watcher:
     """One open watch stream, and its position in the sequence of revisions."""
 
     session: SessionClaims
-    owner: str  # The quota owner. See `quota_owner_of`.
+    owner: str  # The quota owner. See `resolve_quota_owner`.
     prefixes: frozenset[str]
     sink: Sink
     # All events up to this revision have been written, so the client may resume from it. A synced watcher may
@@ -158,7 +158,9 @@ class WatchHub:
         self._by_user: dict[str, set[Watcher]] = {}
         self._closing: set[Sink] = set()  # The sinks of ended streams that may still have unsent data.
         self._unsent_bytes = 0  # An upper bound on the bytes queued in all sinks. `_limit_unsent` recounts.
-        self.cuts: dict[str, int] = dict.fromkeys(_HINTS, 0)  # Metric: streams closed by the hub, by reason.
+        self.ended_stream_counts: dict[str, int] = dict.fromkeys(
+            _HINTS, 0
+        )  # Metric: streams closed by the hub, by reason.
         self._on_revision: Callable[[], None] = lambda: None
 
     def __len__(self) -> int:
@@ -194,7 +196,7 @@ class WatchHub:
                 self._reset_history()
         self._on_revision()
 
-    def restored(self) -> None:
+    def on_snapshot_restored(self) -> None:
         """Close all streams after a snapshot has replaced the state, because the skipped events are unknown."""
         self._reset_history()
         self._on_revision()
@@ -205,12 +207,12 @@ class WatchHub:
         Clients must not resume them elsewhere.
         """
         for watcher in list(self._watchers):
-            self.cut(watcher, "diverged")
+            self.end_stream(watcher, "diverged")
 
     def _reset_history(self) -> None:
         self._history = WatchHistory(self._settings, self._machine.revision)
         for watcher in list(self._watchers):
-            self.cut(watcher, "history-lost")
+            self.end_stream(watcher, "history-lost")
 
     # --- watchers -------------------------------------------------------------------------------
 
@@ -231,7 +233,7 @@ class WatchHub:
             raise HistoryGoneError
         watcher = Watcher(
             session,
-            quota_owner_of(self._machine.state, session.user),
+            resolve_quota_owner(self._machine.state, session.user),
             frozenset(prefixes),
             sink,
             revision=since,
@@ -258,12 +260,12 @@ class WatchHub:
         for prefix in watcher.prefixes:
             _discard(self._by_prefix, prefix, watcher)
 
-    def cut(self, watcher: Watcher, reason: CloseReason) -> None:
+    def end_stream(self, watcher: Watcher, reason: CloseReason) -> None:
         """Close a stream with a final `end` event that gives the reason and a hint."""
         if watcher.has_ended:
             return
         self.remove(watcher)
-        self.cuts[reason] += 1
+        self.ended_stream_counts[reason] += 1
         document = {"revision": watcher.revision, "events": [], "reason": reason, "hint": _HINTS[reason]}
         try:
             watcher.sink.write(b"event: end\ndata: %b\n\n" % orjson.dumps(document))
@@ -297,7 +299,7 @@ class WatchHub:
         async for watcher in self._open_watchers():
             watcher.full_heartbeats = watcher.full_heartbeats + 1 if self._is_full(watcher) else 0
             if watcher.full_heartbeats > full_heartbeats_max:
-                self.cut(watcher, "slow")
+                self.end_stream(watcher, "slow")
             elif watcher.rounds % watcher.heartbeat_rounds == 0:
                 if watcher in self._synced:
                     watcher.revision = self._machine.revision
@@ -324,7 +326,7 @@ class WatchHub:
         for sink in sorted(sizes, key=lambda sink: sizes[sink], reverse=True):
             if (watcher := watchers.get(sink)) is not None:
                 self.remove(watcher)
-                self.cuts["slow"] += 1
+                self.ended_stream_counts["slow"] += 1
             sink.end()
             sink.abort()
             self._unsent_bytes -= sizes[sink]
@@ -335,11 +337,11 @@ class WatchHub:
         """Close the streams whose session has expired or was revoked."""
         async for watcher in self._open_watchers():
             if now_ms >= watcher.session.expires_at_ms or not is_valid(watcher.session):
-                self.cut(watcher, "session-ended")
+                self.end_stream(watcher, "session-ended")
 
     def stop(self) -> None:
         for watcher in list(self._watchers):
-            self.cut(watcher, "stopping")
+            self.end_stream(watcher, "stopping")
 
     # --- delivery -------------------------------------------------------------------------------
 
@@ -353,7 +355,7 @@ class WatchHub:
                 watcher.sink.write(data)
         except Exception:
             log.exception("closing a stream after a failed write")
-            self.cut(watcher, "history-lost")
+            self.end_stream(watcher, "history-lost")
         self._count_unsent(len(data))
         return not watcher.has_ended
 
@@ -387,7 +389,7 @@ class WatchHub:
         batches: dict[int, Batch] = {}  # Watchers at the same revision share a batch.
         for watcher in watchers:
             if watcher.revision < self._history.floor:
-                self.cut(watcher, "slow")
+                self.end_stream(watcher, "slow")
                 work += _WRITE_WORK
             if not watcher.has_ended and not self._is_full(watcher):
                 batch = batches.get(watcher.revision)
@@ -429,7 +431,7 @@ class WatchHub:
         """
         work = 1
         if prefixes := watcher.prefixes & batch.prefixes:
-            view = batch.scope.view_of(self._machine.state, watcher.user)
+            view = batch.scope.user_view(self._machine.state, watcher.user)
             work += len(view.known_groups)
             if data := batch.encoded(view, prefixes):
                 self._write(watcher, data)
@@ -453,7 +455,7 @@ class WatchHub:
                 user = event.path.split("/")[2]  # The path is /users/{user}/sessions.
                 for watcher in list(self._by_user.get(user, ())):
                     if not self._is_valid(watcher.session):
-                        self.cut(watcher, "session-ended")
+                        self.end_stream(watcher, "session-ended")
 
     def _mark_lagging(self, watcher: Watcher, change: Change) -> None:
         """Leave `change` and all later changes to `catch_up`.
@@ -485,7 +487,7 @@ class WatchHub:
         for topic, example in examples.items():
             for watcher in self._by_prefix[topic.prefix] & self._synced:
                 self._immediate_budget -= 1
-                if scope.view_of(self._machine.state, watcher.user).may_see(example, change.revision):
+                if scope.user_view(self._machine.state, watcher.user).may_see(example, change.revision):
                     topics_by_watcher[watcher].append(topic)
 
         # Step 2: encode one frame for all watchers with the same topics.
@@ -502,7 +504,7 @@ class WatchHub:
         for topics, watchers in watchers_by_topics.items():
             # An event can be in several of the topics. Send it once, and keep the original order.
             indexes = sorted({index for topic in topics for index in indexes_by_topic[topic]})
-            data = frame(change.revision, [change.events[index] for index in indexes])
+            data = encode_frame(change.revision, [change.events[index] for index in indexes])
             frames += [(watcher, data) for watcher in watchers]
         return frames
 
@@ -510,7 +512,7 @@ class WatchHub:
         """Return the indexes into `change.events` for each topic whose prefix has a subscriber."""
         indexes_by_topic: defaultdict[_Topic, list[int]] = defaultdict(list)
         for index, event in enumerate(change.events):
-            for prefix in prefixes_of(event.path):
+            for prefix in path_prefixes(event.path):
                 if prefix in self._by_prefix:
                     topic = _Topic(prefix, audience_path(event.path), event.former_members)
                     indexes_by_topic[topic].append(index)

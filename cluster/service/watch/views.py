@@ -102,7 +102,7 @@ class Scope:
                 case ["", "users", user, *_]:
                     self._users.add(user)
 
-    def view_of(self, state: State, user: str) -> View:
+    def user_view(self, state: State, user: str) -> View:
         """Return the user's view. Views are cached, so discard the scope when the state changes."""
         if user not in self._views:
             self._views[user] = self._new_view(state, user)
@@ -132,7 +132,7 @@ def audience_path(path: str) -> str:
     return path
 
 
-def prefixes_of(path: str) -> Iterator[str]:
+def path_prefixes(path: str) -> Iterator[str]:
     """Yield a path and all its ancestors, for example "/a/b", "/a" and the empty root prefix."""
     while path:
         yield path

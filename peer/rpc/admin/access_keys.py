@@ -31,7 +31,7 @@ from cluster.api.invite_links import (
 from cluster.client.errors import TrackerError, Unavailable
 from cluster.client.pinned_ca import WrongClusterError, fetch_ca, first_reachable_url
 from peer.home.account import tracker_client
-from peer.home.home import check_kind_of_home, has_signed_in
+from peer.home.home import check_home_account_type, has_signed_in
 from peer.home.identity import load_sign_in
 from peer.home.saved_credentials import saved_credentials
 from peer.home.settings_file import save_new_addresses, save_trackers
@@ -73,7 +73,7 @@ async def use_key(host: Host, key: str) -> None:
     except LinkError as error:
         raise usage_error(error.message, error.hint, code="bad-key") from None
     async with host.key_sign_in_lock:  # Many commands may log in concurrently in one home.
-        await asyncio.to_thread(check_kind_of_home, host.home.folder, ANY_KEY)
+        await asyncio.to_thread(check_home_account_type, host.home.folder, ANY_KEY)
         if host.options.trackers and has_signed_in(host.home.folder):
             await _sign_in_again(host, link)
         else:
@@ -86,12 +86,14 @@ async def _sign_in_again(host: Host, link: InviteLink) -> None:
     if await asyncio.to_thread(_is_signed_in_with, home, link):
         return
     options = replace(
-        options, trackers=",".join(dict.fromkeys([*options.tracker_urls, link.tracker, *link.others]))
+        options, trackers=",".join(dict.fromkeys([*options.tracker_urls, link.tracker, *link.other_trackers]))
     )
     if not await asyncio.to_thread(matches_ca_pin, options, link):
         with suppress(TrackerError):
             async with tracker_client(options) as client:
-                await client.within(TRACKER_SECONDS_MAX).status()  # This fetches the new CA after a rotation.
+                await client.with_timeout(
+                    TRACKER_SECONDS_MAX
+                ).status()  # This fetches the new CA after a rotation.
     if not await asyncio.to_thread(matches_ca_pin, options, link):
         raise ConflictError(
             "The access key belongs to a different cluster than this home, or predates a CA rotation. Nothing was sent.",
@@ -118,8 +120,8 @@ async def _sign_in_first(host: Host, key: InviteLink) -> None:
     Configured tracker addresses override those in the key. The addresses are saved only after a successful login.
     """
     home = host.options.home_folder
-    urls = host.options.tracker_urls or (key.tracker, *key.others)
-    link = key._replace(tracker=urls[0], others=urls[1:])
+    urls = host.options.tracker_urls or (key.tracker, *key.other_trackers)
+    link = key._replace(tracker=urls[0], other_trackers=urls[1:])
     # An empty `ca` selects the home's own copy of the CA certificate, which is saved next.
     options: HomeOptions = replace(host.options, trackers=",".join(urls), ca="")
     await asyncio.to_thread(write_durably, saved_ca_path(home), await _ca_of(link))
@@ -134,7 +136,7 @@ async def _ca_of(link: InviteLink) -> bytes:
         return await fetch_ca(link._replace(tracker=await first_reachable_url(link)))
     except Unavailable:
         raise UnavailableError(
-            f"No tracker of this access key is reachable: {', '.join([link.tracker, *link.others])}. Nothing was sent.",
+            f"No tracker of this access key is reachable: {', '.join([link.tracker, *link.other_trackers])}. Nothing was sent.",
             code="unavailable",
             hint="Check the network. If the trackers have different addresses here, set TRIMARAN_TRACKERS.",
         ) from None

@@ -13,9 +13,9 @@ from __future__ import annotations
 import logging
 
 from cluster.api import types as t
-from cluster.api.invite_links import hash_of
+from cluster.api.invite_links import hash_secret
 from cluster.node.errors import NodeError
-from peer.errors import not_signed_in
+from peer.errors import not_signed_in_error
 from peer.home.account import signed_in, stored_sign_in
 from peer.home.identity import load_sign_in
 from peer.home.saved_credentials import delete_credentials, saved_credentials
@@ -138,8 +138,8 @@ async def add_device_grant(options: HomeOptions, secret: str) -> str:
     async with signed_in(options) as account:
         peers = (await account.trackers.list_peers()).peers
         if (own := next((peer for peer in peers if peer.current), None)) is None:
-            raise not_signed_in()
+            raise not_signed_in_error()
         grant, password = t.DeviceGrantBody(peer_id=own.peer_id), load_saved_password(options, account.user)
         # The trackers replace this lifetime of one second with that of the tracker invite.
-        await account.trackers.create_invite(grant, hash_of(secret), 1, password)
+        await account.trackers.create_invite(grant, hash_secret(secret), 1, password)
     return account.user

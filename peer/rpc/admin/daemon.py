@@ -27,9 +27,14 @@ from cluster.api import types as t
 from cluster.api.network.ports import free_port
 from cluster.api.tracker_health import describe_tracker_health
 from cluster.client.errors import TrackerError
-from peer.embedded_tracker.clones import set_aside_folder
-from peer.embedded_tracker.node import create_tracker, outside_url, reached_at, tracker_report
-from peer.errors import not_signed_in, translated_errors
+from peer.embedded_tracker.clones import disabled_clone_folder
+from peer.embedded_tracker.node import (
+    create_tracker,
+    tracker_external_url,
+    tracker_last_contact,
+    tracker_report,
+)
+from peer.errors import not_signed_in_error, translated_errors
 from peer.home.home import load_cluster
 from peer.home.identity import load_sign_in
 from peer.home.saved_credentials import generate_credentials, saved_credentials
@@ -49,14 +54,14 @@ from trimaran.home import (
     has_tracker,
     home_folder,
     lock_holder,
-    other_homes,
+    nested_homes,
 )
 from trimaran.reports import OnNote, StartResult, Status, TrackerCount
 from trimaran.settings import (
     CLUSTER_KEYS,
     ConfigEntry,
     HomeOptions,
-    options_of_home,
+    load_home_options,
     uses_cluster_of_home,
 )
 
@@ -114,14 +119,14 @@ async def start(
         listen=engine.listen_address,
         started=has_started,
         has_tracker=has_tracker(home),
-        outside_url=outside_url(home),
+        outside_url=tracker_external_url(home),
     )
 
 
 async def _start_other_clusters(home: Path, on_note: OnNote) -> None:
-    for other in other_homes(home):
+    for other in nested_homes(home):
         try:
-            await call_daemon(options_of_home(other), Client.start)
+            await call_daemon(load_home_options(other), Client.start)
         except TrimaranError as error:
             on_note(f"The daemon of another cluster, in {other}, did not start: {error.message}")
 
@@ -146,9 +151,9 @@ def _prepare_account(options: HomeOptions, name: str | None, tracker_port: int |
     """
     home = options.home_folder
     if options.tracker_urls and not has_tracker(home):
-        raise not_signed_in()
+        raise not_signed_in_error()
     if name is None:
-        raise name_needed(
+        raise name_required_error(
             f"To use an invite, run `{command_line('join')}`. Otherwise: {command_line('start', name='NAME')}"
         )
     if fault := name_error(name, "name"):  # Validate the name before a tracker is created for it.
@@ -162,7 +167,7 @@ def _prepare_account(options: HomeOptions, name: str | None, tracker_port: int |
     return options
 
 
-def name_needed(hint: str) -> TrimaranError:
+def name_required_error(hint: str) -> TrimaranError:
     """Return the error for a first start or join without a user name."""
     return usage_error(
         "This home has no account yet. A user name is needed to create one.", hint, code="name-needed"
@@ -182,7 +187,7 @@ async def status(host: Host) -> Status:
     home = host.options.home_folder
     if (sign_in := load_sign_in(home)) is None:
         hint = f"To use an invite, run `{command_line('join')}`. To create a cluster: {command_line('start')}"
-        raise not_signed_in(None if host.options.tracker_urls else hint)
+        raise not_signed_in_error(None if host.options.tracker_urls else hint)
     own = await (await host.session()).status()
     # A daemon that runs only to answer this call is reported as not running.
     process = lock_holder(home) if host.running_engine or host.is_persistent else None
@@ -196,7 +201,7 @@ async def status(host: Host) -> Status:
     key_warnings: list[str] = []
     try:
         async with host.account() as account:
-            quick = account.trackers.within(TRACKER_SECONDS_MAX)
+            quick = account.trackers.with_timeout(TRACKER_SECONDS_MAX)
             views = (await quick.status()).nodes
             nodes = {node.id: node.reachable for node in views}
             roles = {group.name: group.role for group in (await quick.list_own_groups()).groups if group.role}
@@ -206,17 +211,17 @@ async def status(host: Host) -> Status:
             administered = [name for name in group_names if roles[name] in ("owner", "admin")]
             checked = administered[: replication.GROUPS_CHECKED_MAX]
             key_warnings = own_key_warnings(own_peers) + await admin_warnings(quick, checked)
-        requests = await groups.waiting_requests(host)
+        requests = await groups.pending_join_requests(host)
         # Readers and access keys cannot improve a group's redundancy, so they are not shown it.
         writable = [name for name in group_names if roles[name] != "reader"]
         if writable and not is_key_user(sign_in.user):
-            redundancy = await replication.redundancy_of(
+            redundancy = await replication.redundancy_by_group(
                 host, writable, await replication.tracker_redundancy_problem(host, views)
             )
     except TrimaranError as error:
         # During an outage the login counts as valid, unless the trackers are known to have rejected it.
         is_signed_in = error.code != "unauthenticated" and not sign_in.is_rejected
-    reached = reached_at(home)
+    reached = tracker_last_contact(home)
     if nodes:
         trackers_health = describe_tracker_health(nodes, may_invite=has_tracker(home))
     else:
@@ -233,7 +238,7 @@ async def status(host: Host) -> Status:
         else None,
         listen=own.listen,
         # The fragment is a login code, which the status must not reveal.
-        page=(await host.open_page()).partition("#")[0] if process and own.listen else None,
+        page=(await host.open_web_ui()).partition("#")[0] if process and own.listen else None,
         groups=group_names,
         reachable=own.reachable,
         reachability=own.reachability,
@@ -244,7 +249,7 @@ async def status(host: Host) -> Status:
         key_warnings=key_warnings,
         tracker_reached_at=reached.isoformat() if reached else None,
         own_tracker=tracker_report(home, is_alone=len(nodes) == 1) if has_tracker(home) else "",
-        followed=await (await host.session()).synced_folders(),
+        synced_folders=await (await host.session()).synced_folders(),
     )
 
 
@@ -252,7 +257,7 @@ def _describe_clones(home: Path, peer_id: str, devices: list[t.OwnPeerView]) -> 
     """Describe whether this home is a clone of another device's home, or has been cloned. Return None if neither."""
     names = {device.peer_id: device.name or device.peer_id for device in devices}
     sentences = []
-    if (folder := set_aside_folder(home)).exists() and not has_tracker(home):
+    if (folder := disabled_clone_folder(home)).exists() and not has_tracker(home):
         sentences.append(
             f"This home's tracker runs on another device, so the copy here is disabled. You can delete {folder}."
         )
@@ -284,23 +289,23 @@ def _unreachable_hint(home: Path) -> str:
 async def trackers(host: Host) -> t.StatusResponse:
     with translated_errors():
         async with host.trackers() as client:
-            status = await client.within(TRACKER_SECONDS_MAX).status()
+            status = await client.with_timeout(TRACKER_SECONDS_MAX).status()
             # Only the leader knows how far the other nodes have replicated the log.
             leader = next((node for node in status.nodes if node.id == status.leader), None)
             if leader is not None and leader.reachable and leader.id != status.node:
                 with suppress(TrackerError):
-                    return await client.within(LEADER_SECONDS_MAX).status(at=leader.address)
+                    return await client.with_timeout(LEADER_SECONDS_MAX).status(at=leader.address)
             return status
 
 
 @handles(Client._ui)
-async def open_page(host: Host, operator_until: float | None) -> str:
+async def open_web_ui(host: Host, operator_until: float | None) -> str:
     host.needed_until = time.monotonic() + BROWSER_SECONDS
-    return await host.open_page(operator_until)
+    return await host.open_web_ui(operator_until)
 
 
 @handles(Client._keep_serving)
-async def keep_serving(host: Host) -> None:
+async def serve_until_stopped(host: Host) -> None:
     """Keep the daemon and its engine running until the client disconnects."""
     await host.engine()
     await asyncio.Event().wait()

@@ -13,7 +13,7 @@ import asyncio
 from msgspec.structs import replace
 
 from cluster.api import types as t
-from peer.embedded_tracker.node import node_id_of
+from peer.embedded_tracker.node import tracker_node_id
 from peer.embedded_tracker.operator import home_operator
 from peer.home.account import stored_sign_in
 from peer.rpc.admin import members
@@ -60,7 +60,7 @@ async def residual_access(host: Host) -> r.ResidualAccess:
     async with host.account() as account:
         own_groups = [group.name for group in (await account.trackers.list_own_groups()).groups if group.role]
         trackers = (await account.trackers.list_peers()).trackers
-    own_node_id = await asyncio.to_thread(node_id_of, host.options.home_folder)
+    own_node_id = await asyncio.to_thread(tracker_node_id, host.options.home_folder)
     unconfirmed = await members.unconfirmed_peers_in(host, own_groups, account.user)
     return r.ResidualAccess(
         unconfirmed=unconfirmed,

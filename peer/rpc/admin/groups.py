@@ -5,7 +5,7 @@ idempotency key, so a repeated call is applied once. The roles are owner, admin,
 only). A `role` of None means that the user is not a member, although a join request may be pending.
 
 Each cluster that the user has joined has its own *home* (state directory) and daemon. The home of a secondary
-cluster lists the group names that are routed to it (`groups_of`), and `forget_group` removes such a route.
+cluster lists the group names that are routed to it (`routed_groups`), and `forget_group` removes such a route.
 """
 
 from __future__ import annotations
@@ -22,14 +22,14 @@ from cluster.client.watch_stream import Heartbeat
 from peer.home.account import stored_sign_in
 from peer.home.group_routes import forget_group
 from peer.rpc.host import Host, handles
-from peer.rpc.offline import CachedState, known, query_or_cached
+from peer.rpc.offline import CachedState, load_cached_state, query_or_cached
 from state_machine import commands as c
 from state_machine.errors import read_only_hint
 from state_machine.schema.names import is_key_user
 from state_machine.schema.operations import Operation
 from trimaran.errors import ConflictError, DeniedError, NotFoundError, TrimaranError, usage_error
 from trimaran.hints import command_line
-from trimaran.home import groups_of
+from trimaran.home import routed_groups
 from trimaran.reports import Change, GroupSettings, PendingRequest, Removal
 from trimaran.rpc.groups import Groups
 from trimaran.values import parse_time
@@ -41,7 +41,7 @@ GROUP_SECONDS_MAX = 3.0
 async def create(host: Host, group: str) -> t.Done:
     # The client routes calls by group name, so this call may have reached the home of a secondary cluster without
     # the user's knowledge.
-    if group in groups_of(host.options.home_folder):
+    if group in routed_groups(host.options.home_folder):
         if await is_missing(host, group):
             await asyncio.to_thread(forget_group, host.options.home_folder, group)
             raise NotFoundError(
@@ -68,7 +68,7 @@ async def reject_reader(host: Host, group: str, *, is_offline: bool = False) -> 
     """Raise `DeniedError` early if the user is known to be a reader. The trackers make the binding check later."""
     role = None
     if is_offline:
-        cached_groups = (await known(host)).groups()
+        cached_groups = (await load_cached_state(host)).groups()
         role = next((view.role for view in cached_groups if view.name == group), None)
     else:
         with suppress(TrimaranError):
@@ -132,7 +132,7 @@ async def delete(host: Host, group: str) -> t.Done:
     return done
 
 
-async def waiting_requests(host: Host) -> list[PendingRequest]:
+async def pending_join_requests(host: Host) -> list[PendingRequest]:
     """Return the pending join requests of the groups in which the user is an admin or the owner."""
     async with host.account() as account:
         return [

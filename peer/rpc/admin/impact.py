@@ -34,20 +34,22 @@ NOT_COUNTED: Final = "The trackers could not count the last copies."
 
 
 @handles(Groups.impact)
-async def impact_of_group_action(host: Host, group: str, act: r.DryRunAction, whom: str) -> r.Impact:
-    """Return the impact of `act` on `whom`, which is a user (default: the caller) or, for "remove-replica", a device.
+async def impact_of_group_action(host: Host, group: str, action: r.DryRunAction, target: str) -> r.Impact:
+    """Return the impact of `action` on `target`, which is a user (default: the caller) or, for "remove-replica", a device.
 
-    "reader" and "member" are demotions to that role, "kick" and "leave" end a membership, "delete" deletes the group,
+    "reader" and "member" are demotions to that role, "remove-member" and "leave" end a membership, "delete" deletes the group,
     and "remove-replica" removes a replica.
     """
-    if act == "remove-replica":
-        return _report(last_copies=await _last_copies(host, group, whom or "this"))
+    if action == "remove-replica":
+        return _report(last_copies=await _last_copies(host, group, target or "this"))
     listed = await host.read(t.ListMembers(group))
-    user = whom or (await accounts.saved(host)).user or ""
+    user = target or (await accounts.saved(host)).user or ""
     role = next((member.role for member in listed.members if member.user == user), None)
     # The change revokes nothing if it is a no-op, or if the trackers will reject it. A demotion goes down by
     # exactly one role: from admin to member, or from member to reader.
-    is_invalid_demotion = (act == "reader" and role != "member") or (act == "member" and role != "admin")
+    is_invalid_demotion = (action == "reader" and role != "member") or (
+        action == "member" and role != "admin"
+    )
     if role is None or is_invalid_demotion:
         return _report()
     group_invites: list[t.InviteView] = []
@@ -56,20 +58,20 @@ async def impact_of_group_action(host: Host, group: str, act: r.DryRunAction, wh
     if listed.role in ("owner", "admin"):
         group_invites = await invites.list_invites(host, group, device=False)
         keys = await _keys(host, group)
-    if act == "delete":
+    if action == "delete":
         return _report(links=len(group_invites), keys=keys)
     keys = [key for key in keys if key.made_by == user]
     own_invite_count = sum(invite.made_by == user for invite in group_invites)
-    if act == "member":
+    if action == "member":
         return _report(links=own_invite_count, keys=keys)
     replicas = [
         replica for replica in (await replication.replicas(host, group)).replicas if replica.user == user
     ]
-    if act == "leave":
+    if action == "leave":
         return _report(own_invite_count, keys, replicas, await _last_copies(host, group, "all"))
     # Removing a member revokes every invite. Demoting one to reader leaves the read-only invites valid.
     writable_invites = [invite for invite in group_invites if not invite.read_only]
-    revoked = len(group_invites if act == "kick" else writable_invites)
+    revoked = len(group_invites if action == "remove-member" else writable_invites)
     return _report(revoked, keys, replicas, await _last_copies_of_member(host, group, user, replicas))
 
 
@@ -129,7 +131,7 @@ async def _last_copies_of_member(
     devices = {replica.peer_id: replica.device for replica in replicas}
     try:
         async with host.account() as account:
-            trackers = account.trackers.within(replication.RISK_SECONDS_MAX)
+            trackers = account.trackers.with_timeout(replication.RISK_SECONDS_MAX)
             for name in (await trackers.show_risk(group)).names:
                 holders = (await trackers.list_copies(group, name)).holders
                 devices |= {holder.peer_id: holder.device for holder in holders if holder.user == user}
@@ -149,7 +151,7 @@ def _report(
     last_copies: Sequence[str] = (),
 ) -> r.Impact:
     return r.Impact(
-        links=links,
+        invites=links,
         keys=msgspec.convert(keys, list[r.AccessKey], from_attributes=True),
         replicas=[f"{replica.user}/{replica.device}" for replica in replicas],
         last_copies=list(last_copies),

@@ -14,8 +14,8 @@ from __future__ import annotations
 import msgspec
 
 from cluster.api import types as t
-from cluster.api.invite_links import hash_of
-from cluster.client.link_addresses import new_link, reach_warning
+from cluster.api.invite_links import hash_secret
+from cluster.client.link_addresses import new_invite_link, reachability_warning
 from peer.rpc.admin.accounts import load_saved_password
 from peer.rpc.host import Host, handles
 from state_machine.commands import RevokeInvite
@@ -38,15 +38,21 @@ async def issue(
                 code="no-ca",
             )
         if isinstance(grant, t.DeviceGrantBody):
-            link = await new_link(account.trackers, "device", account.user)
+            link = await new_invite_link(account.trackers, "device", account.user)
             password = load_saved_password(host.options, account.user)
         else:
-            link = await new_link(
+            link = await new_invite_link(
                 account.trackers, "key" if isinstance(grant, KeyGrant) else "group", grant.group
             )
             password = None
-        answer = await account.trackers.create_invite(grant, hash_of(link.secret), valid_seconds, password)
-    details = {"link": str(link), "warning": reach_warning(link), "makes_accounts": answer.makes_accounts}
+        answer = await account.trackers.create_invite(
+            grant, hash_secret(link.secret), valid_seconds, password
+        )
+    details = {
+        "link": str(link),
+        "warning": reachability_warning(link),
+        "makes_accounts": answer.makes_accounts,
+    }
     return msgspec.structs.asdict(answer.invite) | details
 
 

@@ -20,7 +20,7 @@ from typing import Final
 
 import msgspec
 
-from cluster.api.invite_links import InviteLink, LinkError, parse_link
+from cluster.api.invite_links import InviteLink, LinkError, parse_invite_link
 from cluster.api.tracker_health import describe_tracker_health
 from cluster.api.types import StatusResponse
 from cluster.client.errors import TrackerError
@@ -35,9 +35,9 @@ from trimaran.client import Client
 from trimaran.daemon.lifecycle import restart_daemon
 from trimaran.errors import ConflictError, TrimaranError, usage_error
 from trimaran.hints import command_line, shell_line
-from trimaran.home import has_tracker, home_of_group, other_homes, primary_home, tracker_folder
+from trimaran.home import has_tracker, home_for_group, nested_homes, primary_home, tracker_folder
 from trimaran.reports import JoinResult, NewTracker, OnNote, SharedFile
-from trimaran.settings import HomeOptions, options_of_home, uses_cluster_of_home
+from trimaran.settings import HomeOptions, load_home_options, uses_cluster_of_home
 
 ADMITTED_SECONDS_MAX: Final = 20.0
 POLL_SECONDS: Final = 0.2
@@ -59,12 +59,12 @@ async def join(
     group, this needs the confirmation `takes_group_name`.
     """
     try:
-        parsed = parse_link(link)
+        parsed = parse_invite_link(link)
     except LinkError as error:
         raise usage_error(error.message, error.hint) from None
     primary = host.options
     if (primary_folder := primary_home(primary.home_folder)) != primary.home_folder:
-        primary = options_of_home(primary_folder)
+        primary = load_home_options(primary_folder)
     # The primary home's tracker is needed to list the user's groups. A failure is ignored, because the invite may
     # fix its cause.
     with suppress(TrimaranError):
@@ -97,17 +97,17 @@ async def _home_for(primary: HomeOptions, link: InviteLink) -> HomeOptions:
     """Return the options of the home that belongs to the invite's cluster, or of a new home if there is none."""
     if not primary.tracker_urls:  # This is the user's first cluster.
         return primary
-    homes = [primary, *map(options_of_home, other_homes(primary.home_folder))]
+    homes = [primary, *map(load_home_options, nested_homes(primary.home_folder))]
     if not any(matches_ca_pin(options, link) for options in homes):
         for options in homes:
             with suppress(TrackerError):
                 async with tracker_client(options) as client:
                     # This fetches the new CA after a rotation.
-                    await client.within(TRACKER_SECONDS_MAX).status()
+                    await client.with_timeout(TRACKER_SECONDS_MAX).status()
     if not uses_cluster_of_home(primary):
         # The caller chose a cluster explicitly. `redeem_invite` fails if the invite belongs to another one.
         return primary
-    new = options_of_home(primary.home_folder / "clusters" / link.pin)
+    new = load_home_options(primary.home_folder / "clusters" / link.pin)
     return next((options for options in homes if matches_ca_pin(options, link)), new)
 
 
@@ -115,15 +115,15 @@ async def _may_have_group(options: HomeOptions, group: str) -> bool:
     """Return False only if the trackers confirm that the user is neither in the group nor has asked to join it."""
     with suppress(TrackerError, TrimaranError):
         async with signed_in(options) as account:
-            own = await account.trackers.within(TRACKER_SECONDS_MAX).list_own_groups()
+            own = await account.trackers.with_timeout(TRACKER_SECONDS_MAX).list_own_groups()
             return any(view.name == group for view in own.groups)
     return True
 
 
 async def _check_name_is_free(primary: HomeOptions, group: str) -> None:
     """Raise `UsageError` if joining would reroute a name that belongs to a group in a secondary cluster."""
-    routed_to = home_of_group(primary.home_folder, group)
-    if routed_to != primary.home_folder and await _may_have_group(options_of_home(routed_to), group):
+    routed_to = home_for_group(primary.home_folder, group)
+    if routed_to != primary.home_folder and await _may_have_group(load_home_options(routed_to), group):
         raise usage_error(
             f"You have a group {group} in another cluster, and this invite would take over its name.",
             f"Nothing was done. To confirm, run in a terminal: {command_line('join')}",
@@ -136,7 +136,7 @@ async def _route_group_to(home: Path, primary: HomeOptions, group: str, on_note:
 
     An invite never takes over a name without confirmation, because files would be shared with the wrong people.
     """
-    routed_to = home_of_group(primary.home_folder, group)
+    routed_to = home_for_group(primary.home_folder, group)
     if routed_to == home:
         return True
     if home == primary.home_folder:

@@ -19,9 +19,9 @@ from contextlib import suppress
 from typing import Final
 
 from cluster.api import types as t
-from cluster.api.invite_links import hash_of
+from cluster.api.invite_links import hash_secret
 from cluster.client.ca_rotation import rotate_ca
-from cluster.client.link_addresses import new_link
+from cluster.client.link_addresses import new_invite_link
 from peer.embedded_tracker.operator import home_operator, require_operator
 from peer.errors import translated_errors
 from peer.home.account import stored_sign_in
@@ -122,7 +122,7 @@ async def _remove_and_invite(
     if device.is_removed and not all(peer.is_removed for peer in listed):
         return None, None
     async with home_operator(host.options) as operator:
-        new = await new_link(operator, "device", user)
+        new = await new_invite_link(operator, "device", user)
         peer_id = None if device.is_removed else device.peer_id
-        response = await operator.recover_user(user, hash_of(new.secret), INVITE_SECONDS, peer_id)
+        response = await operator.recover_user(user, hash_secret(new.secret), INVITE_SECONDS, peer_id)
     return str(new), response.invite.expires_at

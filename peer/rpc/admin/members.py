@@ -3,7 +3,7 @@
 The trackers store the membership and enforce all permissions. `host.write` sends a command with a saved
 idempotency key, so a repeated call is applied once. The roles are owner, admin, member and reader.
 
-Removing a member (`KickMember`) revokes the tokens with which the member downloads. Peers verify tokens
+Removing a member (`RemoveMember`) revokes the tokens with which the member downloads. Peers verify tokens
 offline, so a peer may keep uploading until it has confirmed the revocation or the token expires. The tracker
 API calls such an unconfirmed peer "unconfirmed". A *ban* is different: it excludes one device that sent corrupt
 pieces.
@@ -53,7 +53,7 @@ async def remove(host: Host, group: str, user: str) -> r.Removal:
             "You cannot remove yourself. Nothing was changed.",
             f"To leave the group: {command_line('group leave', group)}",
         )
-    return await remove_member_or_request(host, c.KickMember(group, user), c.RejectRequest(group, user))
+    return await remove_member_or_request(host, c.RemoveMember(group, user), c.RejectRequest(group, user))
 
 
 @handles(Members.reject_all)

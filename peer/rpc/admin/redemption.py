@@ -24,7 +24,7 @@ from pathlib import Path
 
 from cluster.api import certificates
 from cluster.api.durable_files import write_durably
-from cluster.api.invite_links import InviteLink, pin_of
+from cluster.api.invite_links import InviteLink, ca_pin_from_pem
 from cluster.api.types import GroupEntryResponse, NewAccount
 from cluster.client.errors import ApiProblem, TrackerError
 from cluster.client.pinned_ca import WrongClusterError, fetch_ca, first_reachable_url
@@ -43,7 +43,7 @@ from peer.home.saved_credentials import (
     saved_credentials,
 )
 from peer.home.settings_file import replace_trackers, save_trackers
-from peer.rpc.admin.daemon import TRACKER_SECONDS_MAX, name_needed
+from peer.rpc.admin.daemon import TRACKER_SECONDS_MAX, name_required_error
 from peer.rpc.host import call_daemon
 from trimaran.errors import ConflictError, DeniedError
 from trimaran.hints import DEVICE_INVITE_HINT, command_line
@@ -55,7 +55,7 @@ from trimaran.settings import HomeOptions, is_cluster_of_home
 def matches_ca_pin(options: HomeOptions, link: InviteLink) -> bool:
     """Return whether the CA in `options` matches the invite's pin."""
     ca = options.ca_file
-    return ca is not None and ca.exists() and pin_of(ca.read_bytes()) == link.pin
+    return ca is not None and ca.exists() and ca_pin_from_pem(ca.read_bytes()) == link.pin
 
 
 async def redeem_invite(
@@ -151,7 +151,7 @@ async def _with_address_of(options: HomeOptions, link: InviteLink) -> HomeOption
     """
     try:
         async with tracker_client(options) as client:
-            await client.within(TRACKER_SECONDS_MAX).status(at=link.tracker)
+            await client.with_timeout(TRACKER_SECONDS_MAX).status(at=link.tracker)
     except TrackerError:
         return options
     return replace(options, trackers=",".join(dict.fromkeys([link.tracker, *options.tracker_urls])))
@@ -162,7 +162,7 @@ async def _join_group(options: HomeOptions, link: InviteLink) -> GroupEntryRespo
     async with signed_in(options) as account:
         return await account.write(
             ("enter", link.subject),
-            lambda key: account.trackers.with_key(key).enter_group(link.subject, link.secret),
+            lambda key: account.trackers.with_idempotency_key(key).enter_group(link.subject, link.secret),
         )
 
 
@@ -257,7 +257,7 @@ async def _redeem_signed_out(
         if link.type == "tracker":
             return await join_as_tracker(options, link, account=None, port=port), account, False
         async with tracker_client(options) as client:
-            trackers = client.as_session(session)
+            trackers = client.with_session(session)
             own_groups = (await trackers.list_own_groups()).groups
             has_asked = any(group.name == link.subject and group.requested for group in own_groups)
             if has_asked and saved_credentials(staging):
@@ -276,7 +276,7 @@ async def _redeem_signed_out(
     # Case 3: register a new account and redeem the invite in one request. The password is staged first, so
     # that case 1 finds it if the response is lost.
     if name is None:
-        raise name_needed(f"Add it: {command_line('join', name='NAME')}")
+        raise name_required_error(f"Add it: {command_line('join', name='NAME')}")
     check_home_owner(home, options.tracker_urls, name)
     account = generate_credentials(staging, name)
     try:

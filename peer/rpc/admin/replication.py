@@ -144,7 +144,7 @@ async def remove_replica(host: Host, group: str, device: str | None) -> None:
 
 @handles(Replicas.local)
 async def local_replicas(host: Host) -> list[r.LocalReplica]:
-    return await (await host.session()).kept()
+    return await (await host.session()).replica_reports()
 
 
 @handles(Replicas.versions)
@@ -244,7 +244,7 @@ async def reject_last_copy(host: Host, group: str, name: str) -> None:
     own, holders = (await host.engine()).peer_id, []
     with suppress(TrimaranError):
         async with host.account() as account:
-            holders = (await account.trackers.within(RISK_SECONDS_MAX).list_copies(group, name)).holders
+            holders = (await account.trackers.with_timeout(RISK_SECONDS_MAX).list_copies(group, name)).holders
     is_shared_here = any(holder.peer_id == own and not holder.kept for holder in holders)
     if is_shared_here and not any(holder.counts for holder in holders if holder.peer_id != own):
         raise ConflictError(
@@ -300,7 +300,7 @@ async def _devices_of(host: Host, nodes: list[t.NodeView]) -> list[str]:
 
     async def ask(client: TrackerClient, node: t.NodeView) -> str:
         with suppress(TrackerError):
-            return (await client.within(NODE_SECONDS_MAX).status(at=node.address)).machine
+            return (await client.with_timeout(NODE_SECONDS_MAX).status(at=node.address)).machine
         return ""
 
     async with host.trackers() as client:
@@ -317,18 +317,20 @@ def _host_of(node: t.NodeView) -> str:
 @handles(Replicas.redundancy)
 async def group_redundancy(host: Host, group: str) -> r.RedundancyStatus:
     async with host.account() as account:
-        trackers = account.trackers.within(RISK_SECONDS_MAX)
+        trackers = account.trackers.with_timeout(RISK_SECONDS_MAX)
         nodes, risk = (await trackers.status()).nodes, await trackers.show_risk(group)
     return _redundancy(group, risk, await tracker_redundancy_problem(host, nodes))
 
 
-async def redundancy_of(host: Host, names: list[str], of_trackers: _Fault | None) -> list[r.RedundancyStatus]:
+async def redundancy_by_group(
+    host: Host, names: list[str], of_trackers: _Fault | None
+) -> list[r.RedundancyStatus]:
     """Return the redundancy of each group. `of_trackers` is the result of `tracker_redundancy_problem`."""
     found = []
     with suppress(TrimaranError):  # The rest of the status is useful without this report.
         async with host.account() as account:
             for group in names[:GROUPS_CHECKED_MAX]:
-                risk = await account.trackers.within(RISK_SECONDS_MAX).show_risk(group)
+                risk = await account.trackers.with_timeout(RISK_SECONDS_MAX).show_risk(group)
                 found.append(_redundancy(group, risk, of_trackers))
     return found
 

@@ -60,7 +60,7 @@ class Version(NamedTuple):
         if (file := self.manifest.find(self.path)) is not None:
             return self._entry(file)
         if (
-            leaf := await self._run_on_tree(lambda tree: tree.leaf(self._found(tree.follow(self.path))))
+            leaf := await self._run_on_tree(lambda tree: tree.leaf(self._found(tree.resolve(self.path))))
         ) is None:
             raise usage_error(
                 f"{self._shown} is a folder.",
@@ -95,7 +95,7 @@ class Version(NamedTuple):
 
         return await self._run_on_tree(listing)
 
-    async def reach(self, depth: int | None, offset: int, limit: int) -> r.ResolvedTree:
+    async def walk(self, depth: int | None, offset: int, limit: int) -> r.ResolvedTree:
         """Return one page of the entries reachable from the path, following symbolic links, down to `depth`."""
         if (file := self.manifest.find(self.path)) is not None:
             return r.ResolvedTree(top=r.ResolvedEntry(self._entry(file)), steps=[], total=0)
@@ -108,13 +108,13 @@ class Version(NamedTuple):
                 has_target = leads_to >= 0 and leads_to != row
                 return r.ResolvedEntry(entry(row), entry(leads_to) if has_target else None)
 
-            top = self._found(tree.follow(self.path))
+            top = self._found(tree.resolve(self.path))
             is_entered = depth != 0 and tree.leaf(top) is None
-            rows = _LISTINGS.reach(self.manifest, top, depth) if is_entered else ()
+            rows = _LISTINGS.walk(self.manifest, top, depth) if is_entered else ()
             # `rows` is a flat list of pairs: an entry's row, and the row that the entry resolves to.
             window = rows[2 * offset : 2 * (offset + min(limit, ENTRIES_MAX))]
             return r.ResolvedTree(
-                top=step(tree.follow(self.path, is_last_followed=False), top),
+                top=step(tree.resolve(self.path, is_last_followed=False), top),
                 steps=list(map(step, window[::2], window[1::2])),
                 total=len(rows) // 2,
             )
@@ -172,7 +172,7 @@ class Version(NamedTuple):
         )
 
 
-async def look(host: Host, shared: str, seconds_max: float | None = None) -> Version:
+async def resolve_version(host: Host, shared: str, seconds_max: float | None = None) -> Version:
     """Resolve GROUP/NAME[@N][/PATH] and fetch the version's manifest. Raises `TrimaranError`.
 
     By default this waits for the manifest as long as `get` does. With `seconds_max`, it raises `still-fetching` after
@@ -192,7 +192,7 @@ async def look(host: Host, shared: str, seconds_max: float | None = None) -> Ver
 
 @handles(Files.stat)
 async def stat(host: Host, shared: str) -> r.Entry:
-    return await (await look(host, shared)).stat()
+    return await (await resolve_version(host, shared)).stat()
 
 
 @handles(Files.browse)
@@ -206,9 +206,11 @@ async def browse(
     offset: Count,
     limit: Count | None,
 ) -> r.Listing:
-    return await (await look(host, shared)).browse(recursive, search, sort, descending, offset, limit)
+    return await (await resolve_version(host, shared)).browse(
+        recursive, search, sort, descending, offset, limit
+    )
 
 
-@handles(Files._reach)
-async def reach(host: Host, shared: str, depth: Count | None, offset: Count, limit: Count) -> r.ResolvedTree:
-    return await (await look(host, shared)).reach(depth, offset, limit)
+@handles(Files._resolve_tree)
+async def walk(host: Host, shared: str, depth: Count | None, offset: Count, limit: Count) -> r.ResolvedTree:
+    return await (await resolve_version(host, shared)).walk(depth, offset, limit)

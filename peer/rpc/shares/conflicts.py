@@ -15,7 +15,7 @@ from typing import Literal
 from msgspec import Struct
 
 from peer.home.records import WorkingCopy
-from peer.paths import original_of
+from peer.paths import conflict_original_path
 from peer.rpc.host import Host
 from peer.storage.atomic import Tree, rename_new
 from peer.storage.trash import Trash
@@ -65,7 +65,7 @@ def list_issues(report: SyncFolder) -> list[SyncIssue]:
 
 def _conflict_issue(report: SyncFolder, conflict: Conflict, *, may_change: bool) -> SyncIssue:
     name, path = locate(report, conflict.path)
-    name = report.name or original_of(name) or name
+    name = report.name or conflict_original_path(name) or name
     if conflict.code == "unsafe-path" and may_change:  # The download will list the paths and ask for consent.
         return SyncIssue(name=name, path=path, why="contains an unsafe path", remedy="replace")
     can_choose = conflict.code == "conflict" and report.mode != "mirror"
@@ -112,7 +112,7 @@ async def change_files(host: Host, live: LiveCopy, change: Callable[[Trash], Non
 
 def _keep_one(trash: Trash, copy: WorkingCopy, conflict_copy: str, keep: Literal["copy", "original"]) -> None:
     """Keep one side of a conflict, and trash the other. Blocks. Raises `OSError`."""
-    original = original_of(conflict_copy)
+    original = conflict_original_path(conflict_copy)
     assert original is not None
     with Tree(copy.folder) as tree:
         if keep == "original":
@@ -126,5 +126,5 @@ def _keep_one(trash: Trash, copy: WorkingCopy, conflict_copy: str, keep: Literal
 async def retry_share(host: Host, group: str, name: str) -> None:
     """Retry the failed steps of a share now, because the user has removed what blocked them."""
     copies = (await host.engine()).copies
-    for live in copies.named(group, name):
+    for live in copies.by_name(group, name):
         copies.retry_soon(live, *live.failures)

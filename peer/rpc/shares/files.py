@@ -33,7 +33,7 @@ from peer.rpc.host import Host, handles
 from peer.storage.secret_files import secret_reason, secrets_found
 from peer.sync import errors
 from peer.sync.changes import ALL_PATHS
-from peer.sync.reports import transfer_row
+from peer.sync.status.reports import transfer_row
 from state_machine import commands as c
 from state_machine.schema.names import is_key_user, message_error
 from trimaran import reports as r
@@ -163,10 +163,10 @@ def check_message(message: str) -> None:
 async def unshare(host: Host, shared: str, force: bool) -> r.Done:
     engine = await host.engine()
     group, name = parse_shared_name(shared)
-    if not force and any(live.copy.base is not None for live in engine.copies.named(group, name)):
+    if not force and any(live.copy.base is not None for live in engine.copies.by_name(group, name)):
         await replication.reject_last_copy(host, group, name)
     revision = await engine.shares.unshare(group, name)
-    engine.public_links.check()
+    engine.public_links.delete_invalid()
     return r.Done(revision=revision)
 
 
@@ -204,7 +204,7 @@ async def remove(host: Host, shared: str) -> t.Done:
 async def announce_all_versions(host: Host, group: str, name: str) -> None:
     """If the engine is running, announce the old versions of a share whose files have reappeared on this device."""
     engine = host.running_engine
-    if engine and (copies := [live.copy for live in engine.copies.named(group, name) if live.is_saved]):
+    if engine and (copies := [live.copy for live in engine.copies.by_name(group, name) if live.is_saved]):
         for key, share_id in {(copy.group, copy.share_id) for copy in copies}:
             await engine.offers.refresh(key, share_id, is_thorough=True)
         await engine.offers.flush()
@@ -285,8 +285,8 @@ async def get_with_consent(
 
 
 @handles(Transfers.list)
-async def ps(host: Host) -> list[r.Transfer]:
-    return await (await host.session()).ps()
+async def list_transfers(host: Host) -> list[r.Transfer]:
+    return await (await host.session()).list_transfers()
 
 
 @handles(Transfers.pause)
@@ -310,7 +310,7 @@ async def _done(host: Host, change: Awaitable[None]) -> r.Done:
     revision = None
     with suppress(TrackerError):
         async with host.trackers() as trackers:
-            revision = (await trackers.within(REVISION_SECONDS_MAX).status()).revision
+            revision = (await trackers.with_timeout(REVISION_SECONDS_MAX).status()).revision
     await change
     return r.Done(revision=revision)
 
@@ -321,7 +321,7 @@ async def verify(host: Host, shared: str) -> r.Transfer:
     group, name = parse_shared_name(shared)
     is_replicated = await engine.replicas.verify(group, name)
     rows = []
-    for live in [live for live in engine.copies.named(group, name) if live.is_saved]:
+    for live in [live for live in engine.copies.by_name(group, name) if live.is_saved]:
         # A download that is restarted hashes its staged files.
         async with engine.copies.suspended(live, cancels=live.download is not None):
             await engine.scanner.scan(live, suspect=ALL_PATHS)
@@ -367,14 +367,14 @@ async def create_link(
             "An access key cannot create public links.", code="denied", hint="Ask a member of the group."
         )
     await groups.reject_reader(host, group)
-    link = await engine.public_links.make(group, name, valid_seconds)
+    link = await engine.public_links.create(group, name, valid_seconds)
     try:
         await engine.public_link_server.open()
         if torrent is not None:
             await write_torrent(engine, engine.public_links, link, torrent, on_progress)
     except BaseException:
         with suppress(TrimaranError):
-            await engine.public_links.end(link.link_id)
+            await engine.public_links.revoke(link.link_id)
         raise
     return engine.public_links.report(link)
 
@@ -387,4 +387,4 @@ async def list_links(host: Host) -> list[r.PublicLinkInfo]:
 @handles(Links.revoke)
 async def end_link(host: Host, link: str) -> r.PublicLinkInfo:
     links = (await host.engine()).public_links
-    return links.report(await links.end(link))
+    return links.report(await links.revoke(link))

@@ -1,4 +1,4 @@
-"""Adds the user's permissions, as `FileRights` computes them, to the file descriptions that the web UI receives.
+"""Adds the user's permissions, as `FilePermissions` computes them, to the file descriptions that the web UI receives.
 
 `may_replace` allows publishing a new version, and `may_manage` renaming and removing. `role` is the user's
 role in the group, and `editors` is the group's setting for who may replace files. The flags only decide which
@@ -13,7 +13,7 @@ from typing import Any
 from msgspec.structs import asdict
 
 from cluster.api import types as t
-from peer.sharing.file_rights import FileRights
+from peer.sharing.file_rights import FilePermissions
 from trimaran.reports import SharedFile
 
 Describe = Callable[[t.FileView | SharedFile], dict[str, Any]]
@@ -21,7 +21,7 @@ Describe = Callable[[t.FileView | SharedFile], dict[str, Any]]
 
 def with_permissions(user: str, role: str | None, editors: t.EDITORS | None = None) -> Describe:
     """Return a function that converts a file to a dict with the extra keys `may_replace` and `may_manage`."""
-    rights = FileRights(user, role, editors)
+    rights = FilePermissions(user, role, editors)
     return lambda file: (
         asdict(file) | {"may_replace": rights.may_replace(file), "may_manage": rights.may_manage(file)}
     )

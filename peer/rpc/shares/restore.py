@@ -25,10 +25,10 @@ from peer.rpc.shares.files import announce_all_versions, check_message, get_with
 from peer.session.engine import Engine
 from peer.sharing.publish import publish_manifest
 from peer.storage.atomic import remove_tree
-from peer.storage.index import Signature, Status
+from peer.storage.index import FileStatus, Signature
 from peer.storage.staging import Staging
 from peer.storage.trash import Origin, Trash, as_snapshot
-from peer.sync.situation import Presence
+from peer.sync.planning.situation import Presence
 from state_machine import commands as c
 from trimaran import reports as r
 from trimaran.client import Client
@@ -126,8 +126,8 @@ async def _update_send_only_folders(host: Host, head: t.FileView) -> r.RestoredF
     if (engine := host.running_engine) is None:
         return restored
     warnings = []
-    for live in engine.copies.named(head.group, head.name):
-        copy, folder = live.copy, engine.copies.folder_of(live.copy)
+    for live in engine.copies.by_name(head.group, head.name):
+        copy, folder = live.copy, engine.copies.synced_folder(live.copy)
         if folder is None or folder.receives or copy.share_id != head.file_id:
             continue
         await engine.scanner.scan(live)
@@ -191,7 +191,7 @@ async def _restore_path(
     published = await publish_manifest(
         engine, key, name, manifest, parent_id=head.version_id, message=message
     )
-    await engine.offers.hold(key, published, manifest)
+    await engine.offers.offer(key, published, manifest)
     await engine.offers.flush()
     return published
 
@@ -245,8 +245,8 @@ async def _collect(engine: Engine, version: t.FileView, only: Container[bytes] |
             for number, entry in enumerate(manifest.files)
             if entry.size_bytes and (only is None or entry.file_hash in only)
         }
-        for file_hash, places in engine.store.places(key, wanted).items():
-            if any(place.status is Status.HELD for place in places):
+        for file_hash, places in engine.store.locations(key, wanted).items():
+            if any(place.status is FileStatus.UNCHANGED for place in places):
                 del wanted[file_hash]
         return list(wanted.values())
 
@@ -261,7 +261,7 @@ async def _collect(engine: Engine, version: t.FileView, only: Container[bytes] |
     finally:
         engine.store.stagings.pop(str(staging_path), None)
         await asyncio.to_thread(remove_tree, staging_path)
-    await engine.offers.hold(key, version, manifest)
+    await engine.offers.offer(key, version, manifest)
 
 
 def _keep_staged(trash: Trash, origin: Origin, staging: Staging, numbers: list[int]) -> None:
@@ -271,6 +271,6 @@ def _keep_staged(trash: Trash, origin: Origin, staging: Staging, numbers: list[i
     for entry in (staging.manifest.files[number] for number in numbers):
         if staging.has(entry.file_hash):
             source = staging.path / entry.file_hash.hex()
-            row = origin.entry(entry.path or "file", Signature.of(source.lstat()))
+            row = origin.entry(entry.path or "file", Signature.from_stat(source.lstat()))
             rows[source] = as_snapshot(row, entry.file_hash)
     trash.add(origin.folder, rows)

@@ -73,7 +73,7 @@ async def rollout(
     expected = f" Expected at least {expect}." if report.done < expect else ""
     again = _again(report, wait=True, expect=expect)
     raise UnfinishedError(
-        f"Timed out. {report.sentence}{expected}{stale_note}",
+        f"Timed out. {report.summary}{expected}{stale_note}",
         code="timeout",
         details=_details(report),
         hint=f"The rollout continues. To wait again: {again}",
@@ -100,7 +100,7 @@ def _has_ended(report: r.Rollout, expect: int) -> bool:
         # The trackers count these devices, but do not list them.
         names += [""] * (report.failed - len(names))
         raise ConflictError(
-            f"The rollout failed on {format_names(names)}. {report.sentence}",
+            f"The rollout failed on {format_names(names)}. {report.summary}",
             code="rollout-failed",
             details=_details(report),
             hint=f"Downloads and --exec commands are retried, but a version that --check has rejected needs a new one. Undo any local change, pause or pinned version on that device, then check again: {_again(report)}",
@@ -109,7 +109,7 @@ def _has_ended(report: r.Rollout, expect: int) -> bool:
         return False
     if report.is_list_full:
         raise ConflictError(
-            f"The result of the rollout is unknown. {report.sentence}",
+            f"The result of the rollout is unknown. {report.summary}",
             code="list-full",
             hint=f"An admin can find the key with too many devices and revoke it: {command_line('key list', report.group)}",
         )
@@ -125,7 +125,7 @@ def _has_ended(report: r.Rollout, expect: int) -> bool:
 
 def _details(report: r.Rollout) -> tuple[str, ...]:
     behind = [device for device in report.followers if device.sync_status not in ("done", "unwanted")]
-    lines = [f"{device.label}: {device.words}" for device in behind[:NAMED_MAX]]
+    lines = [f"{device.label}: {device.description}" for device in behind[:NAMED_MAX]]
     more = report.failed + report.fetching + report.off - len(lines)
     return (*lines, f"and {more} more") if more else tuple(lines)
 

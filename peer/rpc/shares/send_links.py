@@ -45,7 +45,7 @@ from peer.send_links.link import SendLink, parse_send_link
 from peer.send_links.trackers import GROUP
 from peer.session.send_link import LinkSession
 from peer.settings import PeerSettings
-from peer.sync.reports import transfer_row
+from peer.sync.status.reports import transfer_row
 from peer.torrent.messages import Download, Running
 from peer.torrent.process import download
 from trimaran import reports as r
@@ -69,7 +69,7 @@ async def _link_host(
 ) -> Host:
     """Return a host for the temporary home of a send link. The sender passes no `link`. The caller closes the host."""
     await asyncio.to_thread(delete_unused_homes, settings.home)
-    linked = host.other(HomeOptions(home=str(home.folder)))
+    linked = host.for_other_home(HomeOptions(home=str(home.folder)))
     linked.settings = replace(settings, home=home.folder, trackers=(), insecure=False)
     linked.make_session = functools.partial(LinkSession, secret=home.secret, link=link, places=places)
     return linked

@@ -24,7 +24,7 @@ from peer.paths import METADATA_FOLDER, check_name
 from peer.rpc.admin import groups, replication
 from peer.rpc.host import Host, handles
 from peer.rpc.shares import conflicts, files
-from peer.sharing.file_rights import FileRights
+from peer.sharing.file_rights import FilePermissions
 from peer.storage.atomic import Tree, rename_new
 from peer.storage.trash import Trash, make_trash
 from peer.storage.unsafe_paths import first_unsafe_path, reject_group_folder, reject_homes
@@ -70,8 +70,8 @@ async def save_copy(group: str, name: str, size_bytes: int | None, content: Asyn
 async def publishing_copy(host: Host, group: str, name: str) -> LiveCopy:
     """Return the working copy whose synced folder publishes a shared folder. Raises `ConflictError` if there is none."""
     copies = (await host.engine()).copies
-    for live in copies.named(group, name):
-        folder, base = copies.folder_of(live.copy), live.copy.base
+    for live in copies.by_name(group, name):
+        folder, base = copies.synced_folder(live.copy), live.copy.base
         if folder is not None and folder.publishes and base is not None and base.kind == "folder":
             return live
     raise ConflictError(
@@ -131,7 +131,7 @@ async def _spool(
         try:
             async for data in content:
                 await asyncio.to_thread(spool.write, data)
-            return await asyncio.to_thread(spool.keep_as, name)
+            return await asyncio.to_thread(spool.rename_durably, name)
         finally:
             await asyncio.to_thread(spool.close)
     except OSError as error:
@@ -149,7 +149,7 @@ async def prepare_stream(
     files.check_message(message)
     engine = await host.engine()
     is_offline, is_group_new = await files.check_group(host, group, creates_group=creates_group, wait=wait)
-    view = engine.agent.views.named(group)
+    view = engine.agent.views.by_name(group)
     current = view.by_name(name) if view is not None else None
     if is_group_new:
         current = None
@@ -162,9 +162,11 @@ async def prepare_stream(
                 raise
     if current is not None:
         user = engine.signed_in_as
-        rights = FileRights(user) if is_offline else await FileRights.ask(engine.client, group, user)
+        rights = (
+            FilePermissions(user) if is_offline else await FilePermissions.fetch(engine.client, group, user)
+        )
         if not replace or not rights.may_replace(current):
-            raise rights.name_taken(current, "Nothing was read or shared.")
+            raise rights.name_taken_error(current, "Nothing was read or shared.")
     try:
         return str(await asyncio.to_thread(group_folder, group))
     except DeniedError as error:

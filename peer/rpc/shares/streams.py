@@ -27,13 +27,13 @@ async def read(host: Host, entry: r.Entry, start: Count, end: Count, on_data: Se
 
 @handles(Files._find_file)
 async def find_file(host: Host, shared: str) -> r.Entry:
-    return await (await browse.look(host, shared)).find_file()
+    return await (await browse.resolve_version(host, shared)).find_file()
 
 
 @handles(Files._follow)
-async def follow(host: Host, entry: r.Entry) -> r.Entry:
+async def resolve_symlink(host: Host, entry: r.Entry) -> r.Entry:
     """Resolve a symbolic link to its target file, within the version that `entry` came from."""
-    version = await browse.look(host, entry.shared)
+    version = await browse.resolve_version(host, entry.shared)
     if (version.group_id, version.manifest.id) != (entry.group_id, entry.manifest_id):
         raise NotFoundError(f"This version of {entry.group}/{entry.name} no longer exists.", code="not-found")
     return await version.find_file()

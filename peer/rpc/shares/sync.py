@@ -21,9 +21,9 @@ from peer.rpc.folders import require_folder
 from peer.rpc.host import Host, handles
 from peer.rpc.shares import files
 from peer.session.engine import Engine
-from peer.sharing.file_rights import FileRights
-from peer.sync.reports import folder_report
-from peer.sync.situation import Publish
+from peer.sharing.file_rights import FilePermissions
+from peer.sync.planning.situation import Publish
+from peer.sync.status.reports import folder_report
 from state_machine.schema.names import is_key_user
 from trimaran import reports as r
 from trimaran.errors import NotFoundError, usage_error
@@ -128,7 +128,7 @@ async def _resolve_path(engine: Engine, group: str, name: str, path: Path | None
 async def _default_mode(engine: Engine, group: str) -> r.SyncMode:
     if is_key_user(engine.signed_in_as):
         return "receive-only"
-    rights = await FileRights.ask(engine.client, group, engine.signed_in_as)
+    rights = await FilePermissions.fetch(engine.client, group, engine.signed_in_as)
     return "receive-only" if rights.role == "reader" else "two-way"
 
 
@@ -161,7 +161,7 @@ async def _warnings(engine: Engine, folder: FolderConfig, heads: list[t.FileView
     """Return what the user should know before a folder starts to sync these existing shares."""
     group = folder.group.name
     if folder.command or folder.check:
-        rights = await FileRights.ask(engine.client, group, engine.signed_in_as)
+        rights = await FilePermissions.fetch(engine.client, group, engine.signed_in_as)
         editable = sorted(head.name for head in heads if "all" in (head.editors, rights.editors))
         if editable:
             return (
@@ -239,7 +239,7 @@ async def remove(host: Host, shared: str) -> None:
     def has_name(folder: FolderConfig) -> bool:
         if not (folder.name and name):
             return folder.name == name
-        return name in (folder.name, *map(engine.copies.name_of, engine.copies.in_folder(folder)))
+        return name in (folder.name, *map(engine.copies.current_name, engine.copies.in_folder(folder)))
 
     folders = [folder for folder in engine.folders.all() if folder.group.name == group and has_name(folder)]
     if not folders:

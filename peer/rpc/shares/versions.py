@@ -16,8 +16,8 @@ from peer.errors import require_valid_name
 from peer.home.records import Selection
 from peer.manifest import Manifest
 from peer.rpc.host import Host, handles
-from peer.storage.index import Reason, TrashRow, is_file
-from peer.storage.plan import Selector, Wanted, wanted_of
+from peer.storage.index import TrashReason, TrashRow, is_file
+from peer.storage.plan import Selector, TargetEntry, target_entries
 from peer.storage.trash import ID_CHARS, Trash, location, may_hold_links
 from state_machine import commands as c
 from state_machine.schema.timestamps import rfc3339
@@ -40,7 +40,9 @@ async def rename(host: Host, shared: str, new_name: str) -> r.RenamedFile:
     with suppress(NotFoundError):
         before = await _history(host, group, name)
     answer = await host.write(c.RenameFile(group, name, new_name))
-    if (engine := host.running_engine) is not None and (view := engine.agent.views.named(group)) is not None:
+    if (engine := host.running_engine) is not None and (
+        view := engine.agent.views.by_name(group)
+    ) is not None:
         engine.agent.views.apply(view.key, answer.file)  # The user's next command may use the new name.
     try:
         after = await _history(host, group, new_name)
@@ -106,12 +108,12 @@ def differences(old: Manifest, new: Manifest, name: str) -> list[r.Difference]:
     `name` is the path to report if the share is a single file.
     """
 
-    def leaves(manifest: Manifest) -> dict[str, Wanted]:
-        wanted = wanted_of(manifest, name, Selector(Selection()))
+    def leaves(manifest: Manifest) -> dict[str, TargetEntry]:
+        wanted = target_entries(manifest, name, Selector(Selection()))
         paths = {f"{name}/{path}".rstrip("/") for path in manifest.paths()}
         return {path.partition("/")[2] or name: wanted[path] for path in paths}
 
-    def size(wanted: Wanted | None) -> int | None:
+    def size(wanted: TargetEntry | None) -> int | None:
         return wanted.size_bytes if wanted is not None and is_file(wanted.content) else None
 
     before, after = leaves(old), leaves(new)
@@ -148,7 +150,7 @@ async def _trash(host: Host, paths: tuple[Path, ...]) -> tuple[Trash, list[Trash
     def find() -> list[TrashRow]:
         real = [*paths, *(Path(os.path.realpath(path.parent), path.name) for path in paths)]
         real += [Path(os.path.realpath(path)) for path in paths if path.is_dir()]
-        rows = [row for row in trash.rows() if row.reason is not Reason.SNAPSHOT]
+        rows = [row for row in trash.rows() if row.reason is not TrashReason.SNAPSHOT]
         return [row for row in rows if not paths or any(map(Path(row.folder, row.path).is_relative_to, real))]
 
     return trash, await asyncio.to_thread(find)

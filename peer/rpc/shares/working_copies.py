@@ -14,10 +14,10 @@ from typing import Final, Literal
 
 from peer.home.records import GetRequest, WorkingCopy
 from peer.rpc.host import Host
-from peer.storage.index import Index, Status
+from peer.storage.index import FileStatus, Index
 from peer.storage.unsafe_paths import first_unsafe_path
 from peer.sync.copies import LiveCopy
-from peer.sync.situation import Get, Presence
+from peer.sync.planning.situation import Get, Presence
 from trimaran.reports import Entry, Transfer
 
 # The local state of an entry: absent, up to date, partly downloaded, outdated, or modified locally.
@@ -56,10 +56,10 @@ async def name_for(host: Host, group: str, path: Path) -> str:
     return name
 
 
-async def marks(host: Host, entries: Sequence[Entry]) -> list[Mark]:
+async def local_states(host: Host, entries: Sequence[Entry]) -> list[Mark]:
     """Return the local state of each entry, according to the index. All entries must belong to one share."""
     engine = await host.engine()
-    found = engine.copies.named(entries[0].group, entries[0].name) if entries else []
+    found = engine.copies.by_name(entries[0].group, entries[0].name) if entries else []
     copies = [
         live.copy
         for live in found
@@ -76,20 +76,20 @@ async def marks(host: Host, entries: Sequence[Entry]) -> list[Mark]:
 def _mark(index: Index, copy: WorkingCopy, entry: Entry) -> Mark:
     """Return the state of an entry in one working copy. Blocks on the database."""
     path = f"{copy.top}/{entry.path}"
-    if (held := index.held_at(copy, path)) is None:
+    if (held := index.content_at(copy, path)) is None:
         return ""
     content, status = held
     if entry.kind == "folder":
         if copy.base and copy.base.manifest_id != entry.manifest_id and copy.is_whole:
             return "old"
         is_current = copy.base and copy.base.manifest_id == entry.manifest_id and copy.is_complete
-        return "here" if is_current and index.held_bytes_below(copy, path) >= entry.size_bytes else "part"
-    if status is not Status.HELD:
-        return "changed" if status is Status.CHANGED else ""
+        return "here" if is_current and index.file_bytes_below(copy, path) >= entry.size_bytes else "part"
+    if status is not FileStatus.UNCHANGED:
+        return "changed" if status is FileStatus.CHANGED else ""
     return "here" if entry.kind == "link" or content.hex() == entry.file_hash else "old"
 
 
-async def earlier_copy(host: Host, group: str, name: str) -> Path | None:
+async def existing_copy_path(host: Host, group: str, name: str) -> Path | None:
     """Return the output path with which `get` updates the user's working copy of a share, or None if there is none.
 
     After a share is renamed, `get` renames a downloaded copy too. Such a copy is ignored if the new name is unsafe.
@@ -97,12 +97,12 @@ async def earlier_copy(host: Host, group: str, name: str) -> Path | None:
     registry = (await host.engine()).copies
     copies = [
         live.copy
-        for live in registry.named(group, name)
+        for live in registry.by_name(group, name)
         if _is_current_share(live)
         if live.copy.top == name or live.copy.is_source or first_unsafe_path(name) is None
     ]
     # Prefer a working copy in a folder that publishes, because it cannot publish until it is up to date.
-    copies.sort(key=lambda copy: (folder := registry.folder_of(copy)) is not None and folder.publishes)
+    copies.sort(key=lambda copy: (folder := registry.synced_folder(copy)) is not None and folder.publishes)
     return copies[-1].output if copies else None
 
 

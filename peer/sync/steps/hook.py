@@ -7,7 +7,7 @@ import logging
 from peer.sync import errors
 from peer.sync.context import SyncContext
 from peer.sync.copies import LiveCopy
-from peer.sync.situation import Presence, RunHook, Situation
+from peer.sync.planning.situation import Presence, RunHook, Situation
 from trimaran.errors import TrimaranError
 
 log = logging.getLogger("trimaran.peer.sync")

@@ -1,7 +1,7 @@
 """The steps that change which share, base version or path a working copy has, without transferring files.
 
 The *base* is the version that the working copy was last merged with, and its *rows* are its entries in the index.
-Only rows that are `LISTED` are served to the group.
+Only rows that are `GROUP` are served to the group.
 """
 
 from __future__ import annotations
@@ -24,24 +24,25 @@ from peer.errors import translated_errors
 from peer.home.records import Selection, WorkingCopy
 from peer.paths import conflict_copy_path, conflict_label, covering_path
 from peer.storage.atomic import Tree, rename_new
-from peer.storage.index import Listing, TrashRow
+from peer.storage.index import ContentScope, TrashRow
 from peer.storage.plan import FOLDER_ROW, Selector
 from peer.storage.scanner import scan
 from peer.storage.unsafe_paths import reject_homes
 from peer.storage.update import recover, unchanged_entries
-from peer.sync import errors, merge
+from peer.sync import errors
 from peer.sync.changes import scan_options
 from peer.sync.choices import choices_of, save_exclusions
 from peer.sync.context import SyncContext
 from peer.sync.copies import LiveCopy
-from peer.sync.planner import descends_from, has_version, merge_base
-from peer.sync.situation import Adopt, Move, Rebase, Rebind, Record, RenameShare, SetAside, Situation
+from peer.sync.planning import merge
+from peer.sync.planning.planner import descends_from, has_version, merge_base
+from peer.sync.planning.situation import Adopt, Move, Rebase, Rebind, Record, RenameShare, SetAside, Situation
 from peer.sync.steps.publish import (
     build_manifest,
     hash_whole_copy,
     manifest_of_version,
     recover_rows,
-    tree_of,
+    tree_from_manifest,
 )
 from peer.sync.steps.update import discard_download, require_safe_name, staging_path
 from trimaran.errors import ConflictError, TrimaranError, UnavailableError, UnfinishedError
@@ -108,7 +109,7 @@ async def _adopt_matching_version(context: SyncContext, live: LiveCopy, situatio
     tree, updates = await hash_whole_copy(context, live, found)
     if not folder.publishes:
         updates |= {
-            path: replace(row, listing=Listing.OWN)
+            path: replace(row, scope=ContentScope.LOCAL)
             for path, row in updates.items()
             if row and row != FOLDER_ROW
         }
@@ -121,7 +122,7 @@ async def _adopt_matching_version(context: SyncContext, live: LiveCopy, situatio
             unavailable = error
             continue
         if await asyncio.to_thread(manifest.has_content_of, own):
-            await context.offers.hold(copy.group, version, manifest)
+            await context.offers.offer(copy.group, version, manifest)
             await _set_base(context, live, copy.share_id, version, updates, is_complete=True)
             return
     if unavailable is not None:
@@ -147,17 +148,17 @@ async def rebase(context: SyncContext, live: LiveCopy, situation: Situation, ste
     rows = await asyncio.to_thread(context.store.index.rows, copy)
     is_lost = base is not None and not descends_from(situation.history or (), base)
     selector = Selector(copy.selection)
-    unlisted = (path for path, row in rows.items() if row.listing is Listing.UNLISTED)
-    if is_lost and any(selector.takes(path) and not covering_path(path, copy.issues) for path in unlisted):
+    unlisted = (path for path, row in rows.items() if row.scope is ContentScope.WITHDRAWN)
+    if is_lost and any(selector.selects(path) and not covering_path(path, copy.issues) for path in unlisted):
         raise errors.withdrawn_before_restore(copy)
 
     ancestor = merge_base(situation) if step.version_id else None
     old, new = None, {}
     if base is not None and ancestor is not None:
         manifest = await manifest_of_version(context, ancestor)
-        await context.offers.hold(copy.group, ancestor, manifest)
-        new = await asyncio.to_thread(tree_of, manifest, copy)
-        old = await asyncio.to_thread(tree_of, await manifest_of_version(context, base), copy)
+        await context.offers.offer(copy.group, ancestor, manifest)
+        new = await asyncio.to_thread(tree_from_manifest, manifest, copy)
+        old = await asyncio.to_thread(tree_from_manifest, await manifest_of_version(context, base), copy)
     updates = await asyncio.to_thread(merge.rebase, rows, old, new)
     if is_lost:
         # Without an ancestor, older files in the head keep their names, so no version will include the lost one.
@@ -183,7 +184,7 @@ async def _set_base(
     async with live.lock:
         with context.copies.changing_base(live):
             copy.share_id, copy.base, copy.is_complete, live.is_saved = share_id, base, is_complete, True
-            await finish_in_thread(context.store.index.change, copy, rows, saves_copy=True)
+            await finish_in_thread(context.store.index.apply_row_changes, copy, rows, saves_copy=True)
     await context.scanner.scan(live)
     await context.offers.refresh(copy.group, copy.share_id)
 
@@ -201,7 +202,7 @@ async def bind_to_share(context: SyncContext, live: LiveCopy, head: t.FileView) 
     if base is not None and (base.manifest_id, base.shared_by) == (head.manifest_id, head.shared_by):
         manifest = await asyncio.to_thread(context.store.manifest, head.manifest_id)
     if manifest is not None:
-        await context.offers.hold(copy.group, head, manifest)
+        await context.offers.offer(copy.group, head, manifest)
     async with live.lock:
         with context.copies.changing_base(live):
             copy.share_id, copy.name, copy.is_removed = head.file_id, head.name, False
@@ -211,7 +212,7 @@ async def bind_to_share(context: SyncContext, live: LiveCopy, head: t.FileView) 
             if manifest is None:
                 copy.is_complete, copy.is_source, copy.selection, copy.issues = False, False, Selection(), {}
             if live.is_saved:
-                listing = Listing.LISTED if manifest is not None else Listing.OWN
+                listing = ContentScope.GROUP if manifest is not None else ContentScope.LOCAL
                 await finish_in_thread(context.store.index.reassign, copy, listing)
     await context.copies.release(copy.group, previous_share_id)
     await context.offers.refresh(copy.group, head.file_id)
@@ -241,7 +242,9 @@ def _would_expose(copy: WorkingCopy, selection: Selection, name: str) -> bool:
     selector, root = Selector(selection), Path(copy.path)
     files = (path for path in (root.rglob("*") if root.is_dir() else [root]) if not path.is_dir())
     inner_paths = (str(path).removeprefix(copy.path) for path in files)
-    return any(selector.takes(name + inner) and not selector.takes(copy.top + inner) for inner in inner_paths)
+    return any(
+        selector.selects(name + inner) and not selector.selects(copy.top + inner) for inner in inner_paths
+    )
 
 
 async def follow_rename(context: SyncContext, live: LiveCopy, name: str) -> None:
@@ -253,7 +256,7 @@ async def follow_rename(context: SyncContext, live: LiveCopy, name: str) -> None
     if copies.others_within(live):
         raise FileExistsError
     if (other := await copies.vacate(copies.within(str(copy.folder / name)))) is not None:
-        is_leaving = other.copy.is_removed or other.copy.top != copies.name_of(other)
+        is_leaving = other.copy.is_removed or other.copy.top != copies.current_name(other)
         raise errors.name_in_use(copy) if is_leaving else FileExistsError
 
     def is_lost() -> bool:
@@ -262,7 +265,7 @@ async def follow_rename(context: SyncContext, live: LiveCopy, name: str) -> None
         return not has_file and (context.store.index.has_rows(copy) or os.path.lexists(copy.folder / name))
 
     await context.scanner.scan(live)  # This updates the signatures by which the files are recognized.
-    folder = copies.folder_of(copy)
+    folder = copies.synced_folder(copy)
     is_edited = (
         folder is not None and folder.publishes and await asyncio.to_thread(os.path.lexists, copy.path)
     )

@@ -24,15 +24,16 @@ from peer.paths import covering_path
 from peer.sharing.publish import publish_manifest
 from peer.storage.hasher import Hasher
 from peer.storage.index import FOLDER, Row, is_file
-from peer.storage.plan import FOLDER_ROW, Selector, Wanted, wanted_of
+from peer.storage.plan import FOLDER_ROW, Selector, TargetEntry, target_entries
 from peer.storage.scanner import Scan, ScannedFile, raise_for_issues
 from peer.storage.staging import sync_new_files
 from peer.storage.update import recover
-from peer.sync import errors, merge
+from peer.sync import errors
 from peer.sync.context import SyncContext
 from peer.sync.copies import LiveCopy
-from peer.sync.planner import descends_from, is_parent
-from peer.sync.situation import Confirm, Publish, Resend, Situation
+from peer.sync.planning import merge
+from peer.sync.planning.planner import descends_from, is_parent
+from peer.sync.planning.situation import Confirm, Publish, Resend, Situation
 from peer.sync.snapshots import take_snapshots
 from trimaran.errors import ConflictError, DeniedError, TrimaranError, UnavailableError
 from trimaran.reports import Progress, State
@@ -58,7 +59,7 @@ async def publish(context: SyncContext, live: LiveCopy, situation: Situation, st
     busy = _busy_paths(live, folder, parent)
 
     def build() -> tuple[Manifest | None, merge.RowUpdates]:
-        before = tree_of(parent, copy) if parent is not None else {}
+        before = tree_from_manifest(parent, copy) if parent is not None else {}
         after, updates = _apply_guarded(copy, folder, before, context.store.index.rows(copy), changes)
         if merge.leaves_gaps(after, updates):
             copy.is_complete = False
@@ -71,7 +72,7 @@ async def publish(context: SyncContext, live: LiveCopy, situation: Situation, st
     if manifest is None:
         if updates:
             async with live.lock:
-                await asyncio.to_thread(context.store.index.change, copy, updates, saves_copy=True)
+                await asyncio.to_thread(context.store.index.apply_row_changes, copy, updates, saves_copy=True)
     else:
         pending = PendingPublish(
             parent_id=step.parent_id,
@@ -112,7 +113,7 @@ async def _recovered_version(
     if manifest is None or observation.changes.keys() - updates.keys():
         return None
     skipped = observation.issues.keys() | observation.ignored.keys()
-    paths = await asyncio.to_thread(tree_of, manifest, live.copy)
+    paths = await asyncio.to_thread(tree_from_manifest, manifest, live.copy)
     return None if any(covering_path(path, skipped) for path in paths) else lost
 
 
@@ -168,8 +169,8 @@ async def confirm(context: SyncContext, live: LiveCopy, situation: Situation, st
         parent = await asyncio.to_thread(store.manifest, pending.parent_manifest_id)
 
     def rebased_rows() -> merge.RowUpdates:
-        old = tree_of(parent, copy) if parent is not None else None
-        return merge.rebase(store.index.rows(copy), old, tree_of(manifest, copy))
+        old = tree_from_manifest(parent, copy) if parent is not None else None
+        return merge.rebase(store.index.rows(copy), old, tree_from_manifest(manifest, copy))
 
     updates = await asyncio.to_thread(rebased_rows)
     await record_version(context, live, step.version, manifest, updates, is_whole=parent is None)
@@ -212,10 +213,10 @@ async def record_version(
     def save() -> None:
         # The trackers count this device as a copy, so its files must survive a power failure.
         sync_new_files(copy.folder, (path for path, row in updates.items() if row and _may_be_unsynced(row)))
-        context.store.index.change(copy, updates, saves_copy=True)
+        context.store.index.apply_row_changes(copy, updates, saves_copy=True)
 
     async def record() -> None:
-        await context.offers.hold(copy.group, version, manifest)
+        await context.offers.offer(copy.group, version, manifest)
         async with live.lock:
             with context.copies.changing_base(live):
                 copy.base, copy.pending = version, None
@@ -244,15 +245,21 @@ async def manifest_of_version(context: SyncContext, version: t.FileView) -> Mani
     return saved or await context.downloads.fetch_manifest(version, context.timings.unavailable_seconds)
 
 
-def tree_of(manifest: Manifest, copy: WorkingCopy, selection: Selection = Selection()) -> dict[str, Wanted]:  # noqa: B008
+def tree_from_manifest(
+    manifest: Manifest,
+    copy: WorkingCopy,
+    selection: Selection = Selection(),  # noqa: B008
+) -> dict[str, TargetEntry]:
     """Return the entries of a manifest under the paths that they have in a working copy."""
-    return wanted_of(manifest, copy.top, Selector(selection))
+    return target_entries(manifest, copy.top, Selector(selection))
 
 
 def build_manifest(copy: WorkingCopy, tree: merge.Tree, busy: Iterable[BusyPath] = ()) -> Manifest:
     """Build the manifest of a tree. Raises `UsageError` if receivers would reject it."""
     try:
-        manifest = merge.manifest_of("folder" if tree[copy.top].content == FOLDER else "file", tree, busy)
+        manifest = merge.manifest_from_tree(
+            "folder" if tree[copy.top].content == FOLDER else "file", tree, busy
+        )
         manifest.expanded_bytes(copy.name)
     except ManifestError as error:
         raise errors.not_shareable(copy, error) from error
@@ -266,7 +273,7 @@ async def _send(
     head = context.agent.views.get(copy.group).shares.get(copy.share_id)
     if head is not None and head.version_id == pending.parent_id and not is_parent(head, pending):
         raise ConflictError(f"{errors.label(copy)} has changed. Nothing was shared.", code="conflict")
-    folder = context.copies.folder_of(copy)
+    folder = context.copies.synced_folder(copy)
     is_two_way = pending.is_automatic and folder is not None and folder.mode == "two-way"
     editors: Literal["owner", "all"] = "all" if is_two_way and not copy.is_restricted else "owner"
     return await publish_manifest(
@@ -290,8 +297,8 @@ def _is_rejection(error: TrimaranError) -> bool:
 async def _has_head_moved(context: SyncContext, live: LiveCopy, pending: PendingPublish) -> bool:
     """Read the share from the trackers. Return False only if its head is known to be the pending version's parent."""
     with suppress(TrackerError):
-        head = await context.agent.views.refresh(live.copy.group, context.copies.name_of(live))
-        if head is None and context.copies.head_of(live) is not None:
+        head = await context.agent.views.refresh(live.copy.group, context.copies.current_name(live))
+        if head is None and context.copies.current_version(live) is not None:
             return True  # It was renamed, and the next attempt uses the new name.
         return (head.version_id if head is not None else 0) != pending.parent_id
     return True

@@ -18,19 +18,26 @@ from cluster.api.tasks import finish_even_if_cancelled
 from peer.errors import translated_errors
 from peer.home.records import Choices, PendingPublish, ShareRequest, WorkingCopy
 from peer.manifest import Manifest, ManifestError
-from peer.paths import original_of
+from peer.paths import conflict_original_path
 from peer.sharing.fetcher import Fetcher, FetchRequest
-from peer.sharing.file_rights import FileRights
+from peer.sharing.file_rights import FilePermissions
 from peer.storage.index import link_target
 from peer.storage.plan import Selector
 from peer.storage.scanner import Scan, raise_for_issues, scan
-from peer.sync import errors, merge
+from peer.sync import errors
 from peer.sync.changes import scan_options
 from peer.sync.choices import choices_of, save_exclusions, with_options
 from peer.sync.context import SyncContext
 from peer.sync.copies import LiveCopy
-from peer.sync.situation import Share, Situation
-from peer.sync.steps.publish import build_manifest, hash_whole_copy, record_version, send_version, tree_of
+from peer.sync.planning import merge
+from peer.sync.planning.situation import Share, Situation
+from peer.sync.steps.publish import (
+    build_manifest,
+    hash_whole_copy,
+    record_version,
+    send_version,
+    tree_from_manifest,
+)
 from peer.sync.steps.spooled import move_into_place
 from trimaran.errors import ErrorDocument, TrimaranError, UnavailableError
 from trimaran.reports import ShareResult
@@ -49,7 +56,7 @@ async def share(context: SyncContext, live: LiveCopy, situation: Situation, step
             raise
         if isinstance(error, UnavailableError) or error.code in errors.TRANSIENT_CODES:
             raise UnavailableError(error.message, code=error.code) from error
-        copy.request = replace(request, error=ErrorDocument.of(error))
+        copy.request = replace(request, error=ErrorDocument.from_error(error))
         await context.copies.save_if_possible(live)
         raise
     live.finish_request(result)
@@ -62,7 +69,7 @@ async def scan_source(
 
     Also returns the choices to save, and the part of the result that is known before the files are hashed.
     """
-    folder = context.copies.folder_of(copy)
+    folder = context.copies.synced_folder(copy)
     folder = folder if folder is not None and folder.publishes else None
 
     def run() -> tuple[Scan, Choices, ShareResult]:
@@ -71,9 +78,9 @@ async def scan_source(
         raise_for_issues(found)
         if folder is not None and folder.selection.has_patterns and found.kind == "folder":
             selector = Selector(folder.selection)
-            found.files = {path: seen for path, seen in found.files.items() if selector.takes(path)}
+            found.files = {path: seen for path, seen in found.files.items() if selector.selects(path)}
             found.folders = [
-                path for path in found.folders if path == copy.top or selector.takes(path, is_folder=True)
+                path for path in found.folders if path == copy.top or selector.selects(path, is_folder=True)
             ]
         result = ShareResult(
             group=copy.group.name,
@@ -156,7 +163,7 @@ async def _share(context: SyncContext, live: LiveCopy, request: ShareRequest) ->
         )
 
     result = await finish_even_if_cancelled(record())
-    if context.copies.folder_of(copy) is not None or live.local.observation.modified:
+    if context.copies.synced_folder(copy) is not None or live.local.observation.modified:
         await context.scanner.scan(live)
     await _forget_moved_sources(context, live)
     await context.offers.flush()
@@ -195,7 +202,7 @@ async def _check_against_head(
     if request.replace and not request.force and _would_undo(context, live, head):
         raise errors.stale_copy(copy, head)
     if checks_loss and theirs is not None:
-        before = await asyncio.to_thread(tree_of, theirs, copy)
+        before = await asyncio.to_thread(tree_from_manifest, theirs, copy)
         if loss := merge.mass_deletion(before, tree):
             raise errors.mass_deletion(copy, loss)
     return manifest
@@ -219,13 +226,13 @@ async def _fetch_manifest(
 
 
 async def _may_replace(context: SyncContext, head: t.FileView) -> bool:
-    return (await FileRights.ask(context.client, head.group, context.signed_in_as)).may_replace(head)
+    return (await FilePermissions.fetch(context.client, head.group, context.signed_in_as)).may_replace(head)
 
 
 def _would_undo(context: SyncContext, live: LiveCopy, head: t.FileView) -> bool:
     """Whether a working copy lacks a part of the head that the user did not publish by hand from this device."""
     copy, base = live.copy, live.copy.base
-    siblings = [other.copy for other in context.copies.of_share(copy.group, head.file_id)]
+    siblings = [other.copy for other in context.copies.for_share(copy.group, head.file_id)]
     if base is None or copy.share_id != head.file_id:
         # The files have no known base. They are stale if the share has changed since this device last had it.
         has_head = any(
@@ -239,7 +246,7 @@ def _would_undo(context: SyncContext, live: LiveCopy, head: t.FileView) -> bool:
     return not any(
         other.is_source and other.base is not None and other.base.version_id == head.version_id
         for other in siblings
-        if head.shared_by == context.signed_in_as and context.copies.folder_of(other) is None
+        if head.shared_by == context.signed_in_as and context.copies.synced_folder(other) is None
     )
 
 
@@ -247,8 +254,8 @@ async def _reject_conflict_copies(context: SyncContext, copy: WorkingCopy, tree:
     """Refuse to publish a conflict copy that the group does not have. The user has yet to resolve it."""
     if copy.base is None:
         return
-    for path in [path for path in tree if path != copy.top and original_of(path) in tree]:
-        if await asyncio.to_thread(context.store.index.held_at, copy, path) is None:
+    for path in [path for path in tree if path != copy.top and conflict_original_path(path) in tree]:
+        if await asyncio.to_thread(context.store.index.content_at, copy, path) is None:
             raise errors.unresolved_conflict(copy.folder / path)
 
 
@@ -266,9 +273,9 @@ def _changed_rows(context: SyncContext, copy: WorkingCopy, rows: merge.RowUpdate
 
 async def _forget_moved_sources(context: SyncContext, live: LiveCopy) -> None:
     """Forget the paths from which the share was published before the user moved it."""
-    for other in context.copies.named(live.copy.group.name, live.copy.name):
+    for other in context.copies.by_name(live.copy.group.name, live.copy.name):
         copy = other.copy
-        is_idle = not (other.task or copy.request or copy.pending or context.copies.folder_of(copy))
+        is_idle = not (other.task or copy.request or copy.pending or context.copies.synced_folder(copy))
         is_source = copy.group == live.copy.group and copy.is_source
         if is_source and is_idle and not await asyncio.to_thread(os.path.lexists, copy.path):
             await context.copies.forget(other)

@@ -11,12 +11,12 @@ import os
 from itertools import count
 from pathlib import Path
 
-from peer.storage.index import Listing
+from peer.storage.index import ContentScope
 from peer.sync.context import SyncContext
 from peer.sync.copies import LiveCopy
 from peer.sync.steps.identity import move_to_trash, rename_on_disk
 from trimaran.errors import TrimaranError
-from trimaran.spool import is_saved_as, numbered
+from trimaran.spool import is_saved_as, numbered_name
 
 
 async def move_into_place(context: SyncContext, live: LiveCopy) -> tuple[str, list[str]]:
@@ -26,7 +26,7 @@ async def move_into_place(context: SyncContext, live: LiveCopy) -> tuple[str, li
     """
     copies, copy, warnings = context.copies, live.copy, []
     try:
-        for other in copies.of_share(copy.group, copy.share_id):
+        for other in copies.for_share(copy.group, copy.share_id):
             if (
                 other is not live
                 and other.copy.folder == copy.folder
@@ -61,14 +61,14 @@ async def _retire(context: SyncContext, live: LiveCopy, earlier: LiveCopy) -> li
         return [
             f"{copy.path} stays at its version, because it is also shared as {others[0].group.name}/{others[0].name}."
         ]
-    if (folder := copies.folder_of(copy)) is not None and folder.name and copy.top != live.copy.name:
+    if (folder := copies.synced_folder(copy)) is not None and folder.name and copy.top != live.copy.name:
         return []
     trashed = await move_to_trash(context, copy)
-    row = await asyncio.to_thread(context.store.index.held_at, live.copy, live.copy.top)
+    row = await asyncio.to_thread(context.store.index.content_at, live.copy, live.copy.top)
     if (
         trashed is not None
         and row is not None
-        and (trashed.content, trashed.listing) == (row[0], Listing.LISTED)
+        and (trashed.content, trashed.scope) == (row[0], ContentScope.GROUP)
     ):
         await asyncio.to_thread(context.trash.delete, [trashed])
     await copies.forget(earlier)
@@ -77,7 +77,7 @@ async def _retire(context: SyncContext, live: LiveCopy, earlier: LiveCopy) -> li
 
 def _first_free_path(context: SyncContext, live: LiveCopy) -> Path:
     for number in count(1):
-        path = live.copy.folder / numbered(live.copy.name, number)
+        path = live.copy.folder / numbered_name(live.copy.name, number)
         is_claimed = any(not other.copy.is_removed for other in context.copies.others_within(live, str(path)))
         if str(path) == live.copy.path or not (is_claimed or os.path.lexists(path)):
             return path

@@ -5,8 +5,8 @@ each path held after the last update or publish. New files are collected in a hi
 working copy, and replaced ones go to the trash. If only some files are available, those are applied, and the rest is
 planned again.
 
-A row's `Listing` says whether its content may be served: `LISTED` content belongs to the group, `OWN` content is
-private to this device, and `UNLISTED` content belongs to a version that has left the share's history.
+A row's `ContentScope` says whether its content may be served: `GROUP` content belongs to the group, `LOCAL` content is
+private to this device, and `WITHDRAWN` content belongs to a version that has left the share's history.
 """
 
 from __future__ import annotations
@@ -38,13 +38,22 @@ from peer.paths import (
     conflict_label,
     covering_path,
     staging_name,
-    with_folders,
+    with_ancestors,
 )
 from peer.patterns import Patterns
 from peer.storage.atomic import Tree, remove_tree
-from peer.storage.index import FOLDER, Listing, Reason, Row, TrashRow, disk_bytes, is_file
-from peer.storage.plan import LocalChanges, Plan, Policy, Selector, Wanted, agrees, make_plan, wanted_of
-from peer.storage.staging import file_system_of
+from peer.storage.index import FOLDER, ContentScope, Row, TrashReason, TrashRow, disk_bytes, is_file
+from peer.storage.plan import (
+    LocalChanges,
+    Plan,
+    Policy,
+    Selector,
+    TargetEntry,
+    has_same_content,
+    make_plan,
+    target_entries,
+)
+from peer.storage.staging import file_system_id
 from peer.storage.switch import cannot_switch
 from peer.storage.threads import OnRead
 from peer.storage.trash import is_evictable_version
@@ -52,12 +61,12 @@ from peer.storage.unsafe_paths import first_unsafe_path, iter_unsafe_paths, reje
 from peer.storage.untracked import untracked
 from peer.storage.update import DiskInspector, Outcome, Updater, clashing_paths, recover
 from peer.sync import errors
-from peer.sync.changes import is_away
+from peer.sync.changes import is_disk_unavailable
 from peer.sync.check import FINAL_CODES, check_version
 from peer.sync.consent import NAMED_MAX, require_consent
 from peer.sync.context import SyncContext
 from peer.sync.copies import LiveCopy
-from peer.sync.situation import Discard, Get, Situation, Update
+from peer.sync.planning.situation import Discard, Get, Situation, Update
 from trimaran.errors import DeniedError, TrimaranError
 from trimaran.reports import State
 
@@ -89,7 +98,7 @@ class _Work(NamedTuple):
     needed: list[int]  # The indexes in the manifest of the files to stage.
     trusted: set[bytes]  # Content that is in place already, and may be served.
     takes_all: bool  # Whether the selection leaves nothing out.
-    wanted: dict[str, Wanted]
+    wanted: dict[str, TargetEntry]
     checked_by: FolderConfig | None  # The folder whose check must pass before the plan is applied.
 
 
@@ -177,7 +186,7 @@ class _Updating:
         self._copy = copy = self.live.copy
         self._was_resumed = bool(copy.staging)
         self._download: Download | None = None
-        base, head = copy.base, self.context.copies.head_of(self.live) or self.version
+        base, head = copy.base, self.context.copies.current_version(self.live) or self.version
         self._was_whole = base is not None and base.manifest_id == self.version.manifest_id and copy.is_whole
         # Files whose version has left the history may have been withdrawn. They are reused only for their own
         # author, who has them anyway, or if the share has never had a withdrawal, so that the version was pruned.
@@ -209,7 +218,7 @@ class _Updating:
         except OSError as error:
             await self._require_folder()
             needed_bytes = self._download.size_bytes - self._download.done_bytes if self._download else 0
-            raise errors.of_disk(copy, error, needed_bytes, has_begun=self.has_begun) from error
+            raise errors.translate_disk_error(copy, error, needed_bytes, has_begun=self.has_begun) from error
         finally:
             if self._download is not None and copy.staging:
                 copy.done_bytes = self._download.done_bytes
@@ -232,10 +241,10 @@ class _Updating:
     def _is_folder_away(self) -> bool:
         copy = self._copy
         if self.folder is not None:
-            return is_away(copy, self.folder)
+            return is_disk_unavailable(copy, self.folder)
         try:
             is_resumable = not self.has_begun or staging_path(copy).exists()
-            return not is_resumable and file_system_of(copy.folder) != copy.file_system
+            return not is_resumable and file_system_id(copy.folder) != copy.file_system
         except OSError as error:
             return error.errno in _DISK_AWAY
 
@@ -272,7 +281,7 @@ class _Updating:
 
     def _plan(self, manifest: Manifest, earlier_plans: int, on_read: OnRead) -> _Work:
         copy, store, selector = self._copy, self.context.store, Selector(self.selection)
-        wanted = wanted_of(manifest, copy.top, selector)
+        wanted = target_entries(manifest, copy.top, selector)
         if not wanted:
             raise errors.nothing_selected(copy.group.name, copy.name)
         self._result.download.size_bytes = sum(item.size_bytes for item in wanted.values())
@@ -301,7 +310,7 @@ class _Updating:
             )
         self._check_permission(manifest, plan, wanted, rows)
 
-        outside = [path for path in rows.keys() - wanted.keys() if not selector.takes(path)]
+        outside = [path for path in rows.keys() - wanted.keys() if not selector.selects(path)]
         if self.request is not None:
             self._result.outdated_files = sum(_is_outdated(manifest, path, rows[path]) for path in outside)
         takes_all = not outside and all(
@@ -320,16 +329,16 @@ class _Updating:
 
         The check also applies to `get`, so that the web UI cannot bypass it.
         """
-        folder = self.context.copies.folder_of(self._copy)
+        folder = self.context.copies.synced_folder(self._copy)
         if folder is None or not folder.check:
             return None
         for path, issue in plan.issues.items():
             if issue.code != "keeps-changing":
                 raise cannot_switch(f"{path}: {issue.message}")
         steps = chain(plan.drops, plan.puts, plan.keeps)
-        return None if all(agrees(rows.get(step.path), step.new) for step in steps) else folder
+        return None if all(has_same_content(rows.get(step.path), step.new) for step in steps) else folder
 
-    def _unsafe(self, wanted: Mapping[str, Wanted], rows: Mapping[str, Row]) -> dict[str, PathIssue]:
+    def _unsafe(self, wanted: Mapping[str, TargetEntry], rows: Mapping[str, Row]) -> dict[str, PathIssue]:
         """Return the unsafe paths that an automatic update would change."""
         if self.folder is None:
             return {}
@@ -341,8 +350,10 @@ class _Updating:
                 # HEAD makes its whole parent a bare Git repository.
                 unsafe.add(parent if canonical_name(name) == "head" else f"{parent}/{name}")
         if unsafe:
-            changed = (path for path in chain(wanted, rows) if not agrees(wanted.get(path), rows.get(path)))
-            unsafe.intersection_update(with_folders(changed))
+            changed = (
+                path for path in chain(wanted, rows) if not has_same_content(wanted.get(path), rows.get(path))
+            )
+            unsafe.intersection_update(with_ancestors(changed))
         issue = PathIssue("unsafe-path", errors.unsafe_path_message(copy))
         if copy.top in unsafe:
             raise DeniedError(f"{copy.name!r}: {issue.message}", code=issue.code)
@@ -358,7 +369,7 @@ class _Updating:
             path: issue for path, issue in issues.items() if issue.code in ("not-shareable", "unreadable")
         }
 
-    def _local_changes(self, tree: Tree, wanted: Mapping[str, Wanted]) -> LocalChanges:
+    def _local_changes(self, tree: Tree, wanted: Mapping[str, TargetEntry]) -> LocalChanges:
         copy = self._copy
         spared = _Subtrees(copy.hook_output)
         added = [
@@ -374,13 +385,13 @@ class _Updating:
         @cache  # The trash may be large, so it is read only if something has changed.
         def count_trashed() -> Counter[str]:
             return Counter(
-                row.path for row in self.context.trash.rows(copy.folder) if row.reason is Reason.CHANGED
+                row.path for row in self.context.trash.rows(copy.folder) if row.reason is TrashReason.CHANGED
             )
 
         return LocalChanges(added, lambda path: count_trashed()[path], spared)
 
     def _check_permission(
-        self, manifest: Manifest, plan: Plan, wanted: Mapping[str, Wanted], rows: Mapping[str, Row]
+        self, manifest: Manifest, plan: Plan, wanted: Mapping[str, TargetEntry], rows: Mapping[str, Row]
     ) -> None:
         """Raise `TrimaranError` if the plan would change files that the user has not handed over to the group."""
         copy, request, folder = self._copy, self.request, self.folder
@@ -405,7 +416,9 @@ class _Updating:
         `get` takes it for a working copy if it has any file of the version. Sync requires exactly those files.
         """
         target = Path(self._copy.path)
-        has_received = any(row.listing is not Listing.OWN and row.content != FOLDER for row in rows.values())
+        has_received = any(
+            row.scope is not ContentScope.LOCAL and row.content != FOLDER for row in rows.values()
+        )
         if has_received or (rows and self._copy.base) or not any(_files_below(target)):
             return False
         if self.folder is not None:
@@ -417,17 +430,21 @@ class _Updating:
     def _trusted_content(self, plan: Plan, rows: Mapping[str, Row]) -> set[bytes]:
         """Return the content that is in place already, and is known to belong to the group."""
         kept = {item.content for item in _kept_files(plan)}
-        listings = (Listing.LISTED, Listing.UNLISTED) if self._trusts_unlisted else (Listing.LISTED,)
-        trusted = {row.content for row in rows.values() if row.listing in listings and row.content in kept}
+        listings = (
+            (ContentScope.GROUP, ContentScope.WITHDRAWN) if self._trusts_unlisted else (ContentScope.GROUP,)
+        )
+        trusted = {row.content for row in rows.values() if row.scope in listings and row.content in kept}
         if self.folder is not None and self.folder.publishes:
             # The folder would publish a new file anyway, unless it is ignored or looks secret.
             observation = self.live.local.observation
             private = observation.issues.keys() | observation.ignored.keys()
-            unlisted = {row.content for row in rows.values() if row.listing is Listing.UNLISTED}
+            unlisted = {row.content for row in rows.values() if row.scope is ContentScope.WITHDRAWN}
             new_steps = (
                 step
                 for step in plan.keeps
-                if step.new and step.new.content not in unlisted and not agrees(rows.get(step.path), step.new)
+                if step.new
+                and step.new.content not in unlisted
+                and not has_same_content(rows.get(step.path), step.new)
             )
             trusted |= {
                 step.new.content for step in new_steps if step.new and not covering_path(step.path, private)
@@ -443,7 +460,7 @@ class _Updating:
         evictable_bytes = sum(
             disk_bytes(step.old.signature.size_bytes)
             for step in plan.puts
-            if step.old and step.new and step.reason is Reason.REPLACED and not copy.is_source
+            if step.old and step.new and step.reason is TrashReason.REPLACED and not copy.is_source
             if is_evictable_version(step.old.signature.size_bytes, step.new.size_bytes)
         )
         added_bytes = plan.new_bytes - evictable_bytes
@@ -472,20 +489,20 @@ class _Updating:
             step.new and step.new.content != FOLDER for step in work.plan.puts
         )
         if needs_staging and not copy.staging:
-            copy.file_system = await asyncio.to_thread(file_system_of, copy.folder)
+            copy.file_system = await asyncio.to_thread(file_system_id, copy.folder)
             copy.staging = staging_path(copy).name
         await context.copies.save(self.live)  # A staging folder without a record would never be deleted.
         if not needs_staging:
             return True
         if self._trusts_unlisted:
-            download.reusable = await asyncio.to_thread(context.store.index.unlisted_places, copy)
+            download.reusable = await asyncio.to_thread(context.store.index.withdrawn_locations, copy)
         self.live.has_open_staging = True
         return await download.fetch_files(work.needed)
 
     async def _apply(self, manifest: Manifest, work: _Work, has_all: bool, complete_plans: int) -> bool:
         """Apply the plan as far as its files are staged. Return whether the update has finished."""
         context, live, copy, staging = self.context, self.live, self._copy, self._result.download.staging
-        now = max(time.time(), context.agent.clock.trackers_seconds() or 0)  # Either clock may be wrong.
+        now = max(time.time(), context.agent.clock.tracker_time_seconds() or 0)  # Either clock may be wrong.
 
         def is_trusted(content: bytes) -> bool:
             return content in work.trusted or (
@@ -497,7 +514,7 @@ class _Updating:
             updater = Updater(copy, work.rows, context.store, staging, now, self.policy, umask)
             outcome = updater.apply_plan(work.plan, is_trusted, is_atomic=work.checked_by is not None)
             copy.base, copy.issues = self.version, outcome.issues
-            context.store.index.change(copy, outcome.rows, saves_copy=True)
+            context.store.index.apply_row_changes(copy, outcome.rows, saves_copy=True)
             return outcome
 
         async with live.lock:
@@ -506,7 +523,7 @@ class _Updating:
                 outcome = await asyncio.get_running_loop().run_in_executor(context.file_threads, apply_plan)
         self._result.trashed += outcome.trashed
         self._result.is_own_copy = not all(is_trusted(item.content) for item in _kept_files(work.plan))
-        await context.offers.hold(copy.group, self.version, manifest)
+        await context.offers.offer(copy.group, self.version, manifest)
         is_finished = has_all and (not outcome.is_outdated or complete_plans == PLANS_MAX)
         if is_finished:
             await self._finish(
@@ -519,9 +536,9 @@ class _Updating:
         has_failed = any(issue.code not in _LASTING_ISSUES for issue in copy.issues.values())
         is_whole = work.takes_all or self._was_whole
         # In a synced folder, a partial `get` leaves the rest to the next automatic update.
-        is_partial = request is not None and not is_whole and context.copies.folder_of(copy) is not None
+        is_partial = request is not None and not is_whole and context.copies.synced_folder(copy) is not None
         await self._claim_quota(Plan())
-        if live.local.observation.modified or context.copies.folder_of(copy) is not None:
+        if live.local.observation.modified or context.copies.synced_folder(copy) is not None:
             await context.scanner.scan(live, changed_paths, may_hash=False)
         copy.selection = Selection() if is_whole else self.selection
         copy.is_complete = not (has_failed or is_partial or self._result.outdated_files)
@@ -547,7 +564,7 @@ class _Subtrees:
         return bool(self.roots) and covering_path(str(path), self.roots) is not None
 
 
-def _kept_files(plan: Plan) -> Iterator[Wanted]:
+def _kept_files(plan: Plan) -> Iterator[TargetEntry]:
     """Yield the wanted files that are in place already, except empty ones."""
     return (step.new for step in plan.keeps if step.new and step.new.size_bytes)
 

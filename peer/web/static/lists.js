@@ -1,7 +1,7 @@
 // Building blocks for the lists of members, devices, invites and keys: a filterable table, a confirmation
 // dialog for destructive actions, and the display of an action's outcome.
 //
-// An `impact` is the result of a dry run: `links` counts the invites that an action revokes, `keys` and
+// An `impact` is the result of a dry run: `invites` counts the invites that an action revokes, `keys` and
 // `replicas` list the access keys and storage devices that it removes, and `last_copies` has warnings about
 // files that would be lost.
 
@@ -66,9 +66,9 @@ const Sentences = ({ all }) =>
  * revokes, or false if there are none. The second argument is the result of a dry run such as
  * `groups.impact`.
  */
-export function describeImpact(prefix, { links, keys, replicas }) {
+export function describeImpact(prefix, { invites, keys, replicas }) {
   const all = [
-    links && pluralize(links, "invite"),
+    invites && pluralize(invites, "invite"),
     keys.length && formatList(keys.map(describeKey)),
     replicas.length && `the replica${replicas.length > 1 ? "s" : ""} ${formatList(replicas)}`,
   ].filter(Boolean);

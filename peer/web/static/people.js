@@ -2,7 +2,7 @@
 // from the group's document, and arranges the sections for devices, invites, keys and public links.
 //
 // The checks here only decide which controls are shown; the trackers enforce the permissions. In the dry run
-// `groups.impact`, "kick" means removing a member, and the result's `links` counts invites. "Unconfirmed" devices
+// `groups.impact`, "remove-member" means removing a member, and the result's `links` counts invites. "Unconfirmed" devices
 // have not yet heard of a removal, and may still upload to the removed member.
 
 import { html, useState } from "/preact.js";
@@ -71,7 +71,7 @@ function Requests({ group }) {
  * Handlers may return messages for `useActionWithOutcome`.
  */
 function memberActions({ name: group, role, members }) {
-  const dryRun = (kind, whom = "") => callAction("groups.impact", { group, act: kind, whom });
+  const dryRun = (kind, target = "") => callAction("groups.impact", { group, action: kind, target });
   const promoteTo = (newRole, roleName) => async (user) => {
     await callAction("members.role", { group, user, role: newRole });
     showToast(`${user} is ${roleName} of ${group}.`);
@@ -100,17 +100,17 @@ function memberActions({ name: group, role, members }) {
       }
     },
     async remove(user, showOutcome) {
-      const impact = await dryRun("kick", user);
+      const impact = await dryRun("remove-member", user);
       const text = [
         `${user} loses access, but keeps any downloaded files. The group loses the copies on ${user}'s devices.`,
       ];
       if (!(await confirmAction({ title: `Remove ${user} from ${group}?`, yes: "Remove", text, impact }))) {
         return null;
       }
-      const { invites_revoked: links } = await callAction("members.remove", { group, user });
+      const { invites_revoked: invites } = await callAction("members.remove", { group, user });
       const messages = [
         `${user} is no longer a member of ${group}.`,
-        describeImpact("This revoked", { ...impact, links }),
+        describeImpact("This revoked", { ...impact, invites }),
       ];
       showOutcome(messages); // Show this now, because the next request takes a few seconds.
       const unconfirmed = await callAction("members.unconfirmed_peers", { group, user }).catch(() => null);

@@ -49,8 +49,8 @@ async function approveDevice(group, replica, tracker = false) {
 async function removeReplica(group, replica) {
   const impact = await callAction("groups.impact", {
     group,
-    act: "remove-replica",
-    whom: replica?.peer_id ?? "",
+    action: "remove-replica",
+    target: replica?.peer_id ?? "",
   });
   const name = replica ? nameOf(replica) : "This device";
   const text = ["Its files remain on its disk. The other replicas download any files that they are missing."];

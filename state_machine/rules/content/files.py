@@ -37,7 +37,7 @@ from state_machine.state.rows import (
 )
 from state_machine.state.state import State
 
-from .history import free_name
+from .history import mark_name_unused
 
 
 def file_view(state: State, group: str, name: str, row: File) -> FileView:
@@ -74,7 +74,7 @@ def file_view(state: State, group: str, name: str, row: File) -> FileView:
     )
 
 
-def path_of(group: str, name: str) -> str:
+def file_event_path(group: str, name: str) -> str:
     return f"/groups/{group}/files/{name}"
 
 
@@ -136,14 +136,14 @@ def new_file(command: PublishVersion, revision: int) -> File:
     )
 
 
-def put_current(state: State, group: str, name: str, file: File) -> dict[str, Any]:
+def put_current_version(state: State, group: str, name: str, file: File) -> dict[str, Any]:
     """Store the current version of a file, and return its view as the value for an event."""
     state.files.put(group, name, file)
-    lift_manifest_revocation(state, group, file.manifest_id)
+    unrevoke_manifest(state, group, file.manifest_id)
     return asdict(file_view(state, group, name, file))
 
 
-def lift_manifest_revocation(state: State, group: str, manifest_id: str) -> None:
+def unrevoke_manifest(state: State, group: str, manifest_id: str) -> None:
     """Lift the revocation of recently removed content, so that existing tokens are valid for it again."""
     state.revocations.discard(group, revocation_key("", manifest_id))
 
@@ -168,13 +168,13 @@ def find_version(state: State, group: str, name: str, number: int | None) -> Fil
     return version
 
 
-def manages(file: File, user: str, member: Member) -> bool:
+def is_owner_or_admin(file: File, user: str, member: Member) -> bool:
     """Return whether the user is the file's owner or an admin."""
     return user == file.owner or member.is_admin
 
 
-def require_manager(name: str, file: File, user: str, member: Member) -> None:
-    if not manages(file, user, member):
+def require_owner_or_admin(name: str, file: File, user: str, member: Member) -> None:
+    if not is_owner_or_admin(file, user, member):
         raise RuleError(Error.FILE_OWNER_REQUIRED, owner=file.owner, name=name)
 
 
@@ -201,12 +201,14 @@ def reserve_revocations(state: State, group: str, user: str, member: Member, cou
         raise RuleError(Error.TOO_MANY_REMOVALS, group=group)
 
 
-def revoke_unshared(
+def revoke_unreferenced_manifests(
     state: State, draft: Draft, command: RemoveFile | RemoveVersion, manifest_ids: list[str]
 ) -> list[str]:
     """Revoke the tokens for the given manifests that the group no longer shares, and return their ids."""
     group = command.group
-    revoked = [manifest_id for manifest_id in manifest_ids if not state.shares_manifest(group, manifest_id)]
+    revoked = [
+        manifest_id for manifest_id in manifest_ids if not state.references_manifest(group, manifest_id)
+    ]
     is_admin = require_trusted_member(state, group, command.actor).is_admin
     for manifest_id in revoked:
         revoke_tokens(
@@ -231,7 +233,7 @@ def _list_as_removed(state: State, draft: Draft, command: RemoveFile) -> None:
     holders: set[str] = set()
     for version in versions:
         swarm_entries = state.swarm_entries.rows(swarm_key(group, name, version.manifest_id)).select(replicas)
-        holders.update(peer_id for peer_id, swarm_entry in swarm_entries.items() if swarm_entry.kept)
+        holders.update(peer_id for peer_id, swarm_entry in swarm_entries.items() if swarm_entry.is_in_replica)
     removed = RemovedFile(name, versions, command.actor, command.at_ms, holders=tuple(sorted(holders)))
     state.removed_files.put(group, str(draft.revision), removed)
     excess = state.removed_version_counts.get(group, 0) - limits.REMOVED_VERSIONS_PER_GROUP_MAX
@@ -257,19 +259,19 @@ def remove_file(state: State, command: RemoveFile, draft: Draft) -> Any:
     group, name = command.group, command.name
     actor = require_trusted_member(state, group, command.actor)
     file = find_file(state, group, name)
-    require_manager(name, file, command.actor, actor)
+    require_owner_or_admin(name, file, command.actor, actor)
     reserve_revocations(state, group, command.actor, actor, len(state.history(group, name)))
 
     _list_as_removed(state, draft, command)
-    revoked = revoke_unshared(state, draft, command, state.drop_file(group, name))
-    free_name(state, group, name, file.number)
+    revoked = revoke_unreferenced_manifests(state, draft, command, state.drop_file(group, name))
+    mark_name_unused(state, group, name, file.number)
     value = {
         "file_id": file.first_revision,
         "manifest_id": file.manifest_id,
         "epoch": draft.revision,
         "revoked_manifest_ids": revoked,
     }
-    draft.emit("file.removed", path_of(group, name), value)
+    draft.emit("file.removed", file_event_path(group, name), value)
     if command.actor != file.owner:
         log_action(state, draft, group, command.at_ms, command.actor, "remove_file", name=name)
     return {"manifest_id": file.manifest_id}

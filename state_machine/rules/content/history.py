@@ -40,7 +40,7 @@ def group_row(state: State, group: str) -> Group:
 # --- numbers ------------------------------------------------------------------------------------
 
 
-def last_number(state: State, group: str, name: str) -> int:
+def last_version_number(state: State, group: str, name: str) -> int:
     """Return the highest version number that this name may ever have had."""
     row, file = group_row(state, group), state.files.get(group, name)
     if file is not None:
@@ -48,12 +48,12 @@ def last_number(state: State, group: str, name: str) -> int:
     return max(state.last_numbers.get(group, name) or 0, row.number_floor, row.restored_floor)
 
 
-def take_name(state: State, group: str, name: str) -> None:
+def mark_name_used(state: State, group: str, name: str) -> None:
     """Record that a name is in use. The file's current version then carries the name's last number."""
     state.last_numbers.discard(group, name)
 
 
-def free_name(state: State, group: str, name: str, number: int) -> None:
+def mark_name_unused(state: State, group: str, name: str, number: int) -> None:
     """Remember the last version number of a name that is no longer in use."""
     state.last_numbers.put(group, name, number)
     remembered = state.last_numbers.rows(group)
@@ -100,7 +100,7 @@ def plan_pruning(state: State, group: str, name: str, new: File, *, manages: boo
     expired = [
         version
         for version, successor in pairwise(listed)
-        if new.shared_ms - max(version.shared_ms, successor.shared_ms) > limits.HISTORY_KEPT_MS
+        if new.shared_ms - max(version.shared_ms, successor.shared_ms) > limits.HISTORY_RETENTION_MS
         and (may_evict_others or version.shared_by == author)
     ]
     if expired:
@@ -146,7 +146,7 @@ def _check_key_eviction_rate(state: State, group: str, own: list[File], new: Fil
     `own` are the author's versions of the file.
     """
     today = sum(new.shared_ms - version.shared_ms < _DAY_MS for version in own)
-    if state.key_of(new.shared_by) is not None and today >= limits.KEY_VERSIONS_PER_DAY_MAX:
+    if state.access_key(new.shared_by) is not None and today >= limits.KEY_VERSIONS_PER_DAY_MAX:
         raise RuleError(Error.TOO_MANY_KEY_VERSIONS, count=today)
 
 
@@ -169,7 +169,7 @@ def _redundant_watch_versions(listed: list[File], new: File) -> list[File]:
     return pruned
 
 
-def intermediate(listed: list[File]) -> list[int]:
+def intermediate_versions(listed: list[File]) -> list[int]:
     """Return the numbers of the intermediate versions from a file watcher.
 
     Such a version is neither the first nor the last of its hour, and no other version has the same content.
@@ -184,7 +184,7 @@ def intermediate(listed: list[File]) -> list[int]:
     ]
 
 
-def unlist(state: State, group: str, name: str, versions: list[File]) -> list[str]:
+def remove_from_history(state: State, group: str, name: str, versions: list[File]) -> list[str]:
     """Remove earlier versions from the history.
 
     Return the manifest ids that the file lost, and remove their swarms.
@@ -195,7 +195,9 @@ def unlist(state: State, group: str, name: str, versions: list[File]) -> list[st
         state.versions.drop(file_key(group, name), str(version.number))
     manifest_ids = sorted({version.manifest_id for version in versions})
     lost = [
-        manifest_id for manifest_id in manifest_ids if state.version_with(group, name, manifest_id) is None
+        manifest_id
+        for manifest_id in manifest_ids
+        if state.newest_version_with_manifest(group, name, manifest_id) is None
     ]
     for manifest_id in lost:
         state.swarm_entries.drop_all(swarm_key(group, name, manifest_id))

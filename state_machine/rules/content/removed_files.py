@@ -26,7 +26,7 @@ from state_machine.state.state import State
 from . import files, history
 
 
-def may_see(state: State, group: str, user: str, key: str, row: RemovedFile) -> bool:
+def may_see_removed(state: State, group: str, user: str, key: str, row: RemovedFile) -> bool:
     """Return whether a member may see a removed file.
 
     The name itself may be sensitive, so members who joined after the removal see the file only if they are
@@ -44,10 +44,10 @@ def record_holder(state: State, command: ChangeClaims, revision: int, *, is_held
     """Record whether a replica stores the file that was removed at this revision."""
     group, key = command.group, str(revision)
     row = state.removed_files.get(group, key)
-    if row is None or not may_see(state, group, command.actor, key, row):
+    if row is None or not may_see_removed(state, group, command.actor, key, row):
         return
     if is_held != (command.peer_id in row.holders):
-        holders = set(state.replicas_of_removed(group, row)) - {command.peer_id}
+        holders = set(state.replicas_storing_removed(group, row)) - {command.peer_id}
         if is_held:
             holders.add(command.peer_id)
         state.removed_files.put(group, key, replace(row, holders=tuple(sorted(holders))))
@@ -79,20 +79,20 @@ def restore_file(state: State, command: RestoreFile, draft: Draft) -> Any:
         raise RuleError(Error.REMOVED_FILE_NAME_TAKEN, group=group, name=name)
     files.check_file_count(state, group, command.actor, actor)
 
-    last = history.last_number(state, group, name)
+    last = history.last_version_number(state, group, name)
     step = 0 if last == row.versions[-1].number else max(0, last + 1 - row.versions[0].number)
     *earlier, current = (
         replace(version, number=version.number + step, renamed_revision=draft.revision)
         for version in row.versions
     )
     state.removed_files.drop(group, key)
-    history.take_name(state, group, name)
+    history.mark_name_used(state, group, name)
     for version in earlier:
         state.put_version(group, name, version)
-        files.lift_manifest_revocation(state, group, version.manifest_id)
-    value = files.put_current(state, group, name, current)
+        files.unrevoke_manifest(state, group, version.manifest_id)
+    value = files.put_current_version(state, group, name, current)
     value["restored_manifest_ids"] = sorted({version.manifest_id for version in earlier})
-    draft.emit("file.published", files.path_of(group, name), value)
+    draft.emit("file.published", files.file_event_path(group, name), value)
     log_action(state, draft, group, command.at_ms, command.actor, "restore_file", name=name)
     return {"file": asdict(files.file_view(state, group, name, current))}
 

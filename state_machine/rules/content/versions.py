@@ -82,17 +82,21 @@ def _is_maintainer(state: State, group: str, file: File, user: str, member: Memb
     A key with write access may replace any file, so that a rotated key can continue the files of its
     predecessor.
     """
-    return files.manages(file, user, member) or member.is_key
+    return files.is_owner_or_admin(file, user, member) or member.is_key
 
 
 def _add_version(state: State, draft: Draft, group: str, name: str, new: File, actor: Member) -> File:
     """Make `new` the current version, and return it with its number. Raises `RuleError` if the history is full."""
     before = state.files.get(group, name)
     era = history.group_row(state, group).restored_floor
-    new = replace(new, number=history.last_number(state, group, name) + 1, era=era)
+    new = replace(new, number=history.last_version_number(state, group, name) + 1, era=era)
     if before is None:
-        history.take_name(state, group, name)
-        draft.emit("file.published", files.path_of(group, name), files.put_current(state, group, name, new))
+        history.mark_name_used(state, group, name)
+        draft.emit(
+            "file.published",
+            files.file_event_path(group, name),
+            files.put_current_version(state, group, name, new),
+        )
         return new
     manages = _is_maintainer(state, group, before, new.shared_by, actor)
     # A change of kind displaces the whole working copy on every syncing device, which goes beyond editing.
@@ -117,10 +121,10 @@ def _add_version(state: State, draft: Draft, group: str, name: str, new: File, a
         withdrawn_revision=before.withdrawn_revision,
     )
     state.put_version(group, name, before)
-    value = files.put_current(state, group, name, new)
+    value = files.put_current_version(state, group, name, new)
     value["pruned_version_ids"] = [version.revision for version in pruned]
-    value["unlisted_manifest_ids"] = history.unlist(state, group, name, pruned)
-    draft.emit("file.replaced", files.path_of(group, name), value)
+    value["unlisted_manifest_ids"] = history.remove_from_history(state, group, name, pruned)
+    draft.emit("file.replaced", files.file_event_path(group, name), value)
     return new
 
 
@@ -161,30 +165,30 @@ def remove_version(state: State, command: RemoveVersion, draft: Draft) -> None:
     actor = require_trusted_member(state, group, command.actor)
     current = files.find_file(state, group, name)
     version = files.find_version(state, group, name, command.version)
-    if command.actor != version.shared_by and not files.manages(current, command.actor, actor):
+    if command.actor != version.shared_by and not files.is_owner_or_admin(current, command.actor, actor):
         raise RuleError(Error.VERSION_AUTHOR_REQUIRED, owner=current.owner)
     if version.number == current.number:
         raise RuleError(
             Error.VERSION_IS_CURRENT,
             name=name,
             version=version.number,
-            may_remove=files.manages(current, command.actor, actor),
+            may_remove=files.is_owner_or_admin(current, command.actor, actor),
             may_replace=_may_replace(state, group, current, command.actor, actor),
         )
     files.reserve_revocations(state, group, command.actor, actor, 1)
 
-    unlisted = history.unlist(state, group, name, [version])
+    unlisted = history.remove_from_history(state, group, name, [version])
     current = replace(current, withdrawn_revision=draft.revision)
     value = {
-        "file": files.put_current(state, group, name, current),
+        "file": files.put_current_version(state, group, name, current),
         "version_id": version.revision,
         "version": version.number,
         "manifest_id": version.manifest_id,
         "epoch": draft.revision,
         "unlisted_manifest_ids": unlisted,
-        "revoked_manifest_ids": files.revoke_unshared(state, draft, command, unlisted),
+        "revoked_manifest_ids": files.revoke_unreferenced_manifests(state, draft, command, unlisted),
     }
-    draft.emit("version.removed", files.path_of(group, name), value)
+    draft.emit("version.removed", files.file_event_path(group, name), value)
     log_action(
         state, draft, group, command.at_ms, command.actor, "remove_version", name=name, version=version.number
     )
@@ -200,22 +204,22 @@ def rename_file(state: State, command: RenameFile, draft: Draft) -> Any:
     actor = require_trusted_member(state, group, command.actor)
     files.check_file_name(new_name, "new_name")
     current = files.find_file(state, group, name)
-    files.require_manager(name, current, command.actor, actor)
+    files.require_owner_or_admin(name, current, command.actor, actor)
     if state.files.get(group, new_name) is not None:
         raise RuleError(Error.FILE_NAME_TAKEN, group=group, name=new_name)
 
-    number = number_floor = history.last_number(state, group, new_name)
+    number = number_floor = history.last_version_number(state, group, new_name)
     renumbered = []
     for version in state.history(group, name):
         number = max(number + 1, version.number)
         renumbered.append(replace(version, number=number, renamed_revision=draft.revision))
     state.move_file(group, name, new_name, renumbered)
-    history.take_name(state, group, new_name)
-    history.free_name(state, group, name, current.number)
+    history.mark_name_used(state, group, new_name)
+    history.mark_name_unused(state, group, name, current.number)
     value = asdict(files.file_view(state, group, new_name, renumbered[-1]))
     draft.emit(
         "file.renamed",
-        files.path_of(group, new_name),
+        files.file_event_path(group, new_name),
         {**value, "old_name": name, "number_floor": number_floor},
     )
     log_action(state, draft, group, command.at_ms, command.actor, "rename", name=name, new_name=new_name)
@@ -228,12 +232,12 @@ def set_file_editors(state: State, command: SetFileEditors, draft: Draft) -> Any
     group, name, editors = command.group, command.name, command.editors
     actor = require_trusted_member(state, group, command.actor)
     current = files.find_file(state, group, name)
-    files.require_manager(name, current, command.actor, actor)
+    files.require_owner_or_admin(name, current, command.actor, actor)
     if current.editors == editors:
         return {"file": asdict(files.file_view(state, group, name, current))}
 
     changed = replace(current, editors=editors, editors_revision=draft.revision)
-    value = files.put_current(state, group, name, changed)
-    draft.emit("file.changed", files.path_of(group, name), value)
+    value = files.put_current_version(state, group, name, changed)
+    draft.emit("file.changed", files.file_event_path(group, name), value)
     log_action(state, draft, group, command.at_ms, command.actor, "set_editors", name=name, editors=editors)
     return {"file": value}

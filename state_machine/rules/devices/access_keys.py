@@ -35,7 +35,7 @@ def put_key_peer(state: State, command: PutKeyPeer, draft: Draft) -> None:
     The tracker has already verified that the caller has the peer's private key.
     """
     peer_id, user = command.peer_id, command.user
-    key, before = state.key_of(user), state.peers.get(peer_id)
+    key, before = state.access_key(user), state.peers.get(peer_id)
     if key is None:
         raise RuleError(Error.KEY_REVOKED)
     check_peer_id(peer_id)
@@ -54,7 +54,7 @@ def put_key_peer(state: State, command: PutKeyPeer, draft: Draft) -> None:
         Peer(
             user,
             addresses=(),
-            whole=False,
+            has_full_announcement=False,
             bound_ms=command.at_ms,
             bound_revision=draft.revision,
             name=command.name,
@@ -67,7 +67,7 @@ def eviction_candidates(state: State, user: str, peer_id: str = "") -> Collectio
     own = state.peers_by_user.get(user, ())
     if len(own) >= limits.PEERS_PER_KEY_MAX:
         return own
-    creator_peers = state.key_peers_by_creator.get(state.creator_of(user), ())
+    creator_peers = state.key_peers_by_creator.get(state.key_creator(user), ())
     is_full = (
         len(creator_peers) >= limits.KEY_PEERS_PER_CREATOR_MAX or len(state.key_peers) >= limits.KEY_PEERS_MAX
     )
@@ -103,15 +103,15 @@ def _offline_since_ms(state: State, peer_id: str) -> int:
     return peer.offline_since_ms or peer.bound_ms
 
 
-def is_due(state: State, peer_id: str, now_ms: int) -> bool:
+def is_due_for_deletion(state: State, peer_id: str, now_ms: int) -> bool:
     """Return whether an offline peer of an access key should be removed: it has expired, or its key is revoked."""
     if peer_id in state.leases or peer_id not in state.key_peers:
         return False
     peer = state.peers.get(peer_id)
     assert peer is not None
     return (
-        _offline_since_ms(state, peer_id) + limits.KEY_PEER_KEPT_MS <= now_ms
-        or state.key_of(peer.user) is None
+        _offline_since_ms(state, peer_id) + limits.KEY_PEER_RETENTION_MS <= now_ms
+        or state.access_key(peer.user) is None
     )
 
 
@@ -119,7 +119,7 @@ def is_due(state: State, peer_id: str, now_ms: int) -> bool:
 def remove_key_peers(state: State, command: RemoveKeyPeers, draft: Draft) -> None:
     """Remove the listed peers that are still due. A peer may have come online since the leader listed it."""
     for peer_id in command.peer_ids:
-        if is_due(state, peer_id, command.at_ms):
+        if is_due_for_deletion(state, peer_id, command.at_ms):
             _remove_key_peer(state, draft, peer_id)
 
 
@@ -129,8 +129,8 @@ def _remove_key_peer(state: State, draft: Draft, peer_id: str) -> None:
     assert row is not None
     group = row.group
     # If the peer has too many swarm entries for this command, they are tombstoned and swept later.
-    if peer_id not in state.leases and draft.removals.take(len(state.swarms_of(peer_id))):
-        for key in sorted(state.swarms_of(peer_id)):
+    if peer_id not in state.leases and draft.removals.take(len(state.peer_swarms(peer_id))):
+        for key in sorted(state.peer_swarms(peer_id)):
             state.swarm_entries.drop(key, peer_id)
     forget_peer(state, draft, peer_id)
     state.reporters.discard(group, peer_id)

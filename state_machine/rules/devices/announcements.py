@@ -7,7 +7,7 @@ changes needs no log entry. Most of the logic enforces the quotas on swarm entri
 The terms are:
 
 - A *fact* is one item of an announcement. It becomes a *swarm entry*: one peer in the swarm of one version.
-- A `whole` announcement is a full list rather than a delta. `Peer.whole` means that the trackers have
+- A `whole` announcement is a full list rather than a delta. `Peer.has_full_announcement` means that the trackers have
   received a full list since the peer's *lease* began, which is how long the peer counts as online.
 - A *tombstoned* entry is logically deleted, and waits for a background sweep. A *hidden* entry belongs to a
   peer that members have reported unreachable.
@@ -25,28 +25,33 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from state_machine import limits
-from state_machine.commands import Announcement, AnnouncePeers, Fact
+from state_machine.commands import Announcement, AnnouncePeers, SwarmUpdate
 from state_machine.draft import Draft, WorkBudget
-from state_machine.outcomes import AnnounceResult, DropReason, FactDropped
+from state_machine.outcomes import AnnounceResult, DroppedUpdate, DropReason
 from state_machine.rules.registry import rule
 from state_machine.rules.swarms import end_lease
 from state_machine.state.meter import metered
 from state_machine.state.rows import Peer, SwarmEntry, file_key, swarm_key
 from state_machine.state.state import State
 
-from .swarm_events import FEW_PEERS_MAX, count_few, emit_new_source_events, emit_peer_online_events
+from .swarm_events import (
+    FEW_PEERS_MAX,
+    count_sources_up_to_limit,
+    emit_new_source_events,
+    emit_peer_online_events,
+)
 
 _EXCHANGED_VERSIONS_MAX: Final = 16  # The number of recent versions that `_swarm_to_leave` examines.
 _NO_SWARMS: Final[dict[str, None]] = {}
 
 
-class Plan(Struct):
+class AnnouncementPlan(Struct):
     """The changes that one announcement makes. A plan is falsy if it is empty, and a field of None is unchanged."""
 
     begins_lease: bool = False
     ends_lease: bool = False  # If set, the plan has no other changes.
     addresses: tuple[str, ...] | None = None
-    whole: bool | None = None  # The new value of `Peer.whole`.
+    whole: bool | None = None  # The new value of `Peer.has_full_announcement`.
     machine: str | None = None  # The peer's new machine id.
     # New and changed entries, by swarm key.
     swarm_entries: dict[str, SwarmEntry] = field(default_factory=dict)
@@ -64,9 +69,9 @@ class Plan(Struct):
         )
 
 
-def plan_announcement(state: State, announcement: Announcement) -> tuple[AnnounceResult, Plan]:
+def plan_announcement(state: State, announcement: Announcement) -> tuple[AnnounceResult, AnnouncementPlan]:
     """Return the response to an announcement and the changes that it would make. Does not modify the state."""
-    plan = Plan()
+    plan = AnnouncementPlan()
     peer = state.peers.get(announcement.peer_id)
     if peer is None or peer.user != announcement.user:
         return AnnounceResult(known=False, needs_full_announcement=True), plan
@@ -76,15 +81,19 @@ def plan_announcement(state: State, announcement: Announcement) -> tuple[Announc
         return AnnounceResult(known=True, needs_full_announcement=False), plan
 
     plan.begins_lease = not has_lease
-    dropped: list[FactDropped] = []
+    dropped: list[DroppedUpdate] = []
     _plan_addresses(plan, peer, announcement, dropped)
     # The trackers know the peer's full list if this announcement is one, or is the last part of a split one
-    # (`ends_list`). An earlier full list stays valid only as long as the lease under which it was sent.
-    has_full_list = announcement.whole or announcement.ends_list or (peer.whole and has_lease)
+    # (`ends_full_announcement`). An earlier full list stays valid only as long as the lease under which it was sent.
+    has_full_list = (
+        announcement.is_full
+        or announcement.ends_full_announcement
+        or (peer.has_full_announcement and has_lease)
+    )
     # Items that must wait for a sweep are not lost, because the peer is asked for a full announcement again.
-    if has_full_list and any(_must_wait(state, announcement, fact) for fact in announcement.facts):
+    if has_full_list and any(_must_wait(state, announcement, fact) for fact in announcement.updates):
         has_full_list = False
-    if has_full_list != peer.whole:
+    if has_full_list != peer.has_full_announcement:
         plan.whole = has_full_list
     if announcement.machine not in ("", peer.machine):
         plan.machine = announcement.machine
@@ -92,26 +101,28 @@ def plan_announcement(state: State, announcement: Announcement) -> tuple[Announc
     return AnnounceResult(known=True, needs_full_announcement=not has_full_list, dropped=tuple(dropped)), plan
 
 
-def _must_wait(state: State, announcement: Announcement, fact: Fact) -> bool:
+def _must_wait(state: State, announcement: Announcement, fact: SwarmUpdate) -> bool:
     """Return whether the user has rejoined a group before the peer's tombstoned entries there were swept."""
     is_tombstoned = state.is_tombstoned(fact.group, announcement.peer_id)
     return is_tombstoned and state.members.get(fact.group, announcement.user) is not None
 
 
-def _plan_addresses(plan: Plan, peer: Peer, announcement: Announcement, dropped: list[FactDropped]) -> None:
+def _plan_addresses(
+    plan: AnnouncementPlan, peer: Peer, announcement: Announcement, dropped: list[DroppedUpdate]
+) -> None:
     """Plan new addresses. An announcement without addresses leaves them unchanged."""
     addresses = announcement.addresses
     if not addresses or addresses == peer.addresses:
         return
     has_invalid_length = any(not 0 < len(address) <= limits.ADDRESS_CHARS_MAX for address in addresses)
     if len(addresses) > limits.ADDRESSES_PER_PEER_MAX or has_invalid_length:
-        dropped.append(FactDropped(group="", name="", manifest_id="", reason=DropReason.INVALID_ADDRESSES))
+        dropped.append(DroppedUpdate(group="", name="", manifest_id="", reason=DropReason.INVALID_ADDRESSES))
     else:
         plan.addresses = addresses
 
 
 def _plan_swarm_entries(
-    state: State, plan: Plan, announcement: Announcement, dropped: list[FactDropped]
+    state: State, plan: AnnouncementPlan, announcement: Announcement, dropped: list[DroppedUpdate]
 ) -> None:
     """Plan the difference between the announced items and the peer's current swarm entries."""
     peer_id = announcement.peer_id
@@ -123,7 +134,7 @@ def _plan_swarm_entries(
                 plan.left_swarms.append(key)
         elif key not in joined or _differs(state.swarm_entries.get(key, peer_id), swarm_entry):
             plan.swarm_entries[key] = swarm_entry
-    if announcement.whole:
+    if announcement.is_full:
         plan.left_swarms.extend(sorted(joined - announced.keys()))
         return
     # The peer is reachable again, so unhide it also in the swarms that it did not mention.
@@ -132,7 +143,7 @@ def _plan_swarm_entries(
         if key not in announced:
             hidden = state.swarm_entries.get(key, peer_id)
             assert hidden is not None
-            plan.swarm_entries[key] = SwarmEntry(hidden.complete, kept=hidden.kept)
+            plan.swarm_entries[key] = SwarmEntry(hidden.complete, is_in_replica=hidden.is_in_replica)
 
 
 def _differs(current: SwarmEntry | None, announced: SwarmEntry) -> bool:
@@ -140,12 +151,12 @@ def _differs(current: SwarmEntry | None, announced: SwarmEntry) -> bool:
     return (
         current is None
         or current.hidden
-        or (current.complete, current.kept) != (announced.complete, announced.kept)
+        or (current.complete, current.is_in_replica) != (announced.complete, announced.is_in_replica)
     )
 
 
 def _announced_swarm_entries(
-    state: State, announcement: Announcement, joined: Set[str], dropped: list[FactDropped]
+    state: State, announcement: Announcement, joined: Set[str], dropped: list[DroppedUpdate]
 ) -> dict[str, SwarmEntry | None]:
     """Return the announced entries by swarm key. A value of None means that the peer leaves the swarm.
 
@@ -162,7 +173,7 @@ def _announced_swarm_entries(
     given_up: dict[str, None] = {}
     added = 0  # The accepted new entries, which the counts in the state do not include yet.
     budget = WorkBudget(limits.ROWS_SCANNED_PER_COMMAND_MAX)
-    for index, fact in enumerate(announcement.facts):
+    for index, fact in enumerate(announcement.updates):
         key = swarm_key(fact.group, fact.name, fact.manifest_id)
         is_new = not fact.gone and key not in joined and announced.get(key) is None
         reason = _item_drop_reason(state, announcement.user, fact, index)
@@ -177,27 +188,29 @@ def _announced_swarm_entries(
             if reason is not None and not _is_replica(state, announcement, fact):
                 continue  # Omitted silently.
         if reason is not None:
-            dropped.append(FactDropped(fact.group, fact.name, fact.manifest_id, reason))
+            dropped.append(DroppedUpdate(fact.group, fact.name, fact.manifest_id, reason))
             continue
         if is_new:
             added += 1
-        announced[key] = None if fact.gone else SwarmEntry(fact.complete, kept=fact.kept and fact.complete)
+        announced[key] = (
+            None if fact.gone else SwarmEntry(fact.complete, is_in_replica=fact.kept and fact.complete)
+        )
     return announced | given_up
 
 
-def _item_drop_reason(state: State, user: str, fact: Fact, index: int) -> DropReason | None:
+def _item_drop_reason(state: State, user: str, fact: SwarmUpdate, index: int) -> DropReason | None:
     """Return why the item at `index` of an announcement is invalid, or None."""
-    if index >= limits.FACTS_PER_ANNOUNCE_MAX:
+    if index >= limits.UPDATES_PER_ANNOUNCE_MAX:
         return DropReason.TOO_MANY_FACTS
     if state.members.get(fact.group, user) is None:
         return DropReason.NOT_A_MEMBER
-    if state.version_with(fact.group, fact.name, fact.manifest_id) is None:
+    if state.newest_version_with_manifest(fact.group, fact.name, fact.manifest_id) is None:
         return DropReason.VERSION_NOT_LISTED
     return None
 
 
 def _quota_drop_reason(
-    state: State, announcement: Announcement, fact: Fact, key: str, added: int, budget: WorkBudget
+    state: State, announcement: Announcement, fact: SwarmUpdate, key: str, added: int, budget: WorkBudget
 ) -> DropReason | None:
     """Return which quota prevents a peer from joining a swarm, or None.
 
@@ -205,8 +218,8 @@ def _quota_drop_reason(
     `_FREE` are soft: a replica may exceed them. The publisher's first seeder may exceed every limit but
     `SWARM_ENTRIES_PER_FILE_MAX`.
     """
-    swarms = len(state.swarms_of(announcement.peer_id)) + added
-    version = state.version_with(fact.group, fact.name, fact.manifest_id)
+    swarms = len(state.peer_swarms(announcement.peer_id)) + added
+    version = state.newest_version_with_manifest(fact.group, fact.name, fact.manifest_id)
     is_publisher = version is not None and version.shared_by == announcement.user
     is_replica = _is_replica(state, announcement, fact)
     user_entries = state.swarm_quota_used(announcement.user) + added
@@ -245,10 +258,13 @@ def _has_enough_peers(state: State, key: str, budget: WorkBudget, *, only_seeder
         return False
     if not budget.take(len(swarm)):
         return True
-    return count_few(state, key, swarm.newest_first(), only_seeders=only_seeders) >= FEW_PEERS_MAX
+    return (
+        count_sources_up_to_limit(state, key, swarm.newest_first(), only_seeders=only_seeders)
+        >= FEW_PEERS_MAX
+    )
 
 
-def _swarm_to_leave(state: State, announcement: Announcement, fact: Fact) -> str | None:
+def _swarm_to_leave(state: State, announcement: Announcement, fact: SwarmUpdate) -> str | None:
     """Return the swarm of an earlier version that the peer can leave to join the current version's, or None.
 
     Syncing devices offer old versions from their trash, which would otherwise use up the quota that the fleet
@@ -270,7 +286,7 @@ def _swarm_to_leave(state: State, announcement: Announcement, fact: Fact) -> str
     return None
 
 
-def _is_replica(state: State, announcement: Announcement, fact: Fact) -> bool:
+def _is_replica(state: State, announcement: Announcement, fact: SwarmUpdate) -> bool:
     replica = state.replicas.get(fact.group, announcement.peer_id)
     return replica is not None and replica.is_accepted
 
@@ -307,7 +323,7 @@ def announce_peers(state: State, command: AnnouncePeers, draft: Draft) -> Any:
     return tuple(values)
 
 
-def _apply_plan(state: State, draft: Draft, peer_id: str, plan: Plan, at_ms: int) -> None:
+def _apply_plan(state: State, draft: Draft, peer_id: str, plan: AnnouncementPlan, at_ms: int) -> None:
     if plan.ends_lease:
         end_lease(state, peer_id, at_ms)
         return
@@ -317,7 +333,7 @@ def _apply_plan(state: State, draft: Draft, peer_id: str, plan: Plan, at_ms: int
         peer = replace(
             peer,
             addresses=peer.addresses if plan.addresses is None else plan.addresses,
-            whole=peer.whole if plan.whole is None else plan.whole,
+            has_full_announcement=peer.has_full_announcement if plan.whole is None else plan.whole,
             machine=plan.machine or peer.machine,
         )
         state.peers.put(peer_id, peer)

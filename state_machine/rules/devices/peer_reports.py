@@ -37,7 +37,11 @@ def report_peer(state: State, command: ReportPeer, draft: Draft) -> Any:
     key = swarm_key(group, name, manifest_id)
     swarm_entry = state.swarm_entry(key, command.peer_id)
     peer = state.peers.get(command.peer_id)
-    if swarm_entry is None or peer is None or state.version_with(group, name, manifest_id) is None:
+    if (
+        swarm_entry is None
+        or peer is None
+        or state.newest_version_with_manifest(group, name, manifest_id) is None
+    ):
         raise RuleError(Error.PEER_NOT_IN_SWARM, group=group, name=name)
     if peer.user != command.actor and state.is_trusted_member(group, command.actor):
         if command.fault == "bad_piece":

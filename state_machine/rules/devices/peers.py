@@ -38,7 +38,7 @@ from state_machine.errors import Error, RuleError
 from state_machine.rules.permissions import revoke_tokens_of_user
 from state_machine.rules.registry import rule
 from state_machine.rules.swarms import end_lease, forget_peer
-from state_machine.rules.users import end_session, find_user
+from state_machine.rules.users import add_session_revocation, find_user
 from state_machine.rules.validation import check_name, check_peer_id
 from state_machine.schema.invites import DeviceGrant
 from state_machine.state.rows import NO_PASSWORD, Peer
@@ -76,7 +76,7 @@ def put_peer(state: State, command: PutPeer, draft: Draft) -> None:
         Peer(
             user,
             addresses=(),
-            whole=False,
+            has_full_announcement=False,
             bound_ms=command.at_ms,
             bound_revision=draft.revision,
             session_id=session_id,
@@ -92,7 +92,7 @@ def _evict_peer(state: State, draft: Draft, peer_id: str, command: PutPeer) -> N
     """
     peer = find_own_peer(state, peer_id, command.user)
     if peer.session_id and command.session_expiry_ms:
-        end_session(state, draft, peer.user, peer.session_id, command.session_expiry_ms)
+        add_session_revocation(state, draft, peer.user, peer.session_id, command.session_expiry_ms)
         revoke_tokens_of_user(state, draft, peer.user, command.token_expiry_ms, is_logout=True)
     forget_peer(state, draft, peer_id)
     _reparent_children(state, peer_id, peer)
@@ -105,10 +105,10 @@ def _reparent_children(state: State, peer_id: str, peer: Peer) -> None:
     """
     # `added_by` is the id of the inviting peer, and `added_through` names the removed peer in between.
     origin = {"added_by": peer.added_by, "added_through": peer.name or peer_id}
-    for other_id, other in state.peers_of(peer.user).items():
+    for other_id, other in state.user_peers(peer.user).items():
         if other.added_by == peer_id:
             state.peers.put(other_id, replace(other, **origin))
-    for invite in list(state.invites_of(DeviceGrant, peer.user).values()):
+    for invite in list(state.invites_in_scope(DeviceGrant, peer.user).values()):
         if invite.grant.added_by == peer_id:
             state.put_invite(replace(invite, grant=replace(invite.grant, **origin)))
 
@@ -118,7 +118,7 @@ def _unique_name(state: State, user: str, wanted: str) -> str:
     if not wanted:
         return ""
     check_name(wanted, "device", "name", limits.DEVICE_NAME_CHARS_MAX)
-    taken = {peer.name for peer in state.peers_of(user).values()}
+    taken = {peer.name for peer in state.user_peers(user).values()}
     numbered = (f"{wanted}-{number}" for number in count(2))
     return next(name for name in chain([wanted], numbered) if name not in taken)
 
@@ -137,7 +137,7 @@ def remove_peer(state: State, command: RemovePeer, draft: Draft) -> None:
     find_user(state, user)  # An access key has peers too, but is not a user.
     peer = find_own_peer(state, peer_id, user)
     if peer.session_id:
-        end_session(state, draft, user, peer.session_id, command.session_expiry_ms)
+        add_session_revocation(state, draft, user, peer.session_id, command.session_expiry_ms)
     _remove_with_clones(state, draft, peer_id, command)
     # All device invites are revoked, because an attacker can create one in the name of another device.
     state.invites.drop_all(DeviceGrant.scope(user))
@@ -150,9 +150,9 @@ def _remove_with_clones(state: State, draft: Draft, peer_id: str, command: Remov
     assert peer is not None and user is not None
     forget_peer(state, draft, peer_id)
     _reparent_children(state, peer_id, peer)
-    if peer.keeps_account_password:
+    if peer.stores_account_password:
         state.users.put(peer.user, replace(user, password_hash=NO_PASSWORD))
-    for clone_id, clone in state.peers_of(peer.user).items():
+    for clone_id, clone in state.user_peers(peer.user).items():
         if clone.copy_of != peer_id:
             continue
         if clone.session_id and clone.session_id == command.session_id:
@@ -160,7 +160,7 @@ def _remove_with_clones(state: State, draft: Draft, peer_id: str, command: Remov
             state.peers.put(clone_id, replace(clone, copy_of=""))
             continue
         if clone.session_id:
-            end_session(state, draft, peer.user, clone.session_id, command.session_expiry_ms)
+            add_session_revocation(state, draft, peer.user, clone.session_id, command.session_expiry_ms)
         _remove_with_clones(state, draft, clone_id, command)
 
 
@@ -203,7 +203,7 @@ def _is_evictable(state: State, peer_id: str) -> bool:
     """
     peer = state.peers.get(peer_id)
     assert peer is not None
-    if peer_id in state.leases or peer.password_hash or peer.keeps_account_password:
+    if peer_id in state.leases or peer.password_hash or peer.stores_account_password:
         return False
     # The index lists the groups in which the peer is a replica or reports a sync status.
     return not any(state.replicas.get(group, peer_id) for group in state.role_groups_by_peer.get(peer_id, ()))

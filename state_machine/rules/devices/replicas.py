@@ -25,7 +25,7 @@ from state_machine.rules.content.history import group_row
 from state_machine.rules.content.removed_files import record_holder
 from state_machine.rules.permissions import require_admin, require_member, require_trusted_member
 from state_machine.rules.registry import rule
-from state_machine.rules.swarms import drop_replica, emit_replicas_changed, remove_from_group_swarms
+from state_machine.rules.swarms import delete_replica_row, emit_replicas_changed, remove_from_group_swarms
 from state_machine.rules.validation import check_hash
 from state_machine.state.rows import Replica, ReplicaAssignment, file_key, replica_key, swarm_key
 from state_machine.state.state import State
@@ -81,8 +81,8 @@ def _accept(state: State, draft: Draft, command: PutReplica | AcceptReplica, rep
         raise RuleError(Error.TOO_MANY_REPLICAS, group=group, limit=limits.REPLICAS_PER_GROUP_MAX)
     state.replicas.put(group, command.peer_id, replace(replica, accepted_by=command.actor))
     # 0 means that this is the group's first accepted replica.
-    if not (row := group_row(state, group)).kept_since_ms:
-        state.groups.put(group, replace(row, kept_since_ms=command.at_ms))
+    if not (row := group_row(state, group)).replicated_since_ms:
+        state.groups.put(group, replace(row, replicated_since_ms=command.at_ms))
     emit_replicas_changed(draft, group)
     log_action(state, draft, group, command.at_ms, command.actor, "accept_replica", peer_id=command.peer_id)
 
@@ -95,7 +95,7 @@ def remove_replica(state: State, command: RemoveReplica, draft: Draft) -> None:
     replica = _find_replica(state, group, peer_id)
     if replica.user != command.actor:
         require_admin(state, group, command.actor)
-    drop_replica(state, draft, group, peer_id)
+    delete_replica_row(state, draft, group, peer_id)
     if replica.is_accepted:
         # An offline replica is assumed to be gone. If it returns, it announces its copies again.
         if peer_id not in state.leases:
@@ -142,7 +142,7 @@ def change_claims(state: State, command: ChangeClaims, draft: Draft) -> Any:
         rows = _rows_of_history(state, group, name, replica_count=0) + len(copy_counter.replicas) + len(swarm)
         if not reserve_or_defer(name, rows):
             continue
-        before = copy_counter.claim(peer_id, name)  # None also if an earlier claim has timed out.
+        before = copy_counter.live_claim(peer_id, name)  # None also if an earlier claim has timed out.
         # A claim can be extended to earlier versions, but never narrowed.
         first = min(version.revision, before.first_revision) if before else version.revision
         is_renewal = before is not None and first == before.first_revision
@@ -150,8 +150,8 @@ def change_claims(state: State, command: ChangeClaims, draft: Draft) -> Any:
         # a seeder and would be under-replicated without this replica.
         if (
             is_renewal
-            or copy_counter.has(peer_id, name, version)
-            or copy_counter.needs(peer_id, name, version)
+            or copy_counter.is_in_replica(peer_id, name, version)
+            or copy_counter.needs_replica(peer_id, name, version)
         ):
             state.claims.put(key, name, ReplicaAssignment(first, command.at_ms))
             claimed.append(name)

@@ -31,7 +31,7 @@ _SCANNED_ENTRIES_MAX: Final = 2_000
 
 def emit_peer_online_events(state: State, draft: Draft, peer_id: str) -> None:
     """Emit events for all swarms of a peer that has come online or has new addresses."""
-    if len(keys := state.swarms_of(peer_id)) <= limits.SWARM_ENTRIES_PER_COMMAND_MAX:
+    if len(keys := state.peer_swarms(peer_id)) <= limits.SWARM_ENTRIES_PER_COMMAND_MAX:
         emit_new_source_events(state, draft, peer_id, keys, has_returned=True)
         return
     # There are too many swarms to examine, so emit one event for each group in which the peer has entries.
@@ -102,14 +102,14 @@ def _count_if_few(state: State, key: str, peer_id: str, budget: WorkBudget) -> i
     own = state.swarm_entries.get(key, peer_id)
     if own is None or own.hidden:
         return 0
-    # The scan is lazy. It costs one unit per entry, and ends with the budget or when `count_few` has enough.
+    # The scan is lazy. It costs one unit per entry, and ends with the budget or when `count_sources_up_to_limit` has enough.
     swarm_entries = takewhile(lambda _: budget.take(1), state.swarm_entries.rows(key).newest_first())
     others = ((other_id, entry) for other_id, entry in swarm_entries if other_id != peer_id)
-    count = 1 + count_few(state, key, others, only_seeders=own.complete)
+    count = 1 + count_sources_up_to_limit(state, key, others, only_seeders=own.complete)
     return 0 if count > FEW_PEERS_MAX else count
 
 
-def count_few(
+def count_sources_up_to_limit(
     state: State, key: str, swarm_entries: Iterable[tuple[str, SwarmEntry]], *, only_seeders: bool
 ) -> int:
     """Count the given peers of a swarm that can serve pieces, up to `FEW_PEERS_MAX`."""

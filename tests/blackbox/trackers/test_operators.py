@@ -64,7 +64,7 @@ def test_the_cluster_can_be_operated_after_the_first_nodes_disk_is_lost(nodes: N
     listed = {operator["name"]: operator for operator in nodes.ok("cluster", "operator", "list")["operators"]}
     assert listed["ana"]["key"] == made["key"]
     assert listed["operator"]["revoked_at_ms"]
-    entries = nodes.ok("cluster", "log")["acts"]
+    entries = nodes.ok("cluster", "log")["entries"]
     assert [(entry["who"], entry["action"], *entry["parameters"].values()) for entry in entries] == [
         ("ana", "create_cluster_invite", "tracker", invite["id"], "n4"),
         ("ana", "remove_node", "n1"),
@@ -129,7 +129,7 @@ def sign_operator(node: Path, output: Path, age: timedelta = timedelta(0)) -> No
     output.mkdir(exist_ok=True)
     key = certificates.new_key()
     authority = ClusterAuthority.load(node / "ca.pem", node / "ca" / "ca.key")
-    request = certificates.make_request(key, "someone")
+    request = certificates.make_csr(key, "someone")
     pem = authority.issue_operator(request, "someone", now=datetime.now(UTC) - age)
     (output / "operator.pem").write_text(pem)
     (output / "operator.key").write_bytes(certificates.key_pem(key))

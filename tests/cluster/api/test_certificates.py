@@ -20,7 +20,7 @@ from cluster.api.certificate_authority import (
     NODE_DAYS,
     SERVER,
     PeerAuthority,
-    pem_of,
+    certificate_to_pem,
     root_certificate,
     utc_now,
 )
@@ -43,7 +43,7 @@ class Files:
         self.authority.save(self.ca, folder / "ca.key")
         key = certs.new_key()
         self.peer_authority = PeerAuthority(
-            certs.parse_certificate(self.authority.issue_peer_authority(certs.make_request(key, "x"), "n1")),
+            certs.parse_certificate(self.authority.issue_peer_authority(certs.make_csr(key, "x"), "n1")),
             key,
         )
 
@@ -54,17 +54,17 @@ class Files:
 
     def node(self, node_id: str, hosts: list[str]) -> tuple[Path, Path]:
         key = certs.new_key()
-        return self.put(node_id, self.authority.issue_node(certs.make_request(key, "?"), node_id, hosts), key)
+        return self.put(node_id, self.authority.issue_node(certs.make_csr(key, "?"), node_id, hosts), key)
 
     def operator(self, name: str) -> tuple[Path, Path]:
         key = certs.new_key()
-        return self.put(f"op-{name}", self.authority.issue_operator(certs.make_request(key, "?"), name), key)
+        return self.put(f"op-{name}", self.authority.issue_operator(certs.make_csr(key, "?"), name), key)
 
     def peer(self) -> tuple[str, tuple[Path, Path]]:
         key = certs.new_key()
-        peer_id = certs.peer_id_of_key(key.public_key())
+        peer_id = certs.peer_id_from_key(key.public_key())
         return peer_id, self.put(
-            peer_id[:8], self.peer_authority.certify(certs.peer_request(key), peer_id).pem, key
+            peer_id[:8], self.peer_authority.certify(certs.make_peer_csr(key), peer_id).pem, key
         )
 
 
@@ -129,7 +129,7 @@ async def test_client_accepts_a_node_certificate_at_any_address(files: Files, tm
     for pair in (
         files.peer()[1],
         files.operator("ada"),
-        files.put("forged", pem_of(forged) + files.peer_authority.pem, key),
+        files.put("forged", certificate_to_pem(forged) + files.peer_authority.pem, key),
         Files(tmp_path / "other").node("n1", ["localhost"]),
     ):
         posing = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -154,15 +154,15 @@ async def test_operator_is_identified_by_client_certificate(files: Files) -> Non
     server = tls.https_context(files.ca, *files.node("n1", ["localhost"]))
     ca = files.authority.certificate
     seen, _ = await meet(server, certs.tracker_context(files.ca))
-    assert tls.operator_of(seen, ca) is None
+    assert tls.authenticated_operator(seen, ca) is None
     seen, _ = await meet(server, certs.tracker_context(files.ca, files.operator("ada")))
-    operator = tls.operator_of(seen, ca)
+    operator = tls.authenticated_operator(seen, ca)
     assert operator is not None
     assert operator.name == "ada"
-    assert certs.peer_id_of(seen) is None
+    assert certs.remote_peer_id(seen) is None
     for other in (files.node("n2", ["localhost"]), files.peer()[1]):
         seen, _ = await meet(server, certs.tracker_context(files.ca, other))
-        assert tls.operator_of(seen, ca) is None
+        assert tls.authenticated_operator(seen, ca) is None
 
 
 async def test_peer_ca_cannot_certify_operators_nodes_or_hosts(files: Files) -> None:
@@ -178,17 +178,17 @@ async def test_peer_ca_cannot_certify_operators_nodes_or_hosts(files: Files) -> 
             days=1,
             now=utc_now(),
         )
-        pair = files.put("forged", pem_of(forged) + files.peer_authority.pem, key)
+        pair = files.put("forged", certificate_to_pem(forged) + files.peer_authority.pem, key)
         seen, _ = await meet(server, certs.tracker_context(files.ca, pair))
-        assert tls.operator_of(seen, ca) is None
-        certificate = certs.certificate_of(seen)
+        assert tls.authenticated_operator(seen, ca) is None
+        certificate = certs.remote_certificate(seen)
         assert certificate is not None
         assert not tls.issued_by(certificate, ca), "so it is no node's"
     for name in (x509.DNSName("localhost"), x509.IPAddress(__import__("ipaddress").ip_address("127.0.0.1"))):
         forged = files.peer_authority.issue(
             key.public_key(), "eve", names=[name], usages=(SERVER,), days=1, now=utc_now()
         )
-        pair = files.put("posing", pem_of(forged) + files.peer_authority.pem, key)
+        pair = files.put("posing", certificate_to_pem(forged) + files.peer_authority.pem, key)
         posing = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         posing.load_cert_chain(*map(str, pair))
         with pytest.raises(ssl.SSLCertVerificationError):
@@ -206,12 +206,12 @@ async def test_ca_cannot_assign_a_peer_id_to_another_key(files: Files) -> None:
         days=1,
         now=utc_now(),
     )
-    pair = files.put("forged", pem_of(forged) + files.peer_authority.pem, key)
+    pair = files.put("forged", certificate_to_pem(forged) + files.peer_authority.pem, key)
     me, mine = files.peer()
     seen, _ = await meet(
         certs.peer_server_context(files.ca, *mine), certs.peer_client_context(files.ca, *pair), hostname=me
     )
-    assert certs.peer_id_of(seen) is None
+    assert certs.remote_peer_id(seen) is None
 
 
 def test_connection_corrupted_after_the_handshake_has_no_identity(files: Files) -> None:
@@ -228,11 +228,11 @@ def test_connection_corrupted_after_the_handshake_has_no_identity(files: Files) 
             with contextlib.suppress(ssl.SSLWantReadError):
                 side.do_handshake()
                 unfinished.remove(side)
-    assert (certs.peer_id_of(server), certs.peer_id_of(client)) == (two, one)
+    assert (certs.remote_peer_id(server), certs.remote_peer_id(client)) == (two, one)
     to_server.write(b"these are no records of TLS")
     with pytest.raises(ssl.SSLError):
         server.read()
-    assert certs.peer_id_of(server) is None
+    assert certs.remote_peer_id(server) is None
 
 
 async def test_peers_authenticate_each_other(files: Files, tmp_path: Path) -> None:
@@ -244,7 +244,7 @@ async def test_peers_authenticate_each_other(files: Files, tmp_path: Path) -> No
         certs.peer_client_context(files.ca, *two_files),
         hostname=one,
     )
-    assert (certs.peer_id_of(seen), certs.peer_id_of(shown)) == (two, one)
+    assert (certs.remote_peer_id(seen), certs.remote_peer_id(shown)) == (two, one)
     other = Files(tmp_path / "other", "c2")
     with pytest.raises(HANDSHAKE_ERRORS):
         await meet(
@@ -267,8 +267,11 @@ async def test_nodes_authenticate_each_other(files: Files) -> None:
     seen, shown = await meet(tls.raft_server_context(files.ca, *one), tls.raft_client_context(files.ca, *two))
     ca = files.authority.certificate
     fingerprint = certs.key_fingerprint(certs.load_key(two[1]).public_key())
-    certificates = [certs.certificate_of(end) for end in (seen, shown)]
-    assert [certs.identity_of(c, certs.NODE_URI) for c in certificates if c is not None] == ["n2", "n1"]
+    certificates = [certs.remote_certificate(end) for end in (seen, shown)]
+    assert [certs.identity_in_certificate(c, certs.NODE_URI) for c in certificates if c is not None] == [
+        "n2",
+        "n1",
+    ]
     assert certificates[0] is not None
     assert certs.key_fingerprint(certificates[0].public_key()) == fingerprint
     assert tls.issued_by(certificates[0], ca)
@@ -276,14 +279,14 @@ async def test_nodes_authenticate_each_other(files: Files) -> None:
     seen, _ = await meet(
         tls.raft_server_context(files.ca, *one), tls.raft_client_context(files.ca, *files.peer()[1])
     )
-    certificate = certs.certificate_of(seen)
+    certificate = certs.remote_certificate(seen)
     assert certificate is not None
     assert not tls.issued_by(certificate, ca)
 
 
 async def test_expired_certificate_is_rejected_and_renewal_applies_immediately(files: Files) -> None:
     key = certs.new_key()
-    request = certs.make_request(key, "?")
+    request = certs.make_csr(key, "?")
     long_ago = utc_now() - timedelta(days=NODE_DAYS + 1)
     authority = ClusterAuthority.make("old", now=long_ago)
     authority.save(files.ca, files.folder / "ca.key")
@@ -297,7 +300,7 @@ async def test_expired_certificate_is_rejected_and_renewal_applies_immediately(f
 
 def test_renewal_is_due_after_two_thirds(files: Files) -> None:
     key, now = certs.new_key(), utc_now()
-    pem = files.authority.issue_node(certs.make_request(key, "?"), "n1", ["h"], now=now)
+    pem = files.authority.issue_node(certs.make_csr(key, "?"), "n1", ["h"], now=now)
     certificate = certs.parse_certificate(pem)
     assert not tls.renewal_due(certificate, now + timedelta(days=NODE_DAYS * 0.6))
     assert tls.renewal_due(certificate, now + timedelta(days=NODE_DAYS * 0.7))
@@ -306,23 +309,23 @@ def test_renewal_is_due_after_two_thirds(files: Files) -> None:
 def test_certificate_never_outlives_its_issuer(files: Files) -> None:
     late = files.authority.certificate.not_valid_after_utc
     key = certs.new_key()
-    pem = files.authority.issue_operator(certs.make_request(key, "?"), "o", now=late - timedelta(days=1))
+    pem = files.authority.issue_operator(certs.make_csr(key, "?"), "o", now=late - timedelta(days=1))
     assert certs.parse_certificate(pem).not_valid_after_utc == late
     with pytest.raises(CertificateError, match="expired"):
-        files.authority.issue_operator(certs.make_request(key, "?"), "o", now=late + timedelta(days=1))
+        files.authority.issue_operator(certs.make_csr(key, "?"), "o", now=late + timedelta(days=1))
 
 
 def test_a_peer_is_certified_for_its_own_key_only(files: Files) -> None:
     mine, other = certs.new_key(), certs.new_key()
     with pytest.raises(CertificateError, match="another peer"):
-        files.peer_authority.certify(certs.peer_request(mine), certs.peer_id_of_key(other.public_key()))
+        files.peer_authority.certify(certs.make_peer_csr(mine), certs.peer_id_from_key(other.public_key()))
     for nonsense in (
         "",
         "x",
         "-----BEGIN CERTIFICATE REQUEST-----\nAAAA\n-----END CERTIFICATE REQUEST-----\n",
     ):
         with pytest.raises(CertificateError):
-            files.peer_authority.certify(nonsense, certs.peer_id_of_key(mine.public_key()))
+            files.peer_authority.certify(nonsense, certs.peer_id_from_key(mine.public_key()))
 
 
 def test_csr_must_be_self_signed_with_a_p256_key() -> None:
@@ -335,13 +338,13 @@ def test_csr_must_be_self_signed_with_a_p256_key() -> None:
             x509.CertificateSigningRequestBuilder().subject_name(x509.Name([])).sign(key, hashes.SHA256())
         )
         with pytest.raises(CertificateError):
-            certs.request_key(request.public_bytes(serialization.Encoding.PEM).decode())
-    good = x509.load_pem_x509_csr(certs.make_request(certs.new_key(), "x").encode())
+            certs.verify_csr(request.public_bytes(serialization.Encoding.PEM).decode())
+    good = x509.load_pem_x509_csr(certs.make_csr(certs.new_key(), "x").encode())
     der = bytearray(good.public_bytes(serialization.Encoding.DER))
     der[-1] ^= 1
     with pytest.raises((CertificateError, ValueError)):
         tampered = x509.load_der_x509_csr(bytes(der))
-        certs.request_key(tampered.public_bytes(serialization.Encoding.PEM).decode())
+        certs.verify_csr(tampered.public_bytes(serialization.Encoding.PEM).decode())
 
 
 def test_private_keys_are_readable_only_by_their_owner(tmp_path: Path) -> None:
@@ -377,5 +380,5 @@ def test_the_signature_of_a_request_is_verified_only_for_the_expected_key_type(
     type(request).is_signature_valid = is_signature_valid
     monkeypatch.setattr(x509, "load_pem_x509_csr", lambda _: request)
     with pytest.raises(CertificateError):
-        certs.request_key("")
+        certs.verify_csr("")
     assert is_signature_valid.call_count == verifications

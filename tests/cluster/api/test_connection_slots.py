@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from cluster.api.network.acceptor import ConnectionSlots, network_of
+from cluster.api.network.acceptor import ConnectionSlots, client_network
 
 
 def test_owner_with_most_connections_loses_its_oldest() -> None:
@@ -24,7 +24,7 @@ def test_new_connection_counts_towards_its_owner() -> None:
 
 
 def test_ipv6_addresses_are_grouped_by_prefix() -> None:
-    assert network_of("2001:db8:1:2::1") == network_of("2001:db8:1:2:ffff::9") == "2001:db8:1:2::/64"
-    assert network_of("2001:db8:1:3::1") != network_of("2001:db8:1:2::1")
-    assert network_of("fe80::1%eth0") == "fe80::/64"
-    assert network_of("::ffff:192.0.2.7") == network_of("192.0.2.7") == "192.0.2.7"
+    assert client_network("2001:db8:1:2::1") == client_network("2001:db8:1:2:ffff::9") == "2001:db8:1:2::/64"
+    assert client_network("2001:db8:1:3::1") != client_network("2001:db8:1:2::1")
+    assert client_network("fe80::1%eth0") == "fe80::/64"
+    assert client_network("::ffff:192.0.2.7") == client_network("192.0.2.7") == "192.0.2.7"

@@ -158,24 +158,24 @@ def test_arbitrary_text_raises_only_token_error(text: str) -> None:
 
 def test_revocation_covers_older_tokens_in_its_scope() -> None:
     known = Revocations()
-    assert not known.covers(CLAIMS, "m")
+    assert not known.is_revoked(CLAIMS, "m")
     known.add("ships", 99)
     known.add("boats", 99, user="ben")
     known.add("boats", 99, manifest_id="other")
     known.add("boats", 17, user="anna")
-    assert not known.covers(CLAIMS, "m"), "a membership that began at the removal is not older"
+    assert not known.is_revoked(CLAIMS, "m"), "a membership that began at the removal is not older"
     known.add("boats", 18, manifest_id="m")
-    assert known.covers(CLAIMS, "m")
-    assert not known.covers(CLAIMS, "n")
+    assert known.is_revoked(CLAIMS, "m")
+    assert not known.is_revoked(CLAIMS, "n")
     known.lift("boats", manifest_id="m")
-    assert not known.covers(CLAIMS, "m")
+    assert not known.is_revoked(CLAIMS, "m")
     known.add("boats", 20, user="anna")
     known.add("boats", 19, user="anna")
-    assert known.covers(CLAIMS)
+    assert known.is_revoked(CLAIMS)
     known.replace("boats", [("", "", 16)])
-    assert not known.covers(CLAIMS)
+    assert not known.is_revoked(CLAIMS)
     known.add("boats", 18)
-    assert known.covers(CLAIMS)
+    assert known.is_revoked(CLAIMS)
 
 
 _NAMES = st.sampled_from(["", "a", "b"])
@@ -201,4 +201,4 @@ def test_revocations_match_a_reference_model(
         g == group and epoch < e and ((u == "" and m == "") or u == user or (m and m == manifest))
         for g, u, m, e in rows
     )
-    assert known.covers(claims, manifest) == expected
+    assert known.is_revoked(claims, manifest) == expected

@@ -17,7 +17,7 @@ from cluster.client import idempotency
 @pytest.fixture(autouse=True)
 def right_clock_afterwards() -> Iterator[None]:
     yield
-    idempotency.compare_clock(formatdate(time.time(), usegmt=True))
+    idempotency.update_clock_offset(formatdate(time.time(), usegmt=True))
 
 
 @pytest.mark.parametrize("hours", [3, 20 * 24])

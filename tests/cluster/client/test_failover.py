@@ -28,7 +28,7 @@ from cluster.api.types import Health
 from cluster.client.candidates import CONNECT_TIMEOUT_SECONDS_MIN, Candidates
 from cluster.client.errors import ApiProblem, TrackerError, Unavailable, UnknownOutcome
 from cluster.client.failover import ATTEMPT_SECONDS, HEDGE_EXTRA_SECONDS
-from cluster.client.idempotency import new_key
+from cluster.client.idempotency import new_idempotency_key
 from peer.errors import translate_tracker_error
 from testkit.network.ports import free_ports
 from trimaran_cli.common_options import DEFAULTS
@@ -54,7 +54,7 @@ async def test_request_is_hedged_before_the_attempt_times_out(
     tracker: StartTracker, client: MakeClient, behave: Behaviour, operation: str
 ) -> None:
     bad, good = await tracker(behave), await tracker(done)
-    trackers = client(bad, good).within(ATTEMPT_SECONDS - 0.1)
+    trackers = client(bad, good).with_timeout(ATTEMPT_SECONDS - 0.1)
     if operation == "write":
         assert (await trackers.create_group("g")).revision == 7
     else:
@@ -120,9 +120,9 @@ async def test_write_keeps_its_idempotency_key_across_trackers_and_retries(
 
 async def test_explicit_idempotency_key_is_sent_unchanged(tracker: StartTracker, client: MakeClient) -> None:
     good = await tracker(done)
-    key = new_key()
-    await client(good).with_key(key).create_group("g")
-    await client(good).with_key(key).create_group("g")
+    key = new_idempotency_key()
+    await client(good).with_idempotency_key(key).create_group("g")
+    await client(good).with_idempotency_key(key).create_group("g")
     assert [seen.key for seen in good.seen] == [key, key]
 
 
@@ -152,7 +152,7 @@ async def test_too_old_request_is_rejected_once_with_its_code(
 
 
 async def test_no_reachable_tracker_is_a_definite_failure(client: MakeClient) -> None:
-    trackers = client(*(f"http://127.0.0.1:{port}" for port in free_ports(2))).within(1.0)
+    trackers = client(*(f"http://127.0.0.1:{port}" for port in free_ports(2))).with_timeout(1.0)
     with pytest.raises(Unavailable) as caught:
         await asyncio.wait_for(trackers.create_group("g"), 10)
     assert caught.value.outcome == "definite"
@@ -160,7 +160,7 @@ async def test_no_reachable_tracker_is_a_definite_failure(client: MakeClient) ->
 
 async def test_no_leader_is_a_definite_failure(tracker: StartTracker, client: MakeClient) -> None:
     with pytest.raises(Unavailable) as caught:
-        await client(await tracker(no_leader), await tracker(no_leader)).within(0.8).create_group("g")
+        await client(await tracker(no_leader), await tracker(no_leader)).with_timeout(0.8).create_group("g")
     assert "because no-leader" in caught.value.message
 
 
@@ -170,7 +170,7 @@ async def test_write_that_may_have_arrived_has_an_unknown_outcome(
 ) -> None:
     bad = await tracker(in_turn(behave, no_leader))
     with pytest.raises(UnknownOutcome) as caught:
-        await client(bad, await tracker(no_leader)).within(1.0).create_group("g")
+        await client(bad, await tracker(no_leader)).with_timeout(1.0).create_group("g")
     assert caught.value.outcome == "indefinite"
     assert caught.value.idempotency_key == bad.seen[0].key
 
@@ -180,7 +180,7 @@ async def test_an_indefinite_problem_stays_indefinite(tracker: StartTracker, cli
         return problem(504, "outcome-unknown", "indefinite")
 
     with pytest.raises(UnknownOutcome):
-        await client(await tracker(unsure), await tracker(no_leader)).within(2.5).create_group("g")
+        await client(await tracker(unsure), await tracker(no_leader)).with_timeout(2.5).create_group("g")
 
 
 async def test_session_rejection_after_a_lost_response_leaves_the_outcome_unknown(
@@ -197,7 +197,7 @@ async def test_session_rejection_after_a_lost_response_leaves_the_outcome_unknow
 
 async def test_a_read_that_failed_is_definite(tracker: StartTracker, client: MakeClient) -> None:
     with pytest.raises(Unavailable):
-        await client(await tracker(drop)).within(0.5).list_groups()
+        await client(await tracker(drop)).with_timeout(0.5).list_groups()
 
 
 async def test_operator_commands_are_not_retried_after_an_unknown_outcome(
@@ -227,7 +227,7 @@ async def test_a_tracker_that_returns_is_used_again(tracker: StartTracker, clien
     port = only.port
     await only.stop()
     with pytest.raises(TrackerError):
-        await trackers.within(0.5).create_group("b")
+        await trackers.with_timeout(0.5).create_group("b")
     await only.start(port)
     await trackers.create_group("c")
 
@@ -259,7 +259,7 @@ async def test_responses_from_other_servers_are_recognized(tracker: StartTracker
         return web.Response(status=404, text="<html>nothing here", content_type="text/html")
 
     with pytest.raises(Unavailable) as caught:
-        await client(await tracker(page)).within(0.5).whoami()
+        await client(await tracker(page)).with_timeout(0.5).whoami()
     assert "not from a tracker" in caught.value.message
 
 
@@ -276,7 +276,7 @@ async def test_a_busy_cluster_does_not_get_every_request_twice(
     monkeypatch.setattr("cluster.client.candidates.CONNECT_TIMEOUT_SECONDS_MAX", 600.0)
     monkeypatch.setattr("cluster.client.failover.ATTEMPT_SECONDS", 600.0)
     # The fake clock makes every attempt look slow.
-    trackers = client(*nodes, clock=itertools.count(step=10).__next__).within(1e6)
+    trackers = client(*nodes, clock=itertools.count(step=10).__next__).with_timeout(1e6)
     for _ in range(2):
         await trackers.send(Health())
     # Longer than the hedging delay of a cluster that has been fast.
@@ -345,7 +345,7 @@ async def test_unknown_outcome_is_mentioned_once_in_the_message(
 ) -> None:
     with pytest.raises(UnknownOutcome) as caught:
         await client(await tracker(drop)).remove_node("n3")
-    Output.of(DEFAULTS).error(translate_tracker_error(caught.value))
+    Output.from_options(DEFAULTS).error(translate_tracker_error(caught.value))
     assert capsys.readouterr().err.count("may have taken effect") == 1
 
 
@@ -376,5 +376,5 @@ async def test_non_retryable_request_is_not_resent_after_a_lost_response(
 ) -> None:
     first, second = await tracker(drop), await tracker(drop)
     with pytest.raises(UnknownOutcome):
-        await client(first, second).within(1).transfer_leadership()
+        await client(first, second).with_timeout(1).transfer_leadership()
     assert len(first.seen) + len(second.seen) == 1

@@ -6,7 +6,7 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
-from cluster.api.invite_links import InviteLink, new_secret, pin_of
+from cluster.api.invite_links import InviteLink, ca_pin_from_pem, new_secret
 from cluster.client.errors import Unavailable
 from cluster.client.pinned_ca import WrongClusterError, fetch_ca
 from cluster.node.certificates.authority import ClusterAuthority
@@ -19,7 +19,9 @@ async def test_extra_certificate_after_the_pinned_one_is_not_trusted() -> None:
         return web.Response(text=real + attackers)
 
     async with RawTestServer(answer) as server:
-        link = InviteLink("group", "crew", f"http://127.0.0.1:{server.port}", new_secret(), pin_of(real))
+        link = InviteLink(
+            "group", "crew", f"http://127.0.0.1:{server.port}", new_secret(), ca_pin_from_pem(real)
+        )
         assert await fetch_ca(link) == real.encode()
 
 
@@ -32,7 +34,7 @@ async def test_a_busy_tracker_is_not_mistaken_for_another_cluster(
     async def respond(request: web.BaseRequest) -> web.Response:
         return web.Response(status=status)
 
-    pin = pin_of(ClusterAuthority.make("real").pem)
+    pin = ca_pin_from_pem(ClusterAuthority.make("real").pem)
     async with RawTestServer(respond) as server:
         with pytest.raises(error):
             await fetch_ca(InviteLink("group", "crew", f"http://127.0.0.1:{server.port}", new_secret(), pin))

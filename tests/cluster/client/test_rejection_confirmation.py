@@ -69,7 +69,7 @@ async def test_one_node_with_two_urls_counts_once(tracker: StartTracker, client:
     trackers = client(*nodes)
     await trackers.status()
     with pytest.raises(Unavailable, match="only this node rejected the request"):
-        await trackers.within(0.5).create_group("g")
+        await trackers.with_timeout(0.5).create_group("g")
 
 
 async def test_rejection_of_a_future_idempotency_key_needs_confirmation(

@@ -12,7 +12,7 @@ from typing import Any
 import orjson
 import pytest
 
-from cluster.api.invite_links import hash_of, new_secret
+from cluster.api.invite_links import hash_secret, new_secret
 from cluster.api.tokens import (
     Claims,
     Revocations,
@@ -22,7 +22,7 @@ from cluster.api.tokens import (
     VerifyingKey,
     verify_token,
 )
-from cluster.client.idempotency import new_key
+from cluster.client.idempotency import new_idempotency_key
 from cluster.consensus import MembershipError, MembershipUnknownError
 from state_machine import commands as c
 from state_machine import limits
@@ -93,7 +93,7 @@ async def test_a_token_from_one_node_verifies_with_the_keys_from_another(tracker
         claims = await claims_of(trackers, node)
         assert (claims.user, claims.peer_id, claims.group) == ("ben", BENS, "boats")
         assert claims.expires_at_ms - claims.issued_at_ms == 30 * 60 * 1000
-        assert not (await revocations(trackers)).covers(claims, manifest_id("a"))
+        assert not (await revocations(trackers)).is_revoked(claims, manifest_id("a"))
 
 
 @pytest.mark.parametrize("way", ["passwd", "logout", "reset", "disable"])
@@ -114,7 +114,7 @@ async def test_revoking_a_session_revokes_the_tokens_of_the_user(trackers: Track
             new, path = PASSWORD, "/v1/cluster/users/ben/disabled"
             reply = await trackers.call("PUT", path)
     assert reply.status == 200, reply.body
-    assert (await revocations(trackers)).covers(before)
+    assert (await revocations(trackers)).is_revoked(before)
     assert (await token(trackers))[0] == 401, "the session is revoked"
     if way == "disable":
         sign_in = {"user": "ben", "password": PASSWORD}
@@ -123,7 +123,7 @@ async def test_revoking_a_session_revokes_the_tokens_of_the_user(trackers: Track
         assert b'"disabled":true' in shown.body and b'"boats":' in shown.body, "the user stays in the group"
         assert (await trackers.call("DELETE", path)).status == 200
     trackers.ben = await trackers.login("ben", new)  # type: ignore[attr-defined]
-    assert not (await revocations(trackers)).covers(await claims_of(trackers)), "new tokens are valid"
+    assert not (await revocations(trackers)).is_revoked(await claims_of(trackers)), "new tokens are valid"
 
 
 async def test_a_user_removes_a_stolen_device_and_keeps_using_another(trackers: Trackers) -> None:
@@ -142,7 +142,7 @@ async def test_a_user_removes_a_stolen_device_and_keeps_using_another(trackers: 
     assert other.status == 404, "another user's peer"
 
     assert (await trackers.call("DELETE", f"/v1/peers/{BENS}", session=laptop)).status == 200
-    assert (await revocations(trackers)).covers(before)
+    assert (await revocations(trackers)).is_revoked(before)
     assert (await token(trackers))[0] == 401, "the stolen peer's session is revoked"
     (left,) = (await trackers.call("GET", "/v1/peers", session=laptop)).json["peers"]
     assert left["peer_id"] == laptops
@@ -172,14 +172,14 @@ async def test_ending_a_membership_revokes_its_tokens_even_after_rejoining(
     for node in (0, 1):
         status, response = await token(trackers, node=node)
         assert (status, response["code"]) == (403, "denied")
-    assert (await revocations(trackers)).covers(before)
+    assert (await revocations(trackers)).is_revoked(before)
 
     await trackers.call("POST", "/v1/groups/boats/join-requests", session=trackers.ben)
     await trackers.member("boats", "ben", "accept", trackers.anna)
     after = await claims_of(trackers)
     known = await revocations(trackers)
-    assert not known.covers(after, manifest_id("a"))
-    assert known.covers(before), "the old token stays revoked"
+    assert not known.is_revoked(after, manifest_id("a"))
+    assert known.is_revoked(before), "the old token stays revoked"
 
 
 async def test_a_user_with_a_pending_join_request_is_told_to_wait(trackers: Trackers) -> None:
@@ -201,8 +201,8 @@ async def test_removing_a_file_revokes_tokens_only_for_that_file(trackers: Track
     reply = await trackers.call("DELETE", "/v1/groups/boats/files/hull", session=trackers.anna)
     assert reply.status == 200
     known = await revocations(trackers)
-    assert known.covers(before, manifest_id("a"))
-    assert not known.covers(before, manifest_id("other"))
+    assert known.is_revoked(before, manifest_id("a"))
+    assert not known.is_revoked(before, manifest_id("other"))
 
 
 async def test_a_rotated_key_outlives_long_tokens_but_the_key_of_a_removed_node_does_not(
@@ -223,9 +223,9 @@ async def test_a_rotated_key_outlives_long_tokens_but_the_key_of_a_removed_node_
             clock[0] += step_ms
             await service.keys.update()
         assert ((await keys(trackers))[first].valid_until_ms or 0) >= clock[0] + days_ms
-        assert {retirement.valid_until_ms - clock[0] for retirement in service.retirements("n1")} == {
-            31 * 60_000
-        }
+        assert {
+            retirement.valid_until_ms - clock[0] for retirement in service.key_retirement_commands("n1")
+        } == {31 * 60_000}
 
 
 async def test_keys_rotate_with_an_overlap_and_nothing_fails(tmp_path: Path) -> None:
@@ -477,11 +477,13 @@ async def test_a_session_revoked_while_the_body_is_in_transit_changes_nothing(
 async def test_registering_a_taken_name_does_not_make_its_requests_too_old(
     trackers: Trackers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(limits, "REQUESTS_KEPT_MAX", 5)
-    ahead = new_key(wall_milliseconds=lambda: now_ms(trackers) + limits.REQUEST_ID_AHEAD_MS_MAX - 5_000)
+    monkeypatch.setattr(limits, "CACHED_REQUESTS_MAX", 5)
+    ahead = new_idempotency_key(
+        wall_milliseconds=lambda: now_ms(trackers) + limits.REQUEST_ID_AHEAD_MS_MAX - 5_000
+    )
     taken = {"user": "anna", "password": "whatever it is"}
     assert (await trackers.call("POST", "/v1/users", body=taken, key=ahead)).status == 409
-    for _ in range(limits.REQUESTS_KEPT_MAX + 1):  # Evict the first request from the idempotency cache.
+    for _ in range(limits.CACHED_REQUESTS_MAX + 1):  # Evict the first request from the idempotency cache.
         assert (await trackers.call("POST", "/v1/users", body=taken)).status >= 400
     assert (await trackers.call("POST", "/v1/users", body=taken, key=ahead)).code == "request-too-old"
     reply = await trackers.call("POST", "/v1/groups", body={"name": "ships"}, session=trackers.anna)
@@ -489,7 +491,7 @@ async def test_registering_a_taken_name_does_not_make_its_requests_too_old(
 
 
 async def test_the_longest_name_can_be_registered_and_the_request_retried(trackers: Trackers) -> None:
-    body, key = {"user": "é" * limits.USER_NAME_CHARS_MAX, "password": PASSWORD}, new_key()
+    body, key = {"user": "é" * limits.USER_NAME_CHARS_MAX, "password": PASSWORD}, new_idempotency_key()
     first = await trackers.call("POST", "/v1/users", body=body, key=key)
     again = await trackers.call("POST", "/v1/users", body=body, key=key, node=1)
     assert (first.status, again.status, first.json["revision"]) == (200, 200, again.json["revision"])
@@ -502,7 +504,7 @@ async def test_registration_by_invite(trackers: Trackers) -> None:
     rejected = await trackers.call("POST", "/v1/users", body=body, node=1)
     assert (rejected.status, rejected.code, rejected.json["field"]) == (403, "denied", "invite")
     code = new_secret()
-    invite = {"grant": {"type": "account"}, "secret_hash": hash_of(code)}
+    invite = {"grant": {"type": "account"}, "secret_hash": hash_secret(code)}
     assert (await trackers.call("POST", "/v1/cluster/invites", body=invite)).status == 200
     assert code not in str(trackers.cluster.log)
     assert (await trackers.call("POST", "/v1/users", body=body | {"invite": code}, node=1)).status == 200
@@ -572,7 +574,7 @@ async def test_a_password_change_in_flight_does_not_undo_an_operator_reset(
 
 async def test_an_operator_gives_a_user_a_new_password(trackers: Trackers) -> None:
     path, body = "/v1/cluster/users/carl/password", {"new_password": "a password that is new"}
-    key = new_key()
+    key = new_idempotency_key()
     revisions = set()
     for node in (0, 1):  # The second response comes from the idempotency cache.
         reply = await trackers.call("PUT", path, body=body, key=key, node=node)

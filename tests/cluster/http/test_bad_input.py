@@ -245,9 +245,9 @@ async def test_failed_proposals_report_whether_they_may_have_taken_effect(tracke
     assert (reply.status, reply.code, reply.json["outcome"]) == (503, "unavailable", "definite")
     cluster.leader = "n1"
 
-    from cluster.client.idempotency import new_key
+    from cluster.client.idempotency import new_idempotency_key
 
-    key = new_key()
+    key = new_idempotency_key()
     consensus.drop_results = True
     reply = await create("b", key)
     assert (reply.status, reply.code, reply.json["outcome"]) == (504, "outcome-unknown", "indefinite")
@@ -294,7 +294,7 @@ async def test_an_announcement_with_thousands_of_facts_is_accepted(trackers: Tra
         assert not reply.json["needs_full_announcement"]
     swarm = await trackers.call("GET", f"{GROUPS}/boats/files/hull/swarm", session=trackers.anna)
     assert [peer["complete"] for peer in swarm.json["peers"]] == [True]
-    too_many = [fact] * (limits.FACTS_PER_ANNOUNCE_MAX + 1)
+    too_many = [fact] * (limits.UPDATES_PER_ANNOUNCE_MAX + 1)
     reply = await trackers.announce(peer, trackers.anna, facts=too_many)
     assert (reply.status, reply.json["field"]) == (400, "facts")
 
@@ -309,7 +309,7 @@ async def test_the_longest_announcement_fits_into_a_body(trackers: Trackers) -> 
         "kept": False,
     }
     peer = await trackers.peer("p", trackers.anna)
-    reply = await trackers.announce(peer, trackers.anna, facts=[fact] * limits.FACTS_PER_ANNOUNCE_MAX)
+    reply = await trackers.announce(peer, trackers.anna, facts=[fact] * limits.UPDATES_PER_ANNOUNCE_MAX)
     assert reply.status == 200
 
 

@@ -83,7 +83,7 @@ async def test_unwritten_announcements_are_charged_but_heartbeats_still_pass(
 
 async def test_a_queued_command_is_rejected_if_its_session_is_revoked_meanwhile(trackers: Trackers) -> None:
     service, peer = trackers[0].service, peer_id("late")
-    async with service.command_budget.turn("ben", c.PutPeer, is_small=False):
+    async with service.command_budget.wait_for_turn("ben", c.PutPeer, is_small=False):
         queued = asyncio.create_task(
             trackers.call("PUT", f"/v1/peers/{peer}", body={"csr_pem": ""}, session=trackers.ben, key="")
         )

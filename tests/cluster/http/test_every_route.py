@@ -97,7 +97,7 @@ SAMPLES: dict[str, Sample] = {
     "demote_member": Sample("/v1/groups/boats/admins/anna"),
     "set_role": Sample("/v1/groups/boats/members/anna/role", {"role": "reader"}),
     "transfer_group": Sample("/v1/groups/boats/owner", {"to": "anna"}),
-    "kick_member": Sample("/v1/groups/boats/members/anna"),
+    "remove_member": Sample("/v1/groups/boats/members/anna"),
     "leave_group": Sample("/v1/groups/boats/own-membership"),
     "show_group_settings": Sample("/v1/groups/boats/settings"),
     "update_group_settings": Sample(
@@ -186,10 +186,10 @@ class AuthorityWithoutOperators:
     def names(self) -> list[str]:
         return []
 
-    def operator_of(self, connection: object) -> None:
+    def authenticated_operator(self, connection: object) -> None:
         return None
 
-    def node_key_of(self, connection: object) -> None:
+    def node_key_fingerprint(self, connection: object) -> None:
         return None
 
     async def certify_operator(self, csr_pem: str, name: str) -> tuple[str, str, int]:
@@ -347,7 +347,7 @@ async def test_non_members_learn_nothing_about_a_group(trackers: Trackers, who: 
         _check(route, reply, expected, who)
         if sample.secret:
             assert sample.secret not in reply.body.decode()
-        if (route.in_group or route.path.startswith("/v1/invites")) and expected == 403:
+        if (route.is_group_scoped or route.path.startswith("/v1/invites")) and expected == 403:
             for hidden in ("hull.bin", manifest_id("a"), "http://127"):
                 assert hidden not in reply.body.decode().replace("hull.bin'", ""), route.name
             elsewhere = SAMPLES[route.name].path.replace("boats", "nothing")
@@ -365,7 +365,7 @@ KEY_ROUTES = {route.name for route in ROUTES if route.allows_keys}
 # The other routes with a session. A new route must either allow keys, or be listed here.
 USER_ONLY_ROUTES = """
     logout change_password create_group delete_group accept_request promote_member demote_member set_role transfer_group
-    kick_member leave_group update_group_settings list_join_requests request_join reject_all_requests withdraw_request
+    remove_member leave_group update_group_settings list_join_requests request_join reject_all_requests withdraw_request
     reject_request create_invite list_invites revoke_invite
     enter_group group_log remove_file rename_file set_file_editors
     remove_version put_replica accept_replica remove_replica list_assignments change_claims restore_file purge_file
@@ -391,7 +391,7 @@ async def test_an_access_key_is_limited_to_its_routes_and_its_own_peer(trackers:
             _check(
                 route, await trackers.call(route.method, path, body=body, session=session), 403, "a sibling"
             )
-        elif route.in_group:
+        elif route.is_group_scoped:
             path = sample.path.replace("boats", "ships")
             reply = await trackers.call(route.method, path, body=sample.body, session=session)
             assert reply.status in (403, 404), route.name

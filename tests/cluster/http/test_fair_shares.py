@@ -11,7 +11,7 @@ from pathlib import Path
 import orjson
 import pytest
 
-from cluster.client.idempotency import new_key
+from cluster.client.idempotency import new_idempotency_key
 from testkit.trackers.in_memory import PASSWORD, Trackers, peer_id, running
 from testkit.waiting import until
 
@@ -121,7 +121,9 @@ async def test_one_user_cannot_fill_the_queue_for_password_checks(tmp_path: Path
         body = {"password": "a guess", "new_password": PASSWORD}
         changes = [
             asyncio.create_task(
-                trackers.call("PUT", "/v1/users/me/password", body=body, session=eve, key=new_key())
+                trackers.call(
+                    "PUT", "/v1/users/me/password", body=body, session=eve, key=new_idempotency_key()
+                )
             )
             for _ in range(5)
         ]

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from cluster.client.idempotency import new_key
+from cluster.client.idempotency import new_idempotency_key
 from testkit.trackers.in_memory import PASSWORD, Trackers, file_body, manifest_id, running
 
 
@@ -57,7 +57,7 @@ async def test_from_registration_to_a_swarm(trackers: Trackers) -> None:
 
 async def test_a_write_retried_on_another_node_returns_the_original_response(trackers: Trackers) -> None:
     anna = await trackers.user("anna")
-    key = new_key()
+    key = new_idempotency_key()
     first = await trackers.call("POST", "/v1/groups", body={"name": "boats"}, session=anna, key=key)
     again = await trackers.call("POST", "/v1/groups", body={"name": "boats"}, session=anna, key=key, node=2)
     assert (first.status, again.status) == (200, 200)
@@ -71,7 +71,7 @@ async def test_a_write_retried_on_another_node_returns_the_original_response(tra
 async def test_a_retried_registration_is_idempotent_unless_the_password_differs(
     trackers: Trackers,
 ) -> None:
-    key, body = new_key(), {"user": "anna", "password": PASSWORD}
+    key, body = new_idempotency_key(), {"user": "anna", "password": PASSWORD}
     first = await trackers.call("POST", "/v1/users", body=body, key=key)
     again = await trackers.call("POST", "/v1/users", body=body, key=key, node=1)
     assert (first.status, again.status, first.json["revision"]) == (200, 200, again.json["revision"])
@@ -83,7 +83,7 @@ async def test_a_retried_registration_is_idempotent_unless_the_password_differs(
 
 async def test_a_password_change_revokes_sessions_on_all_nodes_and_can_be_retried(trackers: Trackers) -> None:
     anna = await trackers.user("anna")
-    body, key = {"password": PASSWORD, "new_password": "a new password"}, new_key()
+    body, key = {"password": PASSWORD, "new_password": "a new password"}, new_idempotency_key()
     path = "/v1/users/me/password"
     wrong = await trackers.call("PUT", path, body=body | {"password": "not this one"}, session=anna)
     assert wrong.code == "bad-credentials"
@@ -114,7 +114,7 @@ async def test_signing_out_of_another_session_needs_a_new_idempotency_key(tracke
     """After a lost response and a new sign-in, the client may reuse the Idempotency-Key of the first
     sign-out.
     """
-    first, key = await trackers.user("anna"), new_key()
+    first, key = await trackers.user("anna"), new_idempotency_key()
     path = "/v1/sessions/current"
     assert (await trackers.call("DELETE", path, session=first, key=key)).status == 200
     second = await trackers.login("anna")

@@ -24,7 +24,7 @@ async def test_a_node_with_a_wrong_clock_serves_no_users(tmp_path: Path, minutes
 
         async with TrackerClient([wrong.url, trackers[0].url], insecure=True) as client:
             response = await client.login("ada", PASSWORD)
-            await client.as_session(response.session).create_group("boats")
+            await client.with_session(response.session).create_group("boats")
 
 
 async def test_a_node_that_detects_clock_skew_during_a_request_signs_nothing(

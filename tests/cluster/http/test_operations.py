@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from cluster.api.routes import ROUTES
-from cluster.client.idempotency import new_key
+from cluster.client.idempotency import new_idempotency_key
 from state_machine.commands import GroupSettings, UpdateGroupSettings
 from state_machine.schema.operations import SUPPLIED_FIELDS
 from testkit.trackers.in_memory import Trackers, running
@@ -45,7 +45,7 @@ async def test_a_client_cannot_choose_the_actor(trackers: Trackers) -> None:
 
 
 async def test_an_idempotency_key_cannot_be_reused_with_another_query(trackers: Trackers) -> None:
-    path, key = "/v1/groups/boats/removed/hull?file_id=", new_key()
+    path, key = "/v1/groups/boats/removed/hull?file_id=", new_idempotency_key()
     codes = [
         (await trackers.call("DELETE", path + file_id, session=trackers.ana, key=key)).code
         for file_id in "112"

@@ -22,7 +22,7 @@ async def test_the_outcome_is_done_rejected_or_unknown(
         await trackers.call("PUT", "/v1/cluster/users/ben/disabled")
         await trackers.call("PUT", "/v1/cluster/users/nobody/disabled")
         await trackers.call("DELETE", "/v1/cluster/nodes/n2")
-        acts = (await trackers.call("GET", "/v1/cluster/log", node=1)).json["acts"]
+        acts = (await trackers.call("GET", "/v1/cluster/log", node=1)).json["entries"]
     assert [(*act["parameters"].values(), act["outcome"]) for act in acts] == [
         ("n2", None),
         ("nobody", "rejected"),

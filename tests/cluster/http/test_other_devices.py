@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from cluster.api.invite_links import hash_of, new_secret
+from cluster.api.invite_links import hash_secret, new_secret
 from cluster.api.routes import ROUTES
 from state_machine import commands as c
 from state_machine.schema.invites import DeviceGrant
@@ -47,7 +47,7 @@ async def device_sessions(trackers: Trackers) -> dict[str, str]:
     password = new_secret()
     for command in (
         device_invite(peer_id("first"), "1" * 64, 1 << 60, False, False, "ben", 1),
-        c.RedeemDeviceInvite("ben", "1" * 64, peer_id("linked"), "linked", hash_of(password), 1, 1 << 60),
+        c.RedeemDeviceInvite("ben", "1" * 64, peer_id("linked"), "linked", hash_secret(password), 1, 1 << 60),
     ):
         await trackers[0].service.write_idempotent(command)
     sessions["linked"] = await trackers.login("ben", password)
@@ -66,7 +66,7 @@ async def call(trackers: Trackers, name: str, device: str, session: str) -> Repl
     if name == "create_invite":
         body = {
             "grant": {"type": "device", "peer_id": peer_id(device)},
-            "secret_hash": hash_of(new_secret()),
+            "secret_hash": hash_secret(new_secret()),
         }
     return await trackers.call(route.method, path, body=body, session=session)
 
@@ -96,12 +96,12 @@ async def test_an_invite_created_during_its_redemption_does_not_skip_the_proof_o
     async def create_invite_and_write(*arguments: Any, **options: Any) -> Any:
         monkeypatch.undo()
         await service.write_idempotent(
-            device_invite(peer_id("first"), hash_of(secret), 1 << 60, False, False, "mal", 1)
+            device_invite(peer_id("first"), hash_secret(secret), 1 << 60, False, False, "mal", 1)
         )
         return await write(*arguments, **options)
 
     monkeypatch.setattr(service, "write", create_invite_and_write)
     body = {"user": "mal", "secret": secret, "peer_id": peer_id("victim"), "name": "victim"}
     await trackers.call("POST", "/v1/peers", body=body | {"csr_pem": "", "password_hash": "0" * 64})
-    assert hash_of(secret) in service.machine.state.invites_of(DeviceGrant, "mal")
+    assert hash_secret(secret) in service.machine.state.invites_in_scope(DeviceGrant, "mal")
     assert peer_id("victim") not in service.machine.state.peers

@@ -57,8 +57,10 @@ def test_every_list_that_can_grow_is_paginated() -> None:
     unpaged = {
         route.name
         for route in ROUTES
-        if route.method == "GET" and route.answer is not None and "next" not in route.answer.__struct_fields__
-        for field in msgspec.structs.fields(route.answer)
+        if route.method == "GET"
+        and route.response_type is not None
+        and "next" not in route.response_type.__struct_fields__
+        for field in msgspec.structs.fields(route.response_type)
         if typing.get_origin(field.type) is list
     }
     assert unpaged == SHORT_LISTS
@@ -95,9 +97,9 @@ async def test_pages_of_any_size_add_up_to_the_same_lists(
             for file in ("mast", "gone", "lost")
         ]
         await trackers.announce(peer, session, facts=facts)
-        await client.as_session(session).put_replica("boats", peer)
+        await client.with_session(session).put_replica("boats", peer)
         claims = (("gone", 1), ("lost", 1))
-        await client.as_session(session).change_claims("boats", peer, claims)
+        await client.with_session(session).change_claims("boats", peer, claims)
     for user, file in (("ben", "gone"), ("cy", "lost")):
         await client.accept_request("boats", user)
         await client.remove_file("boats", file)
@@ -120,7 +122,7 @@ async def test_pages_of_any_size_add_up_to_the_same_lists(
         "operators' log": client.operators_log,
         "export": lambda: client.export_user("ana"),
     }
-    calls = trackers[0].service.metrics.request
+    calls = trackers[0].service.metrics.record_request
     for name, call in lists.items():
         whole, pages = await call(), []
         with monkeypatch.context() as patch:

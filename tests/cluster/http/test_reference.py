@@ -12,7 +12,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from cluster.api import problems as kinds
 from cluster.api import types as t
-from cluster.api.openapi import document
+from cluster.api.openapi import openapi_document
 from cluster.api.routes import ROUTES
 from cluster.consensus import Rejected, RejectionReason
 from cluster.service import problems
@@ -38,7 +38,7 @@ def test_the_generated_reference_is_up_to_date() -> None:
 
 
 def test_openapi_names_every_route_and_every_reference_resolves() -> None:
-    described = document("1.2.3")
+    described = openapi_document("1.2.3")
     operations = {
         (method.upper(), path): operation
         for path, item in described["paths"].items()

@@ -67,7 +67,7 @@ async def relayed(trackers: Trackers) -> AsyncIterator[tuple[asyncio.StreamWrite
         c.DeleteUser("ben", 1, LATER_MS),
         c.ChangePassword("ben", "h", 1),
         c.RemovePeer(PEER, "ben", 1, LATER_MS, LATER_MS),
-        c.KickMember("crew", "ben", "ana", 1, LATER_MS),
+        c.RemoveMember("crew", "ben", "ana", 1, LATER_MS),
     ],
     ids=lambda command: type(command).__name__,
 )

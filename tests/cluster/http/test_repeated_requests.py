@@ -9,7 +9,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from cluster.api.routes import BY_NAME
-from cluster.client.idempotency import new_key
+from cluster.client.idempotency import new_idempotency_key
 from cluster.http.admin import operators
 from state_machine import limits
 from testkit.trackers.in_memory import PASSWORD, peer_id, running
@@ -39,7 +39,7 @@ async def test_a_repeated_request_reports_the_stored_expiry(
         authority = Mock(signing_pin=AsyncMock(return_value="pin"), published_new_ca=lambda: None)
         monkeypatch.setattr(trackers[0].service, "authority", authority)
         monkeypatch.setattr(operators, "check_operator", AsyncMock(return_value=operators.LOCAL_PROGRAM))
-        body, key = {"secret_hash": "0" * 64, "valid_seconds": 3600} | fields, new_key()
+        body, key = {"secret_hash": "0" * 64, "valid_seconds": 3600} | fields, new_idempotency_key()
         first = await trackers.call("POST", path, body=body, session=ana, key=key)
         assert first.status == 200, first.body
         ahead_ms = 30_000
@@ -52,7 +52,7 @@ async def test_an_attacker_without_the_secret_cannot_make_a_redemption_too_old(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: str
 ) -> None:
     """The attacker's request names the same user, has a future timestamp, and is then evicted from the cache."""
-    monkeypatch.setattr(limits, "REQUESTS_KEPT_MAX", 1)
+    monkeypatch.setattr(limits, "CACHED_REQUESTS_MAX", 1)
     async with running(tmp_path) as trackers:
 
         async def redeem(secret: str, ahead_ms: int) -> str:
@@ -70,7 +70,7 @@ async def test_an_attacker_without_the_secret_cannot_make_a_redemption_too_old(
                 "device": ("redeem_device_invite", device | {"secret": secret}),
             }[kind]
             minted = f"{time.time_ns() // 1_000_000 + ahead_ms:012x}"
-            key = f"{minted[:8]}-{minted[8:]}{new_key()[13:]}"
+            key = f"{minted[:8]}-{minted[8:]}{new_idempotency_key()[13:]}"
             path = BY_NAME[route].path.format(group="boats")
             return (await trackers.call("POST", path, body=body, key=key)).code
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from cluster.api.invite_links import hash_of, new_secret
+from cluster.api.invite_links import hash_secret, new_secret
 from state_machine import limits
 from testkit.trackers.in_memory import Trackers, running
 from testkit.waiting import until
@@ -153,7 +153,7 @@ async def test_a_tracker_that_often_sleeps_still_prunes_expired_invites(
     monkeypatch.setattr(limits, "ACCOUNT_INVITES_MAX", 1)
 
     async def invite() -> int:
-        body = {"grant": {"type": "account"}, "secret_hash": hash_of(new_secret())}
+        body = {"grant": {"type": "account"}, "secret_hash": hash_secret(new_secret())}
         return (await trackers.call("POST", "/v1/cluster/invites", body=body)).status
 
     assert await invite() == 200

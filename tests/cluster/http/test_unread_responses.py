@@ -35,7 +35,7 @@ async def test_unread_responses_use_bounded_memory_and_read_responses_are_comple
         await trackers.until_ready("n1")
         await trackers.client().register("ada", PASSWORD)
         session = (await trackers.client().login("ada", PASSWORD)).session
-        ada = trackers.client().as_session(session)
+        ada = trackers.client().with_session(session)
         since = (await ada.create_group("boats")).revision
         names = ['"' * 250 + f"{number:04}" for number in range(FILES)]  # Quotes double in size in JSON.
         content = {"kind": "file", "size_bytes": 1, "pieces": 1, "piece_bytes": MIB, "manifest_id": "a" * 64}

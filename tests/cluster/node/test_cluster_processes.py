@@ -15,7 +15,7 @@ from pathlib import Path
 import orjson
 import pytest
 
-from cluster.api.invite_links import parse_link
+from cluster.api.invite_links import parse_invite_link
 from cluster.client.client import TrackerClient
 from cluster.client.errors import ApiProblem, TrackerError
 from cluster.node.config import load_config
@@ -44,7 +44,7 @@ async def trackers(tmp_path: Path) -> AsyncIterator[Trackers]:
 
 async def sign_in(client: TrackerClient, user: str = "ada") -> TrackerClient:
     await client.register(user, PASSWORD)
-    return client.as_session((await client.login(user, PASSWORD)).session)
+    return client.with_session((await client.login(user, PASSWORD)).session)
 
 
 async def group_names(client: TrackerClient) -> set[str]:
@@ -90,12 +90,12 @@ class Writer:
 async def test_nothing_acknowledged_is_lost(trackers: Trackers) -> None:
     me = await sign_in(trackers.client("n1"))
     # A write through one node is immediately visible on another.
-    elsewhere = trackers.client("n2").as_session(me._session)
+    elsewhere = trackers.client("n2").with_session(me._session)
     await elsewhere.create_group("hulls")
-    assert "hulls" in await group_names(trackers.client("n3").as_session(me._session))
+    assert "hulls" in await group_names(trackers.client("n3").with_session(me._session))
 
     # Kill the leader during writes.
-    writer = Writer(trackers.client().as_session(me._session))
+    writer = Writer(trackers.client().with_session(me._session))
     await writer.more(30)
     leader = await trackers.leader()
     killed_at = time.monotonic()
@@ -112,15 +112,15 @@ async def test_nothing_acknowledged_is_lost(trackers: Trackers) -> None:
     await writer.more(10)
     names = await writer.stop()
     for node_id in trackers.nodes:
-        assert await group_names(trackers.client(node_id).as_session(me._session)) >= names | {"hulls"}
+        assert await group_names(trackers.client(node_id).with_session(me._session)) >= names | {"hulls"}
 
     # Kill all nodes at once.
     trackers.kill()
     with pytest.raises(TrackerError):
-        await me.within(0.5).whoami()
+        await me.with_timeout(0.5).whoami()
     await trackers.start()
     for node_id in trackers.nodes:
-        again = trackers.client(node_id).as_session(me._session)
+        again = trackers.client(node_id).with_session(me._session)
         assert (await again.whoami()).user == "ada", "sessions outlive the cluster's restart"
         assert await group_names(again) >= names | {"hulls"}
 
@@ -156,7 +156,7 @@ async def test_a_fourth_node_joins_by_invite_and_is_removed(trackers: Trackers, 
 
     port, raft_port = free_ports(2)
     invite = await new_tracker_invite(operator, "n4", f"127.0.0.1:{raft_port}")
-    link = parse_link(invite)
+    link = parse_invite_link(invite)
     assert link.node == ("n4", f"127.0.0.1:{raft_port}")
     secret = link.secret
     for kept in trackers.folder.rglob("*"):
@@ -175,7 +175,7 @@ async def test_a_fourth_node_joins_by_invite_and_is_removed(trackers: Trackers, 
 
     trackers.nodes["n4"] = Tracker(load_config(folder, environment={}))
     await trackers.start("n4")
-    new = trackers.client("n4").as_session(me._session)
+    new = trackers.client("n4").with_session(me._session)
     assert "before" in await group_names(new)
     await new.create_group("through-n4")
 
@@ -188,10 +188,10 @@ async def test_a_fourth_node_joins_by_invite_and_is_removed(trackers: Trackers, 
     await until(counted, DEADLINE_SECONDS, "n4 counts")
     # The new node votes: with one of the first three down, three of four still form a majority.
     trackers.kill("n1")
-    await trackers.client("n2", "n3", "n4").as_session(me._session).create_group("without-n1")
+    await trackers.client("n2", "n3", "n4").with_session(me._session).create_group("without-n1")
     await trackers.start("n1")
 
-    await operator.within(30).remove_node("n4")
+    await operator.with_timeout(30).remove_node("n4")
     removed = trackers.nodes.pop("n4")
     assert removed.process is not None
     await until(lambda: not removed.is_alive, DEADLINE_SECONDS, "the removed node ends")
@@ -199,7 +199,7 @@ async def test_a_fourth_node_joins_by_invite_and_is_removed(trackers: Trackers, 
     assert "removed" in removed.log.read_text().splitlines()[-1], "it says why it ended"
     status = await trackers.client("n1", "n2", "n3").status()
     assert sorted(node.id for node in status.nodes) == ["n1", "n2", "n3"]
-    assert await group_names(trackers.client().as_session(me._session)) >= {
+    assert await group_names(trackers.client().with_session(me._session)) >= {
         "before",
         "through-n4",
         "without-n1",
@@ -214,7 +214,7 @@ async def test_lagging_node_does_not_reject_valid_requests(trackers: Trackers) -
         await me.create_group(f"g{number}")
     trackers.nodes["n3"].start()
     await until(lambda: trackers.nodes["n3"].is_serving, DEADLINE_SECONDS, "n3 serves")
-    late = trackers.client("n3").as_session(me._session)
+    late = trackers.client("n3").with_session(me._session)
     assert (await late.whoami()).user == "ada"
     assert len(await group_names(late)) == 200
 

@@ -47,7 +47,7 @@ async def start_with_bugs(trackers: Trackers, bugs: dict[str, str]) -> None:
 
 async def signed_in(trackers: Trackers, node_id: str) -> TrackerClient:
     client = trackers.client(node_id)
-    return client.as_session((await client.login("ana", PASSWORD)).session)
+    return client.with_session((await client.login("ana", PASSWORD)).session)
 
 
 async def metric(trackers: Trackers, node_id: str, name: str) -> float:
@@ -124,7 +124,7 @@ async def test_offline_recovery_skips_a_command_that_stops_every_node(
     client = await signed_in(trackers, leader.node_id)
     await client.create_group("before")
     with pytest.raises(TrackerError):
-        await client.within(1.0).create_group("huge")
+        await client.with_timeout(1.0).create_group("huge")
     await until(lambda: not leader.is_alive, 60, "the leader stops")
     assert "tracker restore" in leader.log.read_text()
 

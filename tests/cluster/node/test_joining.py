@@ -15,7 +15,7 @@ import pytest
 from cluster.api import certificates as certs
 from cluster.api import types as t
 from cluster.api.certificate_authority import NODE_DAYS, PEER_DAYS, utc_now
-from cluster.api.invite_links import InviteLink, hash_of, new_secret, parse_link
+from cluster.api.invite_links import InviteLink, hash_secret, new_secret, parse_invite_link
 from cluster.client.client import TrackerClient
 from cluster.client.errors import ApiProblem
 from cluster.consensus import (
@@ -72,15 +72,15 @@ def authority(first: NodeConfig) -> NodeAuthority:
 
 
 def join_body(invite: str, *, key: Any = None, **changes: Any) -> t.JoinBody:
-    opened = parse_link(invite)
+    opened = parse_invite_link(invite)
     key = key or certs.new_key()
     said = {
         "id": opened.node[0],
         "secret": opened.secret,
         "http": "localhost:7001",
         "raft": opened.node[1],
-        "csr_pem": certs.make_request(key, "n2"),
-        "peer_ca_csr_pem": certs.make_request(certs.new_key(), "n2"),
+        "csr_pem": certs.make_csr(key, "n2"),
+        "peer_ca_csr_pem": certs.make_csr(certs.new_key(), "n2"),
     }
     return t.JoinBody(**{**said, **changes})
 
@@ -104,7 +104,7 @@ class Inviter:
     ) -> str:
         secret, now_ms, pin = new_secret(), self.service.wall_ms(), await self.authority.signing_pin()
         grant, issuer = TrackerGrant(pin, (node_id, raft)), Issuer("ana", MAKER, maker_node)
-        command = c.CreateInvite(grant, hash_of(secret), now_ms + valid_ms, "", now_ms, issuer)
+        command = c.CreateInvite(grant, hash_secret(secret), now_ms + valid_ms, "", now_ms, issuer)
         await self.service.write_idempotent(command)
         return str(InviteLink("tracker", "", self.authority.http, secret, pin, node=grant.only_for))
 
@@ -125,7 +125,7 @@ async def test_invite_admits_one_key_and_allows_retries(inviter: Inviter) -> Non
         account = t.NewAccount(user=user, password="any-password")
         answer = await inviter.client.join_node(join_body(invite, key=key, account=account))
         certificate = certs.parse_certificate(answer.certificate_pem)
-        assert certs.identity_of(certificate, certs.NODE_URI) == "n2"
+        assert certs.identity_in_certificate(certificate, certs.NODE_URI) == "n2"
         assert certs.spki(certificate.public_key()) == certs.spki(key.public_key())
     assert [user for user, _ in inviter.service.machine.state.users.items()] == ["ben"]
 
@@ -251,13 +251,13 @@ async def test_node_without_the_ca_key_reports_an_error(authority: NodeAuthority
 
 async def test_peers_are_certified_for_days(authority: NodeAuthority) -> None:
     key = certs.new_key()
-    peer_id = certs.peer_id_of_key(key.public_key())
-    pem, expires_at_ms = await authority.certify_peer(peer_id, certs.peer_request(key))
+    peer_id = certs.peer_id_from_key(key.public_key())
+    pem, expires_at_ms = await authority.certify_peer(peer_id, certs.make_peer_csr(key))
     assert pem.count("BEGIN CERTIFICATE") == 2
     days = (expires_at_ms / 1000 - utc_now().timestamp()) / 86_400
     assert 1 < days <= PEER_DAYS
     with pytest.raises(AuthorityError) as caught:
-        await authority.certify_peer("a" * 52, certs.peer_request(key))
+        await authority.certify_peer("a" * 52, certs.make_peer_csr(key))
     assert caught.value.field == "csr_pem"
 
 

@@ -17,7 +17,7 @@ from cluster.node.config import (
     default_listen,
     load_config,
     parse_config,
-    render,
+    render_node_toml,
 )
 from cluster.node.data_folder import DataFolder
 from cluster.node.errors import ConfigError
@@ -51,7 +51,7 @@ def test_precedence_is_flag_environment_file_default(sources: set[str]) -> None:
 
 
 def test_the_data_folder_comes_from_the_environment_too(tmp_path: Path) -> None:
-    DataFolder(tmp_path).settings.write_text(render(parse_config(tmp_path, flags=FLAGS)))
+    DataFolder(tmp_path).settings.write_text(render_node_toml(parse_config(tmp_path, flags=FLAGS)))
     assert load_config(None, environment={"TRIMARAN_DATA_DIR": str(tmp_path)}).node_id == "n1"
     with pytest.raises(ConfigError, match="--data-dir or TRIMARAN_DATA_DIR"):
         load_config(None, environment={})
@@ -108,7 +108,7 @@ def test_error_names_the_invalid_file(tmp_path: Path, text: str, words: str) -> 
 
 def test_a_setting_of_the_service_from_file_and_environment(tmp_path: Path) -> None:
     DataFolder(tmp_path).settings.write_text(
-        render(
+        render_node_toml(
             parse_config(tmp_path, flags={**FLAGS, "service": {"lease_seconds": 40.0, "token_seconds": 60.0}})
         )
     )
@@ -137,7 +137,7 @@ def test_rendered_configuration_round_trips(
             "http_listen": listen,
         }
         config = parse_config(Path(name), flags=flags)
-        config.folder.settings.write_text(render(config))
+        config.folder.settings.write_text(render_node_toml(config))
         assert load_config(Path(name), environment={}) == config
 
 

@@ -14,7 +14,7 @@ import schemathesis
 from schemathesis.core.failures import AcceptedNegativeData
 from schemathesis.openapi.checks import RejectedPositiveData
 
-from cluster.client.idempotency import new_key
+from cluster.client.idempotency import new_idempotency_key
 from state_machine.schema.names import uuid7_ms
 
 EXISTING = {"group": "crew", "name": "film", "user": "ben", "peer_id": os.environ["PEER_ID"]}
@@ -44,7 +44,7 @@ def before_call(context: object, case: schemathesis.Case, kwargs: dict[str, Any]
         case.query["min_revision"] = 1
     # An Idempotency-Key must be unique and have a current timestamp, which a schema cannot express.
     if uuid7_ms(str(case.headers.get("Idempotency-Key"))) is not None:
-        case.headers["Idempotency-Key"] = new_key()
+        case.headers["Idempotency-Key"] = new_idempotency_key()
 
 
 @schemathesis.check

@@ -60,13 +60,13 @@ async def populate(trackers: Trackers) -> dict[str, str]:
     for user in ("ana", "ben"):
         await client.register(user, PASSWORD)
     session, of_ben = [(await client.login(user, PASSWORD)).session for user in ("ana", "ben")]
-    ana, key = client.as_session(session), certificates.new_key()
-    peer_id = certificates.peer_id_of_key(key.public_key())
-    await ana.put_peer(peer_id, certificates.make_request(key, peer_id))
+    ana, key = client.with_session(session), certificates.new_key()
+    peer_id = certificates.peer_id_from_key(key.public_key())
+    await ana.put_peer(peer_id, certificates.make_csr(key, peer_id))
     await ana.create_group("crew")
     for name in ("film", "spare"):
         await ana.publish_file(PublishVersion("crew", name, **file_body()))
-    await client.as_session(of_ben).request_join("crew")
+    await client.with_session(of_ben).request_join("crew")
     return {
         "SESSION": session,
         "PEER_ID": peer_id,
@@ -117,7 +117,7 @@ async def test_the_tracker_conforms_to_its_openapi_document(
     elif caller == "user":
         header = f"--header=Authorization: Bearer {variables['SESSION']}"
         await run(routes(Access.SESSION) - STREAMS - {"logout"}, header)
-        ana = trackers.client().as_session(variables["SESSION"])
+        ana = trackers.client().with_session(variables["SESSION"])
         await ana.show_file("crew", "film")  # The user still has access.
         await run({"logout"}, header)
     else:

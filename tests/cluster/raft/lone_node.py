@@ -84,8 +84,8 @@ class LoneNode:
     def dial(self, node: NodeInfo) -> None:
         self.connections.append(("dial", node.node_id))
 
-    def hang_up(self, node_id: str) -> None:
-        self.connections.append(("hang_up", node_id))
+    def disconnect(self, node_id: str) -> None:
+        self.connections.append(("disconnect", node_id))
 
     def connect(self, node_id: str) -> None:
         self.core.on_connected(node_id)

@@ -66,7 +66,7 @@ def test_predecessors_connection_is_closed_before_dialling() -> None:
     change(node, "remove", info(3))
     node.connections.clear()
     change(node, "add", REINSTALLED)
-    assert node.connections == [("hang_up", "n3"), ("dial", "n3")]
+    assert node.connections == [("disconnect", "n3"), ("dial", "n3")]
     node.advance(1.5)
     # The delayed hang-up for the old node must not close the new connection.
     assert len(node.connections) == 2
@@ -76,7 +76,7 @@ def test_replaced_node_is_redialled_after_a_snapshot() -> None:
     node = LoneNode()
     node.connections.clear()
     node.core.membership.on_snapshot_installed(1, Configuration((info(1), info(2), REINSTALLED)))
-    assert node.connections == [("hang_up", "n3"), ("dial", "n3")]
+    assert node.connections == [("disconnect", "n3"), ("dial", "n3")]
 
 
 def test_returning_node_dials_the_addresses_that_another_member_announces() -> None:
@@ -85,7 +85,7 @@ def test_returning_node_dials_the_addresses_that_another_member_announces() -> N
     node.connections.clear()
     moved = NodeInfo("n3", "elsewhere:1", "http://elsewhere", info(3).key_fingerprint)
     node.receive("n2", Introduction(9, encode_configuration(Configuration((info(1), info(2), moved)))))
-    assert node.connections == [("hang_up", "n3"), ("dial", "n3")]
+    assert node.connections == [("disconnect", "n3"), ("dial", "n3")]
 
 
 def test_overwritten_removal_keeps_the_connection() -> None:
@@ -95,7 +95,7 @@ def test_overwritten_removal_keeps_the_connection() -> None:
     node.append([(encode_configuration(without), 2, 1)])
     node.append([entry(2, 2)], term=2, sender="n3")
     node.advance(1.5)
-    assert ("hang_up", "n3") not in node.connections
+    assert ("disconnect", "n3") not in node.connections
 
 
 def test_node_removed_twice_is_notified_twice() -> None:

@@ -53,7 +53,7 @@ async def write(trackers: Trackers, *commands: c.Command) -> None:
 
 async def add_group(trackers: Trackers, group: str) -> None:
     """Create a group of the user ann with one file, which all of her peers seed."""
-    fact = c.Fact(group, "x", manifest_id("x"), True)
+    fact = c.SwarmUpdate(group, "x", manifest_id("x"), True)
     await write(
         trackers,
         c.CreateGroup(group, "ann", NOW_MS),
@@ -73,7 +73,7 @@ async def state(trackers: Trackers) -> State:
 
 def apply_errors(trackers: Trackers) -> float:
     """Return the lowest value of the error metric among the nodes."""
-    texts = [node.service.metrics.text() for node in trackers.nodes]
+    texts = [node.service.metrics.render() for node in trackers.nodes]
     return min(
         float(re.search(rb"^trimaran_apply_errors_total (\S+)", text, re.MULTILINE)[1]) for text in texts
     )
@@ -156,7 +156,7 @@ async def test_a_row_that_cannot_be_pruned_does_not_hold_up_the_others(
         # Bisecting 64 partitions fails seven times. Later rounds skip the failing partition.
         for _ in range(3):
             await write(trackers, account_invite("1" * 64, NOW_MS))
-            await until(lambda: not state.invites_of(AccountGrant))
+            await until(lambda: not state.invites_in_scope(AccountGrant))
         assert apply_errors(trackers) == 7
 
     clock.seconds += cleanup.RETRY_SECONDS

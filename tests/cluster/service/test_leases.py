@@ -104,8 +104,8 @@ async def test_an_expiry_includes_the_observed_counter() -> None:
         return True
 
     expiry = Expiry(LeaseTimer(LEASE), propose)
-    await expiry.round([[("a", 7)]], 0.0)
-    assert await expiry.round([[("a", 7)]], LEASE) == 1
+    await expiry.expire_due([[("a", 7)]], 0.0)
+    assert await expiry.expire_due([[("a", 7)]], LEASE) == 1
     assert sent == [ExpirePeers((("a", 7),))]
 
 
@@ -133,9 +133,9 @@ async def test_a_round_over_many_peers_yields_to_other_tasks() -> None:
             await asyncio.sleep(0)
 
     expiry = Expiry(LeaseTimer(LEASE), propose)
-    await expiry.round(_slow_parts(20), 0.0)
+    await expiry.expire_due(_slow_parts(20), 0.0)
     other = asyncio.create_task(others())
-    assert await expiry.round(_slow_parts(20), LEASE) == 20
+    assert await expiry.expire_due(_slow_parts(20), LEASE) == 20
     other.cancel()
     assert turns >= 20
     assert [len(command.peers) for command in expired] == [20]
@@ -146,10 +146,10 @@ async def test_an_election_during_a_round_expires_nothing() -> None:
         raise AssertionError(f"expired under another leader: {command}")
 
     expiry = Expiry(LeaseTimer(LEASE), propose)
-    await expiry.round(_slow_parts(4), 0.0)
+    await expiry.expire_due(_slow_parts(4), 0.0)
     asyncio.get_running_loop().call_soon(expiry.timer.restart)
-    assert await expiry.round(_slow_parts(4), LEASE) == 0
-    assert await expiry.round(_slow_parts(4), LEASE + 1) == 0
+    assert await expiry.expire_due(_slow_parts(4), LEASE) == 0
+    assert await expiry.expire_due(_slow_parts(4), LEASE + 1) == 0
 
 
 QUICK = {"lease_seconds": 0.4, "announce_seconds": 0.1, "renew_seconds": 0.05}

@@ -79,7 +79,7 @@ async def ticket(peer: WaitingPeer) -> bytes:
 
 async def test_bytes_are_relayed_in_both_directions(tmp_path: Path) -> None:
     async with running(tmp_path) as (relay, connect):
-        with relay.waiting(ADAS, "ada", lambda: True) as peer:
+        with relay.register_target(ADAS, "ada", lambda: True) as peer:
             first = greeting(ADAS)
             caller = await connect(first)
             called = await connect(await ticket(peer))
@@ -97,7 +97,7 @@ async def test_invalid_tickets_and_unknown_peers_are_disconnected(tmp_path: Path
     async with running(tmp_path) as (relay, connect):
         assert await received(await connect(greeting(ADAS))) == b""
         assert await received(await connect(b"TRIMARAN-RELAY %b\n" % (b"0" * 32))) == b""
-        with relay.waiting(ADAS, "ada", lambda: True) as peer:
+        with relay.register_target(ADAS, "ada", lambda: True) as peer:
             await connect(greeting(ADAS))
             once = await ticket(peer)
             await connect(once)
@@ -119,7 +119,7 @@ async def test_other_connections_are_left_unread(tmp_path: Path) -> None:
 
 async def test_the_oldest_connection_is_evicted_at_the_limit(tmp_path: Path) -> None:
     async with running(tmp_path, relay_user_connections_max=2) as (relay, connect):
-        with relay.waiting(ADAS, "ada", lambda: True):
+        with relay.register_target(ADAS, "ada", lambda: True):
             first, *others = [await connect(greeting(ADAS)) for _ in range(3)]
             assert await received(first) == b""
             for other in others:
@@ -129,13 +129,16 @@ async def test_the_oldest_connection_is_evicted_at_the_limit(tmp_path: Path) -> 
 
 async def test_a_user_over_the_daily_quota_is_rejected(tmp_path: Path) -> None:
     async with running(tmp_path, relay_user_bytes_per_day=1000) as (relay, connect):
-        with relay.waiting(ADAS, "ada", lambda: True) as peer:
+        with relay.register_target(ADAS, "ada", lambda: True) as peer:
             caller = await connect(greeting(ADAS))
             called = await connect(await ticket(peer))
             await asyncio.get_running_loop().sock_sendall(called, bytes(2000))
             await received(caller)
             assert await received(await connect(greeting(ADAS))) == b""
-        with pytest.raises(ProblemError, match="daily relay quota"), relay.waiting(ADAS, "ada", lambda: True):
+        with (
+            pytest.raises(ProblemError, match="daily relay quota"),
+            relay.register_target(ADAS, "ada", lambda: True),
+        ):
             pass
-        with relay.waiting(peer_id("ben's"), "ben", lambda: True):
+        with relay.register_target(peer_id("ben's"), "ben", lambda: True):
             pass

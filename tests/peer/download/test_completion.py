@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from peer.storage import update
-from peer.storage.atomic import At, exchange, remove_tree, rename_new
+from peer.storage.atomic import DirEntryRef, exchange, remove_tree, rename_new
 from peer.storage.index import Index
 from peer.storage.trash import TRASH
 from testkit.files import corrupt, names, read
@@ -35,7 +35,7 @@ async def test_a_folder_is_served_while_its_files_are_moved_into_place(
         await ben.unshare("boats/boat", force=True)
     engine, reads = ben.internals.engine, []
 
-    def read_and_rename(source: At, target: At) -> None:
+    def read_and_rename(source: DirEntryRef, target: DirEntryRef) -> None:
         (download,) = engine.downloads.active
         assert download.manifest is not None
         for entry in download.manifest.files:
@@ -266,14 +266,14 @@ async def test_an_interrupted_replacement_is_finished_later(
     ben, versions = await two_versions(devices, there)
     steps_left = {"journal": 0, "first rename": 1, "exchange": 2, "moving aside": 4}[after]
 
-    def step(source: At, target: At, act: Any = rename_new) -> Any:
+    def step(source: DirEntryRef, target: DirEntryRef, act: Any = rename_new) -> Any:
         nonlocal steps_left
         if not steps_left:
             raise Killed
         steps_left -= 1
         return act(source, target)
 
-    def swap(one: At, other: At) -> Any:
+    def swap(one: DirEntryRef, other: DirEntryRef) -> Any:
         return step(one, other, (lambda *_: False) if after == "moving aside" else exchange)
 
     def kill(*_: object) -> None:
@@ -368,7 +368,7 @@ async def test_a_full_disk_at_the_end_of_a_replacement_leaves_no_record_of_the_p
     there = tmp_path / "there"
     ben, versions = await two_versions(devices, there)
     with monkeypatch.context() as patched:
-        patched.setattr(Index, "change", cut_off)
+        patched.setattr(Index, "apply_row_changes", cut_off)
         for _ in range(2):  # Saving the record fails twice.
             with pytest.raises(TrimaranError):
                 await ben.get("boats/boat", there, replace=True)
@@ -433,7 +433,7 @@ async def test_a_file_edited_as_soon_as_it_appears_counts_as_changed(
     ada, ben, cleo = [await devices.add(name) for name in ("ada", "ben", "cleo")]
     await ada.share(source)
 
-    def tag(source: At, target: At) -> None:
+    def tag(source: DirEntryRef, target: DirEntryRef) -> None:
         rename_new(source, target)
         (there / "boat").write_bytes(b"tagged".ljust(1000))
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from peer.chunks import hash_of
+from peer.chunks import blake3_digest
 from peer.storage.staging import Staging
 from testkit.peers.devices import Device, Devices, fails
 from testkit.waiting import until
@@ -144,10 +144,10 @@ async def test_pause_interrupts_the_verification_of_downloaded_pieces(
 
     def hash_slowly(data: bytes) -> bytes:
         gate.pass_through()
-        hashed.append(hash_of(data))
+        hashed.append(blake3_digest(data))
         return hashed[-1]
 
-    monkeypatch.setattr("peer.storage.staging.hash_of", hash_slowly)
+    monkeypatch.setattr("peer.storage.staging.blake3_digest", hash_slowly)
     gate.shut()
     await ben.transfers.resume(f"boats/{source.name}")
     await until(lambda: gate.waiting)

@@ -151,7 +151,7 @@ def reject(*_: object, **__: object) -> None:
 
 async def stop_before_the_record(ben: Device, there: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with monkeypatch.context() as patched:
-        patched.setattr(Index, "change", reject)
+        patched.setattr(Index, "apply_row_changes", reject)
         with pytest.raises(TrimaranError):
             await ben.get("boats/hull.bin", there)
     assert (there / "hull.bin").exists()
@@ -357,7 +357,7 @@ async def test_a_complete_download_is_saved_when_the_disk_has_space_again(
     target = tmp_path / "bens/hull"
     set_full(database, False)
     with monkeypatch.context() as patched:  # Now there is space for the journal, but not for the record.
-        patched.setattr(Index, "change", reject)
+        patched.setattr(Index, "apply_row_changes", reject)
         with pytest.raises(TrimaranError):
             await ben.get("boats/hull", tmp_path / "bens")
     assert read(source) == read(target)

@@ -9,11 +9,11 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from peer.chunks import hash_of
+from peer.chunks import blake3_digest
 from peer.compression import compress
 from peer.home.home import Home
 from peer.manifest import FORMAT, MIB, FileEntry, LinkEntry, Manifest, ManifestError
-from peer.paths import iter_with_folders, with_folders
+from peer.paths import iter_with_ancestors, with_ancestors
 from testkit.peers.devices import Devices, fails
 from testkit.peers.fake_seeder import fake_seeder
 
@@ -26,7 +26,7 @@ def manifest_with_implied_directories() -> tuple[bytes, str]:
     top = "/".join([WIDE_NAME, "x" * 250, "x" * 250, "x" * 140])
     directories = [f"{top}/{number:04}" + "/a" * 59 for number in range(3150)]
     encoded = msgspec.msgpack.encode([FORMAT, "folder", [], directories, [], []])
-    return compress(encoded), hash_of(encoded).hex()
+    return compress(encoded), blake3_digest(encoded).hex()
 
 
 def test_a_manifest_that_expands_too_far_is_rejected_in_bounded_memory() -> None:
@@ -49,7 +49,7 @@ def test_such_a_manifest_is_not_loaded_from_the_home_after_a_restart(tmp_path: P
 
 def test_each_implied_directory_is_counted_once() -> None:
     paths = ["a/b/c", "a-b/c", "a/b.txt", "z", "a/b/d/e", "a/bb/c", "a.b", "a/b-c/d"]
-    assert sorted(iter_with_folders(paths)) == sorted(with_folders(paths))
+    assert sorted(iter_with_ancestors(paths)) == sorted(with_ancestors(paths))
 
 
 def test_link_targets_count_toward_the_limit() -> None:
@@ -64,7 +64,9 @@ def test_a_node_modules_tree_with_the_maximum_number_of_files_is_accepted() -> N
     )
     files = [
         FileEntry(
-            f"{package.format(number // 25)}/dist/esm/part-{number % 5}/module-{number}.d.ts", 0, hash_of(b"")
+            f"{package.format(number // 25)}/dist/esm/part-{number % 5}/module-{number}.d.ts",
+            0,
+            blake3_digest(b""),
         )
         for number in range(200_000)
     ]

@@ -65,8 +65,8 @@ async def test_a_peer_that_was_reported_as_unreachable_announces_itself_at_once(
     for device, folder in ((ben, "bens"), (cleo, "cleos")):
         await device.get("boats/hull.bin", tmp_path / folder)
     me, announcer = ada.peer_id, ada.internals.engine.agent.announcer
-    was_hidden, confirm = asyncio.Event(), announcer.confirm
-    monkeypatch.setattr(announcer, "confirm", was_hidden.set)
+    was_hidden, confirm = asyncio.Event(), announcer.announce_liveness
+    monkeypatch.setattr(announcer, "announce_liveness", was_hidden.set)
     for other in (ben, cleo):
         await other.internals.engine.client.report_peer(
             "boats", "hull.bin", row.manifest_id, me, "unreachable"

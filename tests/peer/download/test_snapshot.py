@@ -7,7 +7,7 @@ import os
 import random
 from pathlib import Path
 
-from peer.bitfield import full_mask, mask_of, without
+from peer.bitfield import full_mask, mask_from_indices, without
 from peer.download.snapshot import piece_map
 from peer.strategy.piece_picker import PiecePicker
 from testkit.peers.devices import Devices
@@ -16,10 +16,10 @@ from trimaran.reports import PieceState, Progress
 
 
 def test_each_piece_has_its_state_and_copies() -> None:
-    picker = PiecePicker(4, mask_of([0]), random.Random(0))
-    picker.add_copies(mask_of([0, 1]))
+    picker = PiecePicker(4, mask_from_indices([0]), random.Random(0))
+    picker.add_copies(mask_from_indices([0, 1]))
     for _ in range(12):
-        picker.add_copies(mask_of([2]))
+        picker.add_copies(mask_from_indices([2]))
     picker.mark_requested(1)
     assert piece_map(picker, 256) == ("vrmm", "1190")
     assert piece_map(PiecePicker(0, 0, random.Random(0)), 256) == ("", "")
@@ -27,7 +27,7 @@ def test_each_piece_has_its_state_and_copies() -> None:
 
 def test_a_sample_never_hides_an_unavailable_or_requested_piece() -> None:
     picker = PiecePicker(100_003, full_mask(25_000), random.Random(0))
-    picker.add_copies(without(full_mask(100_003), mask_of([80_000])))
+    picker.add_copies(without(full_mask(100_003), mask_from_indices([80_000])))
     picker.mark_requested(30_000)
     assert piece_map(picker, 4) == ("vrmm", "1110")
 

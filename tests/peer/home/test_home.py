@@ -39,7 +39,7 @@ def test_the_database_keeps_its_content(tmp_path: Path) -> None:
     database = StateDatabase(tmp_path / "state.db")
     assert repr((database.copies(), database.folders("u"))) == repr(([copy, other], [folder]))
     assert database.pending("publish/g/n") == ("key", b"body")
-    database.settle("publish/g/n")
+    database.delete_pending("publish/g/n")
     assert database.pending("publish/g/n") is None
     database.delete_copy(other)
     database.delete_folder("u", folder)

@@ -16,7 +16,7 @@ import pytest
 from cluster.api.types import Problem
 from cluster.client.client import TrackerClient
 from cluster.client.errors import ApiProblem, UnknownOutcome
-from cluster.client.idempotency import new_key
+from cluster.client.idempotency import new_idempotency_key
 from peer.home.pending_writes import KEY_SECONDS_MAX, PendingWrites
 from peer.home.state_db import StateDatabase
 from state_machine import limits
@@ -157,27 +157,29 @@ async def test_a_key_is_used_until_the_outcome_is_known(tmp_path: Path) -> None:
     writes = PendingWrites(database)
     for write in (unknown, unknown):
         with pytest.raises(UnknownOutcome):
-            await writes.once("join/ana/crew", write)
+            await writes.run_once("join/ana/crew", write)
     assert seen[0] == seen[1]
     with pytest.raises(UnknownOutcome):
-        await writes.once("join/ana/crew", unknown, body=b"other")
+        await writes.run_once("join/ana/crew", unknown, body=b"other")
     assert seen[2] != seen[1], "another body is another request"
     database.close()
 
     database = StateDatabase(tmp_path / "state.db")
     writes = PendingWrites(database)
     with pytest.raises(ApiProblem):
-        await writes.once("join/ana/crew", rejected, body=b"other")
+        await writes.run_once("join/ana/crew", rejected, body=b"other")
     assert seen[3] == seen[2], "it survives a restart"
-    assert await writes.once("join/ana/crew", done, body=b"other") not in seen[:4], "a rejection is an end"
-    assert await writes.once("join/ana/crew", done, body=b"other") != seen[4], "and so is an answer"
+    assert await writes.run_once("join/ana/crew", done, body=b"other") not in seen[:4], (
+        "a rejection is an end"
+    )
+    assert await writes.run_once("join/ana/crew", done, body=b"other") != seen[4], "and so is an answer"
     database.close()
 
 
 @pytest.mark.parametrize("code", ["request-too-old", "request-mismatch"])
 async def test_a_saved_key_that_the_trackers_reject_is_replaced(tmp_path: Path, code: str) -> None:
     database = StateDatabase(tmp_path / "state.db")
-    database.put_pending("join/ana/crew", kept := new_key(), b"")
+    database.put_pending("join/ana/crew", kept := new_idempotency_key(), b"")
     seen: list[str] = []
 
     async def write(key: str) -> str:
@@ -196,7 +198,7 @@ async def test_a_saved_key_that_the_trackers_reject_is_replaced(tmp_path: Path, 
             )
         return key
 
-    assert await PendingWrites(database).once("join/ana/crew", write) == seen[1]
+    assert await PendingWrites(database).run_once("join/ana/crew", write) == seen[1]
     assert seen[0] == kept
     assert database.pending("join/ana/crew") is None
     database.close()
@@ -205,16 +207,16 @@ async def test_a_saved_key_that_the_trackers_reject_is_replaced(tmp_path: Path, 
 async def test_a_write_whose_key_the_trackers_have_forgotten_is_sent_with_a_new_key(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(limits, "REQUESTS_KEPT_MAX", 2)
+    monkeypatch.setattr(limits, "CACHED_REQUESTS_MAX", 2)
     database = StateDatabase(tmp_path / "state.db")
-    database.put_pending("ada/create/hulls", new_key(), b"")
+    database.put_pending("ada/create/hulls", new_idempotency_key(), b"")
     session = await devices.trackers.user("ada")
     urls = [node.url for node in devices.trackers.nodes]
     async with TrackerClient(urls, insecure=True, session=session, write_deadline_seconds=5) as client:
         for number in range(4):
             await client.create_group(f"g{number}")
-        done = await PendingWrites(database).once(
-            "ada/create/hulls", lambda key: client.with_key(key).create_group("hulls")
+        done = await PendingWrites(database).run_once(
+            "ada/create/hulls", lambda key: client.with_idempotency_key(key).create_group("hulls")
         )
         assert done.revision
     assert database.pending("ada/create/hulls") is None
@@ -225,12 +227,14 @@ async def test_an_old_key_is_not_used_again(tmp_path: Path) -> None:
     """A user who joined, was removed and asks to join again must not get the response to the first request."""
     database = StateDatabase(tmp_path / "state.db")
     long_ago = time.time_ns() // 1_000_000 - round(KEY_SECONDS_MAX * 1000) - 1000
-    database.put_pending("join/ana/crew", kept := new_key(wall_milliseconds=lambda: long_ago), b"")
+    database.put_pending(
+        "join/ana/crew", kept := new_idempotency_key(wall_milliseconds=lambda: long_ago), b""
+    )
 
     async def write(key: str) -> str:
         return key
 
-    assert await PendingWrites(database).once("join/ana/crew", write) != kept
+    assert await PendingWrites(database).run_once("join/ana/crew", write) != kept
     database.close()
 
 
@@ -243,6 +247,6 @@ async def test_a_write_is_sent_although_its_key_cannot_be_saved(tmp_path: Path) 
     async def write(key: str) -> str:
         return key
 
-    assert await PendingWrites(database).once("join/ana/crew", write)
+    assert await PendingWrites(database).run_once("join/ana/crew", write)
     assert database.pending("join/ana/crew") is None
     database.close()

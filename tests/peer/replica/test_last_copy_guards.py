@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from cluster.api import types as t
 from cluster.client.client import TrackerClient
 from peer.replica.directory import SHARES
-from peer.replica.rules import Held, Leave, StoredVersion, decide, is_orphaned
+from peer.replica.rules import EvictionStep, LocalShareState, StoredVersion, is_orphaned, next_replica_action
 from testkit.files import write
 from testkit.peers.replicas import DAY_MS, DAY_SECONDS, Crew, stored_contents
 from testkit.waiting import until
@@ -27,8 +27,8 @@ def version(number: int) -> t.FileView:
 @pytest.mark.parametrize(
     ("assignment", "held", "expected"),
     [
-        ({}, {}, Leave.DELETE),
-        ({"first": 1}, {}, Leave.RELEASE),
+        ({}, {}, EvictionStep.DELETE),
+        ({"first": 1}, {}, EvictionStep.RELEASE),
         ({"over_replicated": False}, {}, None),
         ({"under_replicated": 1}, {}, None),
         ({}, {"has_orphans": True}, None),
@@ -37,7 +37,7 @@ def version(number: int) -> t.FileView:
     ],
 )
 def test_a_replica_releases_only_what_others_hold(
-    assignment: dict[str, Any], held: dict[str, Any], expected: Leave | None
+    assignment: dict[str, Any], held: dict[str, Any], expected: EvictionStep | None
 ) -> None:
     over_replicated = t.AssignmentView(
         name="f",
@@ -47,9 +47,9 @@ def test_a_replica_releases_only_what_others_hold(
         over_replicated=True,
         covered=[2],
     )
-    released = Held(exists=True, whole={"m2"}, is_released=True)
-    decision = decide(replace(over_replicated, **assignment), replace(released, **held))
-    assert (decision if isinstance(decision, Leave) else None) is expected
+    released = LocalShareState(exists=True, whole={"m2"}, is_released=True)
+    decision = next_replica_action(replace(over_replicated, **assignment), replace(released, **held))
+    assert (decision if isinstance(decision, EvictionStep) else None) is expected
 
 
 @pytest.mark.parametrize("change", [{"is_orphaned": True}, {"era": 1}, {"revision": 11}, {"number": 3}])
@@ -121,7 +121,7 @@ async def test_the_30_days_of_a_removed_file_are_never_cut_short(
     async def stays(trackers_days: int = 0) -> bool:
         """Advance the trackers' clock by this much."""
         monkeypatch.setattr(
-            engine.agent.clock, "trackers_seconds", lambda: time.time() + trackers_days * DAY_SECONDS
+            engine.agent.clock, "tracker_time_seconds", lambda: time.time() + trackers_days * DAY_SECONDS
         )
         await crew.reconcile("ben")
         return stored_contents(folder) == [b"1"]

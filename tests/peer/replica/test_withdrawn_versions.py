@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from cluster.api import types as t
 from cluster.client.client import TrackerClient
 from peer.manifest import Manifest
-from peer.storage.store import existing
+from peer.storage.store import existing_locations
 from peer.storage.trash import TRASH
 from state_machine import limits
 from state_machine.commands import PublishVersion
@@ -133,7 +133,7 @@ async def test_the_manifest_of_a_withdrawn_version_does_not_recover_its_content(
         )
         assert (directory / "model/cfg").read_bytes() == b"clean"
         engine, secret = ben.internals.engine, manifest.find("cfg")
-        view = engine.agent.views.named("boats")
+        view = engine.agent.views.by_name("boats")
         assert view is not None and secret is not None
-        places = engine.store.places(view.key, [secret.file_hash]).get(secret.file_hash, [])
-        assert not existing(places)
+        places = engine.store.locations(view.key, [secret.file_hash]).get(secret.file_hash, [])
+        assert not existing_locations(places)

@@ -56,11 +56,15 @@ async def test_one_peer_finds_the_port_that_another_announced(
     with private_dht(Host("loopback", host), tmp_path / "dht.log") as (_, port):
         dht = Dht([liar.get_extra_info("sockname")[:2], (ip, port)], notes.append)
         visits = [
-            asyncio.create_task(dht.visit(KEYS, lambda: ["https://laptop:7400"], lambda _: None)),
             asyncio.create_task(
-                dht.visit(SendLinkKeys(b"another link"), lambda: ["https://laptop:1"], lambda _: None)
+                dht.announce_and_search(KEYS, lambda: ["https://laptop:7400"], lambda _: None)
             ),
-            asyncio.create_task(dht.visit(KEYS, list, found.extend)),
+            asyncio.create_task(
+                dht.announce_and_search(
+                    SendLinkKeys(b"another link"), lambda: ["https://laptop:1"], lambda _: None
+                )
+            ),
+            asyncio.create_task(dht.announce_and_search(KEYS, list, found.extend)),
         ]
         await until(lambda: found and REACHABLE in notes, 30)
         assert all([visit.cancel() for visit in visits])  # noqa: C419
@@ -83,7 +87,7 @@ async def test_an_unreachable_dht_is_reported_once(monkeypatch: pytest.MonkeyPat
         asyncio.DatagramProtocol, local_addr=("127.0.0.1", 0)
     )
     dht = Dht([silent.get_extra_info("sockname")], notes.append)
-    visit = asyncio.create_task(dht.visit(KEYS, own_addresses, lambda _: None))
+    visit = asyncio.create_task(dht.announce_and_search(KEYS, own_addresses, lambda _: None))
     await until(lambda: len(lookups) > 3)
     visit.cancel()
     silent.close()

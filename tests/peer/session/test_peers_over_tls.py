@@ -83,7 +83,7 @@ async def test_a_certificate_is_renewed_while_the_peer_serves(
             _, writer = await asyncio.open_connection(
                 host, int(port), ssl=tls, server_hostname=identity.peer_id
             )
-            shown = certificates.certificate_of(writer.get_extra_info("ssl_object"))
+            shown = certificates.remote_certificate(writer.get_extra_info("ssl_object"))
             writer.transport.abort()
             await asyncio.sleep(0.05)
     assert identity.renewal_in_seconds() > 0
@@ -105,7 +105,7 @@ async def test_a_revocation_reaches_a_seeder_whose_tracker_has_failed(
     shared = await ada.share(source, "boats")
     others = {"none": "ben", "paused": "cleo", "killed": "dora"}
     members = {user: await tls_devices.add(user, first=leader) for user in others.values()}
-    kicker = tls_devices.trackers.client(leader).as_session(tls_devices.sessions["ada"])
+    kicker = tls_devices.trackers.client(leader).with_session(tls_devices.sessions["ada"])
     for trouble, user in others.items():
         other = members[user]
         token = await tls_devices.token(other, leader)
@@ -122,7 +122,7 @@ async def test_a_revocation_reaches_a_seeder_whose_tracker_has_failed(
             process.pause()
         elif trouble == "killed":
             process.kill()
-        await kicker.kick_member("boats", user)
+        await kicker.remove_member("boats", user)
         await until(lambda asker=asker: asker.last_status == 403, what=f"a rejection, with trouble {trouble}")
         await asker.stop()
         if trouble == "paused":

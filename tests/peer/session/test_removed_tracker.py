@@ -19,7 +19,7 @@ async def test_another_tracker_signs_the_session(tls_devices: TlsDevices) -> Non
     trackers = tls_devices.trackers
     ada = await tls_devices.add("ada", timings=fast(certify_seconds=0.1))
     await ada.share(Path(__file__))
-    client = trackers.client().as_session(tls_devices.sessions["ada"])
+    client = trackers.client().with_session(tls_devices.sessions["ada"])
     nodes = {key.key_id: key.node_id for key in (await client.list_signing_keys()).keys}
 
     def signer() -> str:
@@ -47,7 +47,7 @@ async def test_a_ca_rotation_ends_the_sessions_of_a_removed_tracker(tls_devices:
 
     await rotate_ca(operator, lambda note: None)
     with pytest.raises(ApiProblem) as rejection:
-        await trackers.client("n1").as_session(forged).whoami()
+        await trackers.client("n1").with_session(forged).whoami()
     assert (rejection.value.code, rejection.value.problem.field) == ("unauthenticated", "kid")
     await tls_devices.token(ada, "n1")  # The running peer has renewed its session in time.
 

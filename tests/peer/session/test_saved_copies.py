@@ -27,7 +27,7 @@ def spooled(folder: Path, text: str) -> Path:
     """Save an input as `share_stream` does before it publishes."""
     with Spool(folder) as spool:
         spool.write(text.encode())
-        return spool.keep_as("db.sql")
+        return spool.rename_durably("db.sql")
 
 
 async def dump(device: Device, text: str) -> ShareResult:

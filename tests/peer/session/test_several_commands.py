@@ -22,7 +22,7 @@ from testkit.waiting import until
 from trimaran.client import Client
 from trimaran.daemon.connection import ask_to_exit
 from trimaran.errors import Exit, NotFoundError, TrimaranError, UnfinishedError, UsageError
-from trimaran.protocol import Call, build, encode_message
+from trimaran.protocol import Call, build_id, encode_message
 from trimaran.reports import Limits, Progress, State
 from trimaran.settings import HomeOptions
 from trimaran_cli.client import CommandClient
@@ -239,7 +239,7 @@ async def test_a_call_that_arrives_while_the_peer_stops_is_not_accepted(devices:
     # After this response, the server has also accepted the first connection.
     assert not await in_thread(ask_to_exit, devices.directory / "ada", if_idle=True)
     await ada.stop()
-    writer.write(encode_message(Call("transfers.list", {}, build())))
+    writer.write(encode_message(Call("transfers.list", {}, build_id())))
     assert await reader.read() == b""
     writer.close()
 
@@ -248,7 +248,7 @@ async def test_an_unexpected_error_of_the_running_peer_leaves_a_crash_log(
     devices: Devices, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ada = await devices.add("ada")
-    monkeypatch.setattr(ada.internals.session, "ps", lambda: {}["defect"])
+    monkeypatch.setattr(ada.internals.session, "list_transfers", lambda: {}["defect"])
     with pytest.raises(TrimaranError) as error:
         await ada.transfers.list()
     assert (error.value.exit_code, error.value.code, error.value.outcome) == (

@@ -30,7 +30,7 @@ from peer.storage.store import Store
 from peer.swarm.authorization import Authorizer
 from peer.swarm.messages import NextBody
 from peer.swarm.swarm import Swarm, Swarms
-from peer.sync.merge import apply_changes, manifest_of
+from peer.sync.planning.merge import apply_changes, manifest_from_tree
 from testkit.peers.piece_requester import WHOLE_PIECE
 
 PIECE = 256 << 10
@@ -127,8 +127,8 @@ async def piece_server(
         found = scan(source, ScanOptions())
         hasher = Hasher(found, found.files, copy.group, store.index)
         await hasher.run(executor, 1)
-        manifest = manifest_of("folder", apply_changes({}, {}, hasher.rows)[0])
-        store.index.change(copy, hasher.rows, saves_copy=True)
+        manifest = manifest_from_tree("folder", apply_changes({}, {}, hasher.rows)[0])
+        store.index.apply_row_changes(copy, hasher.rows, saves_copy=True)
         store.save_manifest(manifest)
         (tmp_path / manifest.id).write_bytes(manifest.encode())
         swarm, swarms = Swarm(peer_id, copy.group, manifest.id, manifest.pieces), Swarms()

@@ -14,7 +14,7 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from cluster.api.tokens import Claims, sign_token
-from peer.chunks import cut
+from peer.chunks import chunk_file
 from peer.swarm.authorization import AccessRejectedError
 from peer.swarm.messages import ListsBody, NextBody, PieceBody
 from testkit.files import random_file
@@ -109,7 +109,7 @@ async def test_every_route_rejects_unauthorized_peers(devices: Devices, tmp_path
         first_chunk = msgspec.msgpack.encode(PieceBody([(0, 1)]))
         async with http.post(f"{pieces}/0", data=first_chunk, headers=headers) as answer:
             with source.open("rb") as file:
-                assert chunks_in(await answer.read()) == content[: cut(file, len(content))[0].length]
+                assert chunks_in(await answer.read()) == content[: chunk_file(file, len(content))[0].length]
         async with http.post(f"{pieces}/99", data=WHOLE_PIECE, headers=headers) as answer:
             assert answer.status == 404
 

@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 
 from cluster.client.client import TrackerClient
-from peer.chunks import cut, hash_of
+from peer.chunks import blake3_digest, chunk_file
 from peer.manifest import FileEntry, Manifest
 from testkit.files import write
 from testkit.peers.devices import Device, Devices, fails
@@ -60,7 +60,9 @@ async def share_with_manifest(devices: Devices, ana: Device, path: Path, group: 
 async def publish_bait(seeder: FakeSeeder, manifest: Manifest, tmp_path: Path) -> None:
     """Mal even knows the hashes of the chunks."""
     contents = [file.read_bytes() for file in (tmp_path / "own/pay").iterdir()]
-    await seeder.publish("pay", manifest, [cut(io.BytesIO(content), len(content)) for content in contents])
+    await seeder.publish(
+        "pay", manifest, [chunk_file(io.BytesIO(content), len(content)) for content in contents]
+    )
 
 
 async def delete_group(devices: Devices) -> None:
@@ -145,7 +147,7 @@ async def test_pieces_stay_in_their_group(
 ) -> None:
     secret = await share_with_manifest(devices, ana, folder_of_two_pieces(tmp_path / "own/pay"), "board")
     if is_crafted:
-        secret = Manifest.of("folder", [*secret.files, FileEntry("c", 0, hash_of(b""))])
+        secret = Manifest.of("folder", [*secret.files, FileEntry("c", 0, blake3_digest(b""))])
     await publish_bait(mals_seeder, secret, tmp_path)
     async with getting(ana, tmp_path / folder, **options):
         assert not await mal.is_served(ana, secret.id)

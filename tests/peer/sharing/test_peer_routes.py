@@ -80,12 +80,12 @@ class Party:
     def __init__(self, name: str, folder: Path, ca: Path, peers: PeerAuthority | None) -> None:
         self.key_file, self.certificate_file = folder / f"{name}.key", folder / f"{name}.pem"
         key = certificates.load_or_make_key(self.key_file)
-        self.peer_id = certificates.peer_id_of_key(key.public_key())
+        self.peer_id = certificates.peer_id_from_key(key.public_key())
         self.tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         self.tls.check_hostname = False
         self.tls.load_verify_locations(ca)
         if peers is not None:
-            issued = peers.certify(certificates.peer_request(key), self.peer_id)
+            issued = peers.certify(certificates.make_peer_csr(key), self.peer_id)
             write_durably(self.certificate_file, issued.pem.encode())
             certificates.load_chain(self.tls, self.certificate_file, self.key_file)
 
@@ -138,7 +138,7 @@ async def here(tmp_path: Path) -> AsyncIterator[Here]:
 
     def peer_authority(authority: ClusterAuthority) -> PeerAuthority:
         key = certificates.new_key()
-        pem = authority.issue_peer_authority(certificates.make_request(key, "n1"), "n1")
+        pem = authority.issue_peer_authority(certificates.make_csr(key, "n1"), "n1")
         return PeerAuthority(certificates.parse_certificate(pem), key)
 
     peers = peer_authority(root)

@@ -6,20 +6,26 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from peer.chunks import hash_of
+from peer.chunks import blake3_digest
 from peer.home.records import PathIssue, Selection
-from peer.paths import PART_BYTES_MAX, conflict_copy_path, conflict_label, original_of, with_folders
-from peer.storage.index import FOLDER, Reason, Row, Signature
+from peer.paths import (
+    PART_BYTES_MAX,
+    conflict_copy_path,
+    conflict_label,
+    conflict_original_path,
+    with_ancestors,
+)
+from peer.storage.index import FOLDER, Row, Signature, TrashReason
 from peer.storage.plan import (
     OTHER,
-    Found,
+    DiskEntry,
     LocalChanges,
     Plan,
     Policy,
     Selector,
-    Wanted,
+    TargetEntry,
     make_plan,
-    wanted_of,
+    target_entries,
 )
 from peer.storage.unsafe_paths import first_unsafe_path
 from testkit.peers.manifests import Content, Shared
@@ -43,8 +49,8 @@ contents = st.dictionaries(st.sampled_from(PATHS), st.sampled_from([b"1", b"2", 
 )
 
 
-def wanted(content: Content, selector: Selector = ALL) -> dict[str, Wanted]:
-    return wanted_of(Shared(content).manifest, "top", selector)
+def wanted(content: Content, selector: Selector = ALL) -> dict[str, TargetEntry]:
+    return target_entries(Shared(content).manifest, "top", selector)
 
 
 def flat(content: Content) -> dict[str, bytes]:
@@ -63,9 +69,9 @@ def plan_of(
 ) -> Plan:
     rows, there = {path: Row(content, SIGNATURE) for path, content in flat(old).items()}, flat(disk)
 
-    def look(path: str, want: Wanted | None) -> Found | None:
+    def look(path: str, want: TargetEntry | None) -> DiskEntry | None:
         known = (FOLDER, want and want.content, path in rows and rows[path].content)
-        return Found(there[path] if there[path] in known else OTHER, SIGNATURE) if path in there else None
+        return DiskEntry(there[path] if there[path] in known else OTHER, SIGNATURE) if path in there else None
 
     local = LocalChanges(there.keys() - flat(new).keys() if policy is Policy.MIRROR else (), spared=spared)
     issues = dict.fromkeys(blocked, PathIssue("unsafe-path", ""))
@@ -97,9 +103,11 @@ def test_local_changes_become_conflict_copies_in_a_merge_and_are_otherwise_trash
     assert len({step.path for step in plan.puts}) == len(plan.puts)
     for step in (*plan.drops, *plan.puts):
         if policy is Policy.MIRROR and step.path not in after and there[step.path] != before.get(step.path):
-            assert step.reason is Reason.CHANGED or there[step.path] == FOLDER  # The folder is empty by then.
+            assert (
+                step.reason is TrashReason.CHANGED or there[step.path] == FOLDER
+            )  # The folder is empty by then.
         elif step.old and there[step.path] != before.get(step.path):
-            assert step.reason is Reason.CHANGED and step.path in after
+            assert step.reason is TrashReason.CHANGED and step.path in after
             assert step.is_conflict == (policy is Policy.MERGE)
         else:
             assert not step.is_conflict
@@ -131,7 +139,7 @@ def test_a_merge_applies_each_remote_change_and_nothing_else(
     plan, before = plan_of(old, disk, new, Policy.MERGE), flat(old)
     placed = {step.path for step in (*plan.keeps, *plan.puts)}
     changed = {path for path, content in flat(new).items() if content != before.get(path)}
-    assert placed == set(with_folders(changed))
+    assert placed == set(with_ancestors(changed))
     assert not plan.issues
 
 
@@ -139,7 +147,7 @@ def test_remote_change_to_a_modified_file_keeps_the_name() -> None:
     (step,) = plan_of({"a.txt": b"old"}, {"a.txt": b"mine"}, {"a.txt": b"new"}, Policy.MERGE).puts
     assert (step.path, step.new and step.new.content, step.is_conflict) == (
         "top/a.txt",
-        hash_of(b"new"),
+        blake3_digest(b"new"),
         True,
     )
 
@@ -167,8 +175,8 @@ def test_a_rename_that_changes_only_the_case_keeps_the_file_on_a_case_insensitiv
     disk = flat({"dir/readme": b"text"})
     rows = {path: Row(content, SIGNATURE) for path, content in disk.items()}
 
-    def look(path: str, _: Wanted | None) -> Found | None:
-        return Found(disk[path.lower()], SIGNATURE)
+    def look(path: str, _: TargetEntry | None) -> DiskEntry | None:
+        return DiskEntry(disk[path.lower()], SIGNATURE)
 
     plan = make_plan(wanted({"Dir/README": b"text"}), rows, look, policy, ALL)
     assert [step.path for step in plan.drops] == ["top/dir/readme", "top/dir"]
@@ -200,20 +208,22 @@ def test_conflict_copy_name_fits_the_length_limit(name: str) -> None:
 def test_a_conflict_copy_names_its_original(name: str, device: str) -> None:
     path, label = f"top/{name}", conflict_label(device, 1e9)
     first, second = conflict_copy_path(path, label), conflict_copy_path(path, label, 2)
-    assert original_of(path) is None
+    assert conflict_original_path(path) is None
     assert first != second
-    assert {original_of(copy) for copy in (first, second, conflict_copy_path(first, label))} == {path}
-    assert original_of(f"{first}/inner") == f"{path}/inner"
+    assert {conflict_original_path(copy) for copy in (first, second, conflict_copy_path(first, label))} == {
+        path
+    }
+    assert conflict_original_path(f"{first}/inner") == f"{path}/inner"
 
 
 def test_a_conflict_copy_is_selected_and_unsafe_like_its_original() -> None:
     selector = Selector(Selection(only=("/notes.txt", "/data/"), exclude=("/data/private",)))
-    assert selector.takes(conflict_copy_path("top/notes.txt", LABEL))
-    assert not selector.takes(conflict_copy_path("top/data", LABEL) + "/private")
+    assert selector.selects(conflict_copy_path("top/notes.txt", LABEL))
+    assert not selector.selects(conflict_copy_path("top/data", LABEL) + "/private")
     assert first_unsafe_path("top", [conflict_copy_path(".envrc", LABEL)])
 
 
 def test_a_merge_never_turns_the_root_directory_into_a_conflict_copy() -> None:
     new = {"top": wanted({"a": b"1"})["top/a"]}
-    plan = make_plan(new, {}, lambda path, want: Found(FOLDER, SIGNATURE), Policy.MERGE, ALL)
+    plan = make_plan(new, {}, lambda path, want: DiskEntry(FOLDER, SIGNATURE), Policy.MERGE, ALL)
     assert (plan.puts, plan.issues["top"].code) == ([], "name-clash")

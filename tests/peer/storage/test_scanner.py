@@ -18,7 +18,7 @@ from peer.paths import conflict_copy_path, staging_name
 from peer.storage.hasher import Hasher
 from peer.storage.plan import FOLDER_ROW
 from peer.storage.scanner import Scan, ScanOptions, raise_for_issues, scan
-from peer.sync.merge import apply_changes, manifest_of
+from peer.sync.planning.merge import apply_changes, manifest_from_tree
 from testkit.peers.manifests import Content, Shared, write_content
 from testkit.peers.receiver import CREW, LABEL, Receiver
 from trimaran.errors import Exit, TrimaranError
@@ -288,7 +288,7 @@ async def test_manifest_of_a_folder_lists_all_its_entries(ben: Receiver, tmp_pat
     with ThreadPoolExecutor(2) as executor:
         await hasher.run(executor, 2)
     tree, _ = apply_changes({}, {}, dict.fromkeys(found.folders, FOLDER_ROW) | hasher.rows)
-    manifest = manifest_of("folder", tree)
+    manifest = manifest_from_tree("folder", tree)
     assert manifest.has_content_of(Shared(content).manifest)
     assert ben.store.chunks(CREW, manifest.files[1].file_hash, 700_000) is not None
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from peer.bitfield import indices_of
+from peer.bitfield import mask_indices
 from peer.chunks import chunk_bytes_max
 from peer.home.records import GroupKey
 from peer.storage.plan import Policy
@@ -52,7 +52,7 @@ def test_after_a_kill_only_missing_and_damaged_chunks_are_fetched(ben: Receiver)
         file.write(b"damage")
         file.seek(len(FILM))
         file.write(b"and more")
-    assert indices_of(begin(ben, shared).missing_pieces()[0]) == [0, 3]
+    assert mask_indices(begin(ben, shared).missing_pieces()[0]) == [0, 3]
     ben.get(shared.content)
     assert ben.content() == shared.content
     assert ben.fetched_bytes == len(FILM) + shared.lists[0][0].length
@@ -98,7 +98,7 @@ def test_content_of_another_group_is_never_reused(ben: Receiver, tmp_path: Path,
     begin(ben, unfinished := Shared({"staged": FILM[1_000_000:]}))
     ben.fetch(unfinished)
     shared = Shared({"a": FILM, "b": b"small", "c": FILM[:500_000], "d": FILM[1_000_000:]})
-    ben.store.index.put_lists(group, shared.lists)
+    ben.store.index.put_chunk_lists(group, shared.lists)
     staging = Staging(tmp_path / "other", group, ben.store)
     staging.want(shared.manifest, range(4), int)
     staging.reserve()

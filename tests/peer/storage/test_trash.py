@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from peer.storage.index import BLOCK_BYTES, Reason
+from peer.storage.index import BLOCK_BYTES, TrashReason
 from peer.storage.plan import Policy
 from peer.storage.trash import TRASH_RETENTION_SECONDS, location
 from testkit.peers.manifests import read_content, write_content
@@ -59,7 +59,7 @@ def test_possible_last_copies_are_never_evicted(ben: Receiver) -> None:
     before = {name: name.encode() for name in ("dropped", "edited", "emptied", "shared", "deleted", "plain")}
     ben.get(before)
     shared_here = replace(ben.store.index.rows(ben.copy)["boat/shared"], ctime_ns=1)
-    ben.store.index.change(ben.copy, {"boat/shared": shared_here})
+    ben.store.index.apply_row_changes(ben.copy, {"boat/shared": shared_here})
     write_content(ben.target, {"edited": b"my edit"})
     ben.get(
         {name: b"new " + data for name, data in before.items() if name != "dropped"} | {"emptied": b""},
@@ -76,7 +76,7 @@ def test_edit_with_unchanged_size_and_mtime_is_detected_before_eviction(ben: Rec
     os.utime(ben.target / "file", ns=(10**18, 10**18))
     get_versions(ben, b"new")
     assert ben.trash.evict_old_versions(CREW, ben.trash.rows(), ALL_BYTES) == 0
-    assert (ben.trashed(), ben.trash.rows()[0].reason) == ([b"own"], Reason.CHANGED)
+    assert (ben.trashed(), ben.trash.rows()[0].reason) == ([b"own"], TrashReason.CHANGED)
 
 
 def test_restore_never_overwrites(ben: Receiver) -> None:

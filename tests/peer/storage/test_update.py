@@ -13,10 +13,10 @@ from pathlib import Path
 
 import pytest
 
-from peer.paths import original_of
+from peer.paths import conflict_original_path
 from peer.storage import atomic
-from peer.storage.atomic import At, Tree, rename_new
-from peer.storage.index import Reason
+from peer.storage.atomic import DirEntryRef, Tree, rename_new
+from peer.storage.index import TrashReason
 from peer.storage.plan import Policy
 from peer.storage.trash import TRASH, location
 from testkit.peers.manifests import Content, Shared, read_content, write_content
@@ -85,7 +85,7 @@ def test_crash_at_any_system_call_leaves_whole_files_and_loses_nothing(
         found = ben.content()
         assert all(data in (None, before.get(path), after.get(path)) for path, data in found.items()), number
         # A conflict takes two renames, and the local file has its new name in between.
-        names = {original_of(path) or path for path in found}
+        names = {conflict_original_path(path) or path for path in found}
         assert renames != "exchange" or before.keys() & after.keys() <= names, number
         ben.get(NEW, policy)
         assert ben.content() == after, number
@@ -232,7 +232,9 @@ def test_concurrent_save_is_never_lost(
             ben.get({"changed": b"new", "added": b"added"}, policy)
         if not saved:
             break
-        changes = [location(row).read_bytes() for row in ben.trash.rows() if row.reason is Reason.CHANGED]
+        changes = [
+            location(row).read_bytes() for row in ben.trash.rows() if row.reason is TrashReason.CHANGED
+        ]
         assert b"saved just now" in [*ben.content().values(), *changes], number
         assert policy is Policy.REPLACE or not changes, number
 
@@ -455,5 +457,5 @@ def test_rename_new_rejects_an_existing_name(tmp_path: Path, renames: str) -> No
     with Tree(write_content(tmp_path, content)) as tree:
         for name in ("file", "folder"):
             with pytest.raises(FileExistsError):
-                rename_new(At(tree.root, name), At(tree.root, f"other {name}"))
+                rename_new(DirEntryRef(tree.root, name), DirEntryRef(tree.root, f"other {name}"))
     assert read_content(tmp_path) == content

@@ -545,7 +545,7 @@ class Swarm:
                 one.connections[two.name] = Link(one, two, line, two.name, two.state.have, one.state.have)
                 one.choice.peer_connected(two.name, two.state.have)
                 self._feed(one, ev.Connected(two.name, two.state.have, ADDRESSES))
-            other.exchange.welcome(other.state, other.connections[peer.name])  # type: ignore[arg-type]
+            other.exchange.schedule_peer_list(other.state, other.connections[peer.name])  # type: ignore[arg-type]
 
     def _disconnect(
         self, peer: SimPeer, other: SimPeer, *, leaving: bool = False, is_dropped: bool = False
@@ -618,7 +618,7 @@ class Swarm:
             self._break(flow, Failure.REJECTED)
             return
         if flow.index >= 0 and not server.download.have >> flow.index & 1:
-            self._break(flow, Failure.NOT_HELD)
+            self._break(flow, Failure.PIECE_MISSING)
             return
         if server.mute:
             return

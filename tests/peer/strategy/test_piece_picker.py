@@ -12,11 +12,11 @@ from hypothesis import strategies as st
 from peer.bitfield import (
     BitfieldError,
     PieceCounts,
-    any_of,
     from_wire,
     full_mask,
-    indices_of,
-    mask_of,
+    mask_from_indices,
+    mask_indices,
+    random_piece,
     to_wire,
 )
 from peer.strategy.piece_picker import PiecePicker
@@ -24,8 +24,8 @@ from peer.strategy.piece_picker import PiecePicker
 
 @given(st.sets(st.integers(0, 200)))
 def test_bitfield_round_trips_in_bep_3_order(indices: set[int]) -> None:
-    mask = mask_of(indices)
-    assert indices_of(mask) == sorted(indices)
+    mask = mask_from_indices(indices)
+    assert mask_indices(mask) == sorted(indices)
     wire = to_wire(mask, 201)
     assert len(wire) == 26
     assert {i for i in range(201) if wire[i // 8] >> (7 - i % 8) & 1} == indices, "BEP 3's order of bits"
@@ -40,8 +40,8 @@ def test_bitfield_of_the_wrong_size_is_rejected(wire: bytes) -> None:
 
 def test_any_of_is_uniform() -> None:
     rng = random.Random(1)
-    mask = mask_of([0, 1, 2, 50, 99])
-    seen = Counter(any_of(mask, rng) for _ in range(5000))
+    mask = mask_from_indices([0, 1, 2, 50, 99])
+    seen = Counter(random_piece(mask, rng) for _ in range(5000))
     assert set(seen) == {0, 1, 2, 50, 99}
     assert all(800 < count < 1200 for count in seen.values())
 
@@ -57,15 +57,18 @@ def test_piece_counts_match_a_naive_counter(steps: list[tuple[bool, int]], among
         if add or not held:
             counts.add(mask)
             held.append(mask)
-            naive.update(indices_of(mask))
+            naive.update(mask_indices(mask))
         else:
             gone = held.pop(mask % len(held))
             counts.remove(gone)
-            naive.subtract(indices_of(gone))
-    assert [counts.of(i) for i in range(20)] == [naive[i] for i in range(20)]
-    assert counts.at_least_one() == mask_of(i for i in range(20) if naive[i])
-    least = min(naive[i] for i in indices_of(among))
-    assert counts.fewest(among) == (least, mask_of(i for i in indices_of(among) if naive[i] == least))
+            naive.subtract(mask_indices(gone))
+    assert [counts.count(i) for i in range(20)] == [naive[i] for i in range(20)]
+    assert counts.at_least_one() == mask_from_indices(i for i in range(20) if naive[i])
+    least = min(naive[i] for i in mask_indices(among))
+    assert counts.rarest(among) == (
+        least,
+        mask_from_indices(i for i in mask_indices(among) if naive[i] == least),
+    )
 
 
 @given(st.lists(st.tuples(st.integers(0, 4), st.integers(0, 11)), max_size=80))
@@ -87,7 +90,7 @@ def test_piece_picker_matches_a_set_model(steps: list[tuple[int, int]]) -> None:
             case 4:
                 picker.add_copies(1 << index)
         free = set(range(12)) - have - asked
-        assert set(indices_of(picker.free)) == free
+        assert set(mask_indices(picker.free)) == free
         assert (picker.missing, picker.free.bit_count()) == (12 - len(have), len(free))
         choice = picker.pick(full_mask(12))
         if free:

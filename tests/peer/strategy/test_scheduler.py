@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from peer.bitfield import full_mask, indices_of
+from peer.bitfield import full_mask, mask_indices
 from peer.strategy import events as ev
 from peer.strategy.events import Failure, Fault, WaitReason
 from peer.strategy.peer_list import CONNECTIONS_MAX, LARGE_SWARM_PEERS, UNVERIFIED_PEERS_MAX
@@ -112,7 +112,9 @@ def test_after_any_events_no_piece_is_lost_or_counted_twice_and_the_download_com
         if isinstance(request, ev.RequestPiece):
             index = request.index
         else:
-            wanted = indices_of(request.want) if isinstance(request, ev.RequestNext) else list(range(pieces))
+            wanted = (
+                mask_indices(request.want) if isinstance(request, ev.RequestNext) else list(range(pieces))
+            )
             index = wanted[value % len(wanted)] if wanted else 0
         known = download.requests.get(number)
         if known is not None and known.index is not None:
@@ -176,7 +178,7 @@ def test_after_any_events_no_piece_is_lost_or_counted_twice_and_the_download_com
                 continue
             if action.peer_id != "honest" or number not in open_requests:
                 continue
-            index = action.index if isinstance(action, ev.RequestPiece) else indices_of(action.want)[0]
+            index = action.index if isinstance(action, ev.RequestPiece) else mask_indices(action.want)[0]
             download.feed(ev.PieceStarted(number, index), now)
             if download.requests.get(number) is not None:
                 del open_requests[number]
@@ -240,7 +242,7 @@ def test_a_peer_that_has_only_a_part_of_a_piece_is_asked_for_others() -> None:
     download.feed(ev.Connected("a", full_mask(3)), 0.0)
     (asked,) = of(ev.RequestPiece, download.actions(0.0))
     download.feed(ev.PieceArrived(asked.request), 0.1)
-    download.feed(ev.PieceFailed(asked.request, Failure.PART_HELD), 0.1)
+    download.feed(ev.PieceFailed(asked.request, Failure.CHUNKS_MISSING), 0.1)
     actions = download.actions(0.1)
     assert not of(ev.DropPeer, actions) and not of(ev.ReportPeer, actions)
     others = of(ev.RequestPiece, actions)
@@ -255,7 +257,7 @@ def test_a_peer_with_only_parts_is_asked_once_for_each_piece_and_another_for_the
         actions = download.actions(step / 10)
         assert not of(ev.DropPeer, actions) and not of(ev.ReportPeer, actions)
         for asked in of(ev.RequestPiece, actions):
-            download.feed(ev.PieceFailed(asked.request, Failure.PART_HELD), step / 10)
+            download.feed(ev.PieceFailed(asked.request, Failure.CHUNKS_MISSING), step / 10)
             indices.append(asked.index)
     assert sorted(indices) == list(range(40))
     assert download.wait_reason is WaitReason.PIECES_MISSING
@@ -493,25 +495,25 @@ def test_peer_listed_by_a_tracker_is_not_unverified() -> None:
             download.feed(ev.PeerJoined(f"a{number}", ("x",), True, unverified=True), 0.0)
             download.feed(ev.PeerJoined(f"a{number}", ("x",), True), 0.0)
     download.feed(ev.PeerJoined("b", ("x",), True, unverified=True), 0.0)
-    assert download.addresses_of("b")
+    assert download.peer_addresses("b")
 
 
 def test_pex_never_overrides_a_verified_address() -> None:
     download = scheduler()
     download.feed(ev.PeerJoined("ana", ("real",), True), 0.0)
     download.feed(ev.PeerJoined("ana", ("invented",), False, unverified=True), 0.0)
-    assert download.addresses_of("ana") == ("real", "invented")
+    assert download.peer_addresses("ana") == ("real", "invented")
     assert of(ev.Connect, download.actions(10.0)) == [ev.Connect("ana", ("real", "invented"))]
     download.feed(ev.Connected("ana", 0, ("moved",)), 10.0)
     download.feed(ev.PeerJoined("ana", ("invented again",), False, unverified=True), 10.0)
-    assert download.addresses_of("ana") == ("moved", "invented again")
+    assert download.peer_addresses("ana") == ("moved", "invented again")
 
 
 def test_pex_only_peer_uses_its_latest_reported_address() -> None:
     download = scheduler()
     download.feed(ev.PeerJoined("ana", ("invented",), True, unverified=True), 0.0)
     download.feed(ev.PeerJoined("ana", ("real",), True, unverified=True), 0.0)
-    assert download.addresses_of("ana") == ("real",)
+    assert download.peer_addresses("ana") == ("real",)
 
 
 def test_no_connection_is_opened_for_the_last_seconds_of_a_download_unless_it_stalls() -> None:
@@ -538,7 +540,7 @@ def test_open_requests_stay_within_the_memory_budget() -> None:
 
 
 @pytest.mark.parametrize(
-    "failure", [Failure.REJECTED, Failure.NOT_HELD, Failure.DISCONNECTED, Failure.MALFORMED]
+    "failure", [Failure.REJECTED, Failure.PIECE_MISSING, Failure.DISCONNECTED, Failure.MALFORMED]
 )
 def test_after_any_failure_another_peer_gets_the_request(failure: Failure) -> None:
     download = scheduler(1)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from peer.bitfield import full_mask, indices_of
+from peer.bitfield import full_mask, mask_indices
 from peer.strategy.seed_picker import SeedPicker
 
 
@@ -90,7 +90,7 @@ def test_the_picker_agrees_with_a_naive_model(steps: list[tuple[int, int, int]])
     for what, who, value in steps:
         peer = f"p{who}"
         now += value / 100
-        pieces = set(indices_of(value))
+        pieces = set(mask_indices(value))
         match what:
             case 0:
                 picker.peer_connected(peer, value)

@@ -7,7 +7,7 @@ from typing import NamedTuple
 from hypothesis import given
 from hypothesis import strategies as st
 
-from peer.bitfield import full_mask, mask_of
+from peer.bitfield import full_mask, mask_from_indices
 from peer.swarm.have_batching import CHOICE_PIECES, urgent_peers
 
 ALL = full_mask(13)
@@ -24,8 +24,8 @@ def test_have_is_urgent_for_a_peer_that_lacks_the_piece_and_has_little_choice(
     announced: set[int], new: set[int], theirs: set[int]
 ) -> None:
     expected = bool(new - announced - theirs) and len(announced - theirs) < CHOICE_PIECES
-    peer = Peer(mask_of(theirs), mask_of(announced))
-    assert bool(urgent_peers(mask_of(announced | new), ALL, [peer])) == expected
+    peer = Peer(mask_from_indices(theirs), mask_from_indices(announced))
+    assert bool(urgent_peers(mask_from_indices(announced | new), ALL, [peer])) == expected
 
 
 def test_have_is_urgent_for_a_seeder_only_beside_another_seeder() -> None:

@@ -12,7 +12,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from peer.chunks import hash_of
+from peer.chunks import blake3_digest
 from peer.manifest import FORMAT, FileEntry, LinkEntry, Manifest, _Wire
 from peer.swarm.client import Endpoint, FetchError, PeerClient, Request
 from testkit.files import corrupt
@@ -128,8 +128,10 @@ async def test_a_manifest_with_a_dangerous_path_is_rejected(
 ) -> None:
     """Its author can publish and serve it. Only the downloader can reject it."""
     ben = await devices.add("ben")
-    wire = _Wire(FORMAT, "folder", (FileEntry(path, 1, hash_of(b"x")),), (), (link,) if link else (), ())
-    manifest = Manifest(wire, hash_of(msgspec.msgpack.encode(wire)).hex(), is_checked=True)
+    wire = _Wire(
+        FORMAT, "folder", (FileEntry(path, 1, blake3_digest(b"x")),), (), (link,) if link else (), ()
+    )
+    manifest = Manifest(wire, blake3_digest(msgspec.msgpack.encode(wire)).hex(), is_checked=True)
     before = sorted(tmp_path.rglob("*"), key=str)
     async with fake_seeder(devices, "ada") as seeder:
         await seeder.publish("bad", manifest)

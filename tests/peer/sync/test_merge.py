@@ -10,9 +10,9 @@ from hypothesis import strategies as st
 
 from peer.home.records import Selection
 from peer.manifest import BUSY_PATHS_MAX, BusyPath
-from peer.storage.index import FOLDER, Row, Signature, Status
-from peer.storage.plan import Selector, Wanted, wanted_of
-from peer.sync.merge import Tree, apply_changes, manifest_of, mass_deletion, next_busy, rebase
+from peer.storage.index import FOLDER, FileStatus, Row, Signature
+from peer.storage.plan import Selector, TargetEntry, target_entries
+from peer.sync.planning.merge import Tree, apply_changes, manifest_from_tree, mass_deletion, next_busy, rebase
 from testkit.peers.manifests import Content, Shared
 
 ALL = Selector(Selection())
@@ -32,8 +32,8 @@ contents = st.dictionaries(
 ).map(without_impossible_paths)
 
 
-def tree_of(content: Content) -> dict[str, Wanted]:
-    return wanted_of(Shared(content).manifest, "top", ALL)
+def tree_of(content: Content) -> dict[str, TargetEntry]:
+    return target_entries(Shared(content).manifest, "top", ALL)
 
 
 def rows_of(content: Content) -> dict[str, Row]:
@@ -50,7 +50,7 @@ def changes_between(base: Content, disk: Content) -> dict[str, Row | None]:
     }
 
 
-def flat(entries: Mapping[str, Row | Wanted | None]) -> dict[str, bytes]:
+def flat(entries: Mapping[str, Row | TargetEntry | None]) -> dict[str, bytes]:
     return {path: entry.content for path, entry in entries.items() if entry is not None}
 
 
@@ -61,7 +61,7 @@ def merged(base: Content, disk: Content, head: Content) -> tuple[Tree, dict[str,
 @given(base=contents, disk=contents)
 def test_an_up_to_date_working_copy_is_published_as_it_is(base: Content, disk: Content) -> None:
     tree, updates = merged(base, disk, head=base)
-    assert manifest_of("folder", tree).has_content_of(Shared(disk).manifest)
+    assert manifest_from_tree("folder", tree).has_content_of(Shared(disk).manifest)
     assert flat({**rows_of(base), **updates}) == flat(rows_of(disk))
 
 
@@ -70,7 +70,7 @@ def test_a_publish_is_valid_and_never_undoes_an_unseen_change(
     base: Content, disk: Content, head: Content
 ) -> None:
     tree, updates = merged(base, disk, head)
-    assert flat(wanted_of(manifest_of("folder", tree), "top", ALL)) == flat(tree)
+    assert flat(target_entries(manifest_from_tree("folder", tree), "top", ALL)) == flat(tree)
     for path, content in flat(tree_of(head)).items():
         if content != flat(rows_of(base)).get(path):
             assert tree[path].content == content
@@ -101,7 +101,7 @@ def test_confirming_a_publish_rebases_only_the_paths_that_it_changed() -> None:
     parent = tree_of({"sent": b"1", "deleted": b"1", "not downloaded": b"2"})
     version = tree_of({"sent": b"22", "not downloaded": b"2"})
     assert rebase(rows, parent, version) == {
-        "top/sent": Row(version["top/sent"].content, Signature(2, 0, 0), status=Status.CHANGED),
+        "top/sent": Row(version["top/sent"].content, Signature(2, 0, 0), status=FileStatus.CHANGED),
         "top/deleted": None,
     }
 
@@ -126,7 +126,7 @@ def test_busy_paths_are_inherited_until_their_device_settles_them_or_they_expire
 def test_busy_paths_always_fit_into_a_manifest() -> None:
     busy = next_busy((), {str(number): number for number in range(500)}, "me", now_ms=500, timeout_ms=1000)
     assert len(busy) == BUSY_PATHS_MAX
-    assert manifest_of("folder", tree_of({}), busy).busy == busy
+    assert manifest_from_tree("folder", tree_of({}), busy).busy == busy
 
 
 @pytest.mark.parametrize(

@@ -63,16 +63,16 @@ async def test_a_publish_that_could_not_be_recorded_is_confirmed_later(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     anas, bens = await sync_both(devices, tmp_path)
-    change = Index.change
+    change = Index.apply_row_changes
 
     def fail_once(index: Index, copy: Any, *arguments: Any, **options: Any) -> None:
         if copy.path != str(anas):
             return change(index, copy, *arguments, **options)
-        monkeypatch.setattr(Index, "change", change)
+        monkeypatch.setattr(Index, "apply_row_changes", change)
         write(anas, {"notes.txt": "third"})
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
-    monkeypatch.setattr(Index, "change", fail_once)
+    monkeypatch.setattr(Index, "apply_row_changes", fail_once)
     write(anas, {"notes.txt": "second"})
     await arrives(bens / "notes.txt", "third")
     assert not list(anas.glob("*.conflict-*"))

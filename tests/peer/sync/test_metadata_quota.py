@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from peer.chunks import ChunkList, hash_of
+from peer.chunks import ChunkList, blake3_digest
 from peer.manifest import MIB, FileEntry, Manifest
 from testkit.files import arrives, disk_space, write
 from testkit.peers.devices import Devices
@@ -31,7 +31,7 @@ async def mal(devices: Devices) -> AsyncIterator[FakeSeeder]:
 def incompressible_manifest(directories: int) -> Manifest:
     """Return the manifest of a share with one byte of content. It takes about 750 bytes per directory on disk."""
     paths = ("/".join(secrets.token_urlsafe(186) for _ in range(4)) for _ in range(directories))
-    return Manifest.of("folder", [FileEntry("f", 1, hash_of(b"x"))], paths)
+    return Manifest.of("folder", [FileEntry("f", 1, blake3_digest(b"x"))], paths)
 
 
 @pytest.mark.parametrize("role", ["sync", "replica"])
@@ -91,7 +91,9 @@ async def test_chunk_lists_of_abandoned_versions_are_deleted_while_a_download_is
         )
         await until(lambda: staged_names() == [hashes[-1].hex()])
     engine = ben.internals.engine
-    stored = engine.store.index.listed(engine.agent.credentials.require_group("boats"), hashes)
+    stored = engine.store.index.hashes_with_chunk_lists(
+        engine.agent.credentials.require_group("boats"), hashes
+    )
     assert hashes[-1] in stored
     assert stored <= set(hashes[-2:]), "the previous list stays until its staged chunks have been reused"
 

@@ -15,8 +15,9 @@ import pytest
 from cluster.client.client import TrackerClient
 from peer.download import activity
 from peer.storage import trash
-from peer.sync import planner, reconciler
-from peer.sync.situation import Situation
+from peer.sync import reconciler
+from peer.sync.planning import planner
+from peer.sync.planning.situation import Situation
 from peer.sync.steps import update
 from testkit.files import arrives, disk_space, names, random_file, write
 from testkit.network.ports import free_ports
@@ -402,7 +403,7 @@ async def test_a_download_on_a_slow_link_is_not_stalled(
         nonlocal now, seen_bytes
         if progress.arriving_bytes > seen_bytes:
             now, seen_bytes = now + 60, progress.arriving_bytes
-            watched.note(progress)
+            watched.record_progress(progress)
             stalled.append(watched.is_stalled)
 
     await ben.get("boats/film", tmp_path / "got", down_bytes_per_second=100_000, on_progress=note)

@@ -15,9 +15,9 @@ import pytest
 
 from cluster.client.errors import TrackerError
 from cluster.client.failover import Failover
-from peer.sync import hook_process
-from peer.sync.reporter import Findings, ShareStatus
-from peer.sync.rollout import LastingReason
+from peer.sync.exec_hooks import hook_process
+from peer.sync.status.reporter import GroupSyncStatus, ShareStatus
+from peer.sync.status.rollout import DebouncedReason
 from state_machine import limits
 from testkit.files import arrives, write
 from testkit.peers.devices import Device, Devices, fails, fast
@@ -102,7 +102,7 @@ async def test_the_hook_runs_for_each_version_and_the_next_version_waits(
 
     await ben.sync.remove("boats")
     await fails("no-followers", wait(ana, name))
-    assert "0 of 0" not in (await ana.rollout(f"boats/{name}")).sentence
+    assert "0 of 0" not in (await ana.rollout(f"boats/{name}")).summary
     assert (await ana.mv(f"boats/{name}", "plan.odt")).renumbered == [(1, 4), (2, 5), (3, 6)]
 
 
@@ -130,7 +130,7 @@ async def test_a_failed_hook_is_reported_and_retried_and_does_not_block_the_next
     assert "ben/" in error.message and error.details[0].endswith(exit_code_and_last_line)
     (failure,) = (await ben.until_sync(lambda report: report.command_failures)).command_failures
     assert failure.code == "hook-failed" and failure.why.endswith(exit_code_and_last_line)
-    assert (await ben.status()).followed[0].command_failures
+    assert (await ben.status()).synced_folders[0].command_failures
     assert any(
         record.levelno == logging.INFO and "boats/plan.odt@1" in record.message for record in caplog.records
     )
@@ -256,19 +256,19 @@ async def test_a_child_of_the_command_blocks_nothing_and_can_keep_writing(tmp_pa
 
 def test_a_rollout_costs_one_report_of_a_bounded_size() -> None:
     files = {f"f{number}": ShareStatus(f"{number:05}", 1, "done", "", number) for number in range(10_000)}
-    sent = Findings(1, files)
+    sent = GroupSyncStatus(1, files)
     assert not sent.report().notes
-    assert not Findings(2, files | {"f1": ShareStatus("10000", 2, "fetching")}).adds_to(sent)
-    assert Findings(2, files | {"f1": ShareStatus("10000", 2, "done")}).adds_to(sent)
+    assert not GroupSyncStatus(2, files | {"f1": ShareStatus("10000", 2, "fetching")}).adds_to(sent)
+    assert GroupSyncStatus(2, files | {"f1": ShareStatus("10000", 2, "done")}).adds_to(sent)
     failed = {name: file._replace(sync_status="failed", why="x" * 999) for name, file in files.items()}
     for failures in (failed, {name.ljust(255, "n"): failed[name] for name in list(failed)[:20]}):
-        report = Findings(2, failures).report()
+        report = GroupSyncStatus(2, failures).report()
         assert sum(len(note.name + note.why) for note in report.notes) <= limits.SYNC_NOTES_BYTES_MAX
         assert [span.sync_status for span in report.spans] == ["failed"]
 
 
 def test_a_download_that_keeps_stalling_costs_few_reports() -> None:
-    wait = LastingReason(needed_seconds=2)
+    wait = DebouncedReason(needed_seconds=2)
     assert not any(wait.observe("no peer" if second % 3 else "", second) for second in range(100))
     reports = [wait.observe("no peer" if second % 20 else "", second) for second in range(100, 1100)]
     assert sum(before != after for before, after in pairwise(reports)) == 8
@@ -286,7 +286,7 @@ def test_many_files_of_one_member_do_not_affect_the_sync_status_of_others(
         for n in range(10_000)
     }
     files["f3"] = files["f3"]._replace(sync_status="done", shared_by="ana")
-    report = Findings(1, files).report()
+    report = GroupSyncStatus(1, files).report()
     assert len(report.notes) == limits.SYNC_NOTES_MAX and len(report.spans) <= limits.SYNC_SPANS_MAX
     assert len(msgspec.json.encode(report.spans)) < 8_000
     told = dict.fromkeys(files, report.others)

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from peer.chunks import hash_of
+from peer.chunks import blake3_digest
 from peer.manifest import BusyPath, FileEntry, Manifest
 from peer.storage.plan import FOLDER_ROW
 from peer.sync.changes import Change, LocalState, Observation
@@ -88,7 +88,7 @@ async def test_an_abandoned_busy_version_blocks_a_mirror_and_is_not_deployed(
     ben, site = await devices.add("ben"), tmp_path / "srv/site"
     busy = [BusyPath("half", "laptop", 1)]
     async with fake_seeder(devices, "mal") as mal:
-        await mal.publish("site", Manifest.of("folder", [FileEntry("f", 1, hash_of(b"x"))], busy=busy))
+        await mal.publish("site", Manifest.of("folder", [FileEntry("f", 1, blake3_digest(b"x"))], busy=busy))
         await ben.sync.add("boats/site", site, mode="mirror", busy_timeout_seconds=0.05)
         report = await ben.until_sync(lambda report: report.sync_state is SyncState.BLOCKED)
     assert report.reason_code == "busy-paths"

@@ -74,7 +74,7 @@ async def test_a_share_stays_listed_throughout_its_replacement(devices: Devices,
     row_counts = set()
     while not sharing.done():
         # Calls over the control socket would miss most steps of the event loop.
-        row_counts.add(len(await ada.internals.session.ps()))
+        row_counts.add(len(await ada.internals.session.list_transfers()))
         await asyncio.sleep(0)
     await sharing
     assert row_counts == {1}
@@ -229,7 +229,7 @@ async def test_only_what_changed_is_read(
     monkeypatch.setattr(hasher, "_TICK_NS", 0)
     photos, ada = make_folder(tmp_path / "photos"), await devices.add("ada")
     await watch(ada, photos)
-    monkeypatch.setattr(hasher, "cut", cut := Mock(wraps=chunks.cut))
+    monkeypatch.setattr(hasher, "chunk_file", cut := Mock(wraps=chunks.chunk_file))
     (photos / "b.jpg").write_bytes(b"b")
     await has_files(ada, "a.jpg", "b.jpg")
     assert [call.args[1] for call in cut.call_args_list] == [1]

@@ -12,7 +12,7 @@ import pytest
 
 from cluster.client.client import TrackerClient
 from cluster.client.errors import UnknownOutcome
-from peer.chunks import hash_of
+from peer.chunks import blake3_digest
 from peer.manifest import FileEntry, Manifest
 from testkit.files import arrives, names, write
 from testkit.peers.devices import Device, Devices, fails, fast
@@ -339,7 +339,7 @@ async def test_a_withdrawn_file_is_not_served_again_under_another_mode(
     await ana.stop()
 
     bait = Manifest.of(
-        "folder", [FileEntry("secret", len("password"), hash_of(b"password"), executable=True)]
+        "folder", [FileEntry("secret", len("password"), blake3_digest(b"password"), executable=True)]
     )
     async with fake_seeder(devices, "mal") as mal:
         await mal.publish("site", bait)
@@ -347,7 +347,7 @@ async def test_a_withdrawn_file_is_not_served_again_under_another_mode(
         await until(lambda: os.access(tmp_path / "vics/secret", os.X_OK))
         await vic.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
         engine = vic.internals.engine
-        assert not engine.store.index.places(engine.folders.all()[0].group, [hash_of(b"password")])
+        assert not engine.store.index.locations(engine.folders.all()[0].group, [blake3_digest(b"password")])
 
 
 async def test_a_new_directory_at_the_path_of_a_deleted_one_does_not_replace_the_share(pair: Pair) -> None:

@@ -55,7 +55,7 @@ async def tracked_view(agent: TrackerAgent) -> GroupView:
 
     agent.views.subscribe(track_all)
     await agent.ensure_token("boats")
-    view = agent.views.named("boats")
+    view = agent.views.by_name("boats")
     assert view is not None
     return view
 
@@ -154,7 +154,7 @@ async def test_a_later_group_of_the_same_name_gets_its_own_view(tmp_path: Path) 
             old = agent.views.get(first.key)
             assert (old.is_listed, len(old.shares)) == (False, 1)
             agent.join_group("boats")
-            await until(lambda: agent.views.named("boats").by_name("new"))
+            await until(lambda: agent.views.by_name("boats").by_name("new"))
             assert (old.lost_reason, old.shares) == (EARLIER_GROUP, {})
             assert agent.views.get(GroupKey("boats", 0)).lost_reason == EARLIER_GROUP
 
@@ -171,12 +171,12 @@ async def test_one_publisher_cannot_push_the_shares_of_others_out_of_the_saved_v
         async with TrackerClient([trackers[0].url], insecure=True, session=ada) as client:
             await client.send(version("plan", 99))
             flood = [
-                await client.as_session(mal).send(version(f"junk{number}", number)) for number in range(10)
+                await client.with_session(mal).send(version(f"junk{number}", number)) for number in range(10)
             ]
         async with agent_of(trackers, ada, database=database) as agent:
             agent.join_group("boats")
-            await until(lambda: agent.views.named("boats") and agent.views.named("boats").is_listed)
-            agent.views.track(agent.views.named("boats").key, flood[0].file.file_id)
+            await until(lambda: agent.views.by_name("boats") and agent.views.by_name("boats").is_listed)
+            agent.views.track(agent.views.by_name("boats").key, flood[0].file.file_id)
     saved = load_views(database, "ada")["boats"]
     assert {head.name for head in saved.shares.values()} == {"plan", "junk0", "junk7", "junk8", "junk9"}
     assert not load_views(database, "mal")

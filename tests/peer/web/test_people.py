@@ -297,4 +297,4 @@ async def test_assigning_the_reader_role_again_revokes_no_invite(devices: Device
         impact = await ana.call(lambda client: client.groups.impact("boats", "reader", "ben"))
         await ana.call(lambda client: client.members.role("boats", "ben", "reader"))
         left = await ana.call(lambda client: client.invites.list("boats"))
-        assert (impact.links, len(left)) == (revoked, 1 - revoked)
+        assert (impact.invites, len(left)) == (revoked, 1 - revoked)

@@ -11,13 +11,13 @@ from typing import Any
 import pytest
 
 from cluster.api import certificates
-from cluster.api.invite_links import new_secret, parse_link
+from cluster.api.invite_links import new_secret, parse_invite_link
 from cluster.api.types import JoinBody
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError, UnknownOutcome
 from peer.rpc.admin.redemption import redeem_invite
 from testkit.cli_users import UNUSED_HOME_FILES, Person
-from trimaran.settings import options_of_home
+from trimaran.settings import load_home_options
 from trimaran_cli.common_options import CommonOptions
 
 
@@ -35,14 +35,14 @@ def ben(link: str, person: Callable[[str], Person]) -> Person:
 
 
 def anonymous_client(ana: Person, link: str) -> TrackerClient:
-    return TrackerClient([parse_link(link).tracker], ca=ana.home / "ca.pem")
+    return TrackerClient([parse_invite_link(link).tracker], ca=ana.home / "ca.pem")
 
 
 async def request_ca_key(ana: Person, link: str) -> None:
-    request = certificates.make_request(certificates.new_key(), "x")
+    request = certificates.make_csr(certificates.new_key(), "x")
     addresses = {"http": "https://127.0.0.1:1", "raft": "127.0.0.1:2"}
     body = JoinBody(
-        id="x", secret=parse_link(link).secret, csr_pem=request, peer_ca_csr_pem=request, **addresses
+        id="x", secret=parse_invite_link(link).secret, csr_pem=request, peer_ca_csr_pem=request, **addresses
     )
     async with anonymous_client(ana, link) as client:
         await client.join_node(body)
@@ -64,15 +64,19 @@ def test_invite_of_a_plain_member_creates_no_account(ben: Person, person: Callab
 
 @pytest.mark.parametrize("group", ["party", "crew"])  # For an existing member, any secret succeeds.
 def test_address_in_a_forged_invite_is_not_saved(ben: Person, link: str, group: str) -> None:
-    forged = parse_link(link)._replace(tracker="https://127.0.0.66:9", subject=group, secret=new_secret())
+    forged = parse_invite_link(link)._replace(
+        tracker="https://127.0.0.66:9", subject=group, secret=new_secret()
+    )
     ben.run("join", str(forged))
     assert "127.0.0.66" not in (ben.home / "config.toml").read_text()
 
 
 async def test_member_saves_a_new_tracker_address_only_from_a_valid_invite(ben: Person, link: str) -> None:
     settings = ben.home / "config.toml"
-    before, common = settings.read_text(), options_of_home(ben.home)
-    moved = parse_link(link)._replace(tracker=re.sub(r"//[^:]+", "//localhost", parse_link(link).tracker))
+    before, common = settings.read_text(), load_home_options(ben.home)
+    moved = parse_invite_link(link)._replace(
+        tracker=re.sub(r"//[^:]+", "//localhost", parse_invite_link(link).tracker)
+    )
     assert (await redeem_invite(common, moved._replace(secret=new_secret()), None, None, print))[0] == common
     assert settings.read_text() == before
     await redeem_invite(common, moved, None, None, print)
@@ -83,7 +87,7 @@ def test_rejected_invite_preserves_the_account_of_a_logged_out_home(ben: Person,
     account = (ben.home / "account.json").read_bytes()
     ben.answer("stop")
     (ben.home / "session.json").unlink()
-    ben.rejection("join", str(parse_link(link)._replace(subject="party")), "--name", "ben")
+    ben.rejection("join", str(parse_invite_link(link)._replace(subject="party")), "--name", "ben")
     assert (ben.home / "account.json").read_bytes() == account
     assert ben.answer("join", link)["user"] == "ben"
 
@@ -95,7 +99,7 @@ async def test_taken_name_does_not_consume_the_tracker_invite_or_leave_a_key(
     assert Person(tmp_path / "home").rejection("join", sent, "--name", "ana")[0] == 5
     assert {path.name for path in (tmp_path / "home").rglob("*")} <= UNUSED_HOME_FILES
     await request_ca_key(ana, sent)
-    assert [(entry["action"], entry["outcome"]) for entry in ana.answer("cluster", "log")["acts"][:2]] == [
+    assert [(entry["action"], entry["outcome"]) for entry in ana.answer("cluster", "log")["entries"][:2]] == [
         ("join_node", "done"),
         ("create_cluster_invite", "done"),
     ]
@@ -120,7 +124,7 @@ async def test_invite_can_be_retried_after_a_lost_response(
     call: str,
     name: str | None,
 ) -> None:
-    sent = parse_link(ana.answer("invite", "create", *words)["link"])
+    sent = parse_invite_link(ana.answer("invite", "create", *words)["link"])
     common, send = CommonOptions(home=str(tmp_path)), getattr(TrackerClient, call)
 
     async def lose_response(*arguments: Any) -> None:

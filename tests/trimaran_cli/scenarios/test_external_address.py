@@ -9,7 +9,7 @@ import pytest
 from cluster.api.certificates import load_certificate
 from cluster.client.link_addresses import addresses_for_link
 from cluster.node.certificates.authority import covers_hosts
-from peer.embedded_tracker.node import create_tracker, outside_url, running_tracker, tracker_report
+from peer.embedded_tracker.node import create_tracker, running_tracker, tracker_external_url, tracker_report
 from peer.home.account import tracker_client
 from peer.home.saved_credentials import generate_credentials
 from peer.router.protocols import Mapping
@@ -43,12 +43,12 @@ async def test_invites_track_the_external_address_of_the_router(
         async def is_in_links() -> bool:
             return (await addresses_for_link(client))[0] == f"https://{host}:7000"
 
-        assert outside_url(tmp_path) == "https://11.0.0.1:7000"
+        assert tracker_external_url(tmp_path) == "https://11.0.0.1:7000"
         assert await is_in_links()
         host = "11.0.0.2"
         await until(is_in_links)
         assert covers_hosts(load_certificate(tmp_path / "tracker/tls/node.pem"), [host])
 
         host = ""
-        await until(lambda: not outside_url(tmp_path))
+        await until(lambda: not tracker_external_url(tmp_path))
         assert "only in this network" in tracker_report(tmp_path, is_alone=True)

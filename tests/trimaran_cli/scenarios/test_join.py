@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from cluster.api.invite_links import InviteLink, new_secret, parse_link
+from cluster.api.invite_links import InviteLink, new_secret, parse_invite_link
 from testkit.cli_users import UNUSED_HOME_FILES, Person
 from testkit.network.ports import free_base_port, free_ports
 from testkit.waiting import until
@@ -80,7 +80,7 @@ def test_invalid_invite_leaves_the_home_unchanged(
     invite_to_crew: str, tmp_path: Path, change: Callable[[InviteLink], str], code: int, says: str
 ) -> None:
     newcomer = Person(tmp_path / "home")
-    got_code, message = newcomer.rejection("join", change(parse_link(invite_to_crew)), "--name", "cia")
+    got_code, message = newcomer.rejection("join", change(parse_invite_link(invite_to_crew)), "--name", "cia")
     assert got_code == code
     assert says in message
     assert {path.name for path in newcomer.home.rglob("*")} <= UNUSED_HOME_FILES
@@ -117,7 +117,7 @@ def test_a_home_belongs_to_two_clusters(
     assert [file["name"] for file in dan.answer("ls", "crew", "--home", other_home)] == ["holiday.mkv"]
     dan.answer("group", "leave", "crew", "--home", other_home)
     # An invite to the primary cluster does not take over a name either, unless the user agrees.
-    own = parse_link(dan.answer("invite", "create", "crew")["link"])._replace(subject="choir")
+    own = parse_invite_link(dan.answer("invite", "create", "crew")["link"])._replace(subject="choir")
     assert "another cluster" in dan.rejection("join", str(own))[1]
     assert "Nothing was done" in dan.on_terminal("join", str(own), typed="n\n")
     # A group in the primary cluster gets a name that refers to the other cluster.
@@ -136,7 +136,7 @@ def test_invites_are_listed_and_revoked_without_their_secrets(ana: Person, invit
     made = ana.answer("invite", "create", "crew", "--expires", "1h")
     listed = ana.answer("invite", "list", "crew")
     assert made["id"] in [invite["id"] for invite in listed]
-    assert parse_link(made["link"]).secret not in json.dumps(listed)
+    assert parse_invite_link(made["link"]).secret not in json.dumps(listed)
     assert ana.answer("invite", "revoke", "crew", made["id"])["invites_revoked"] == 1
 
 

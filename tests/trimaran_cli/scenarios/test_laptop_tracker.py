@@ -18,11 +18,11 @@ from pathlib import Path
 import pytest
 
 from chaos_tests.trackers import wall_clock
-from cluster.api.invite_links import parse_link
+from cluster.api.invite_links import parse_invite_link
 from peer.home.home import discovered_trackers
 from testkit import network_namespaces
 from testkit.cli_users import Person
-from trimaran.settings import options_of_home
+from trimaran.settings import load_home_options
 
 pytestmark = [
     pytest.mark.slow,
@@ -71,13 +71,15 @@ def wait_for(what: str, condition: Callable[[], object]) -> None:
 def knows(person: Person, host: str) -> bool:
     """Whether the home has saved the address."""
     return f"https://{host}:7000" in discovered_trackers(
-        person.home, options_of_home(person.home).tracker_urls
+        person.home, load_home_options(person.home).tracker_urls
     )
 
 
 def addresses_in(made: dict[str, str]) -> list[str]:
-    link = parse_link(made["link"])
-    return [url.removeprefix("https://").removesuffix(":7000") for url in (link.tracker, *link.others)]
+    link = parse_invite_link(made["link"])
+    return [
+        url.removeprefix("https://").removesuffix(":7000") for url in (link.tracker, *link.other_trackers)
+    ]
 
 
 def test_members_find_the_laptop_again(people: list[Person], tmp_path: Path) -> None:
@@ -105,10 +107,10 @@ def test_members_find_the_laptop_again(people: list[Person], tmp_path: Path) -> 
     )
     made = ana.answer("invite", "create", "crew", "--uses", "2", "--no-ask")
     assert (addresses_in(made), made["warning"]) == (["10.77.0.2", "10.78.0.2"], None)
-    link = parse_link(made["link"])
+    link = parse_invite_link(made["link"])
     on(cho, "nft", "-f", "-", stdin=FIREWALL)  # The tracker cannot connect to Cho, who must ask Ben.
     for member in (ben, cho):
-        wrong_first = link._replace(tracker=link.others[0], others=(link.tracker,))
+        wrong_first = link._replace(tracker=link.other_trackers[0], other_trackers=(link.tracker,))
         member.answer("join", str(wrong_first), "--name", member.home.name)
         member.answer("sync", "add", "crew", str(member.home.with_suffix(".crew")))
     share(ben, "of-ben")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from cluster.api.invite_links import parse_link
+from cluster.api.invite_links import parse_invite_link
 from peer.home.home import discovered_trackers
 from testkit.cli_users import Person
 from testkit.network.ports import free_base_port
@@ -17,7 +17,7 @@ async def test_surviving_home_restores_the_cluster_and_members_continue(
     ben, cho = person("ben"), person("cho")
     ana.answer("group", "create", "crew")
     link = ana.answer("invite", "create", "crew")["link"]
-    lost = parse_link(link).tracker
+    lost = parse_invite_link(link).tracker
     cho.answer("join", link, "--name", "cho")
     link = ana.answer("invite", "create", "--tracker")["link"]
     left = ben.answer("join", link, "--name", "ben", "--base-port", str(free_base_port(1)))["address"]
@@ -39,4 +39,4 @@ async def test_surviving_home_restores_the_cluster_and_members_continue(
 
     for member, group in ((ben, "band"), (cho, "choir")):
         member.answer("group", "create", group)
-        assert parse_link(member.answer("invite", "create", group)["link"]).tracker == left
+        assert parse_invite_link(member.answer("invite", "create", group)["link"]).tracker == left

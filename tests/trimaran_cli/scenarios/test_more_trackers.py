@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from cluster.api.invite_links import parse_link
+from cluster.api.invite_links import parse_invite_link
 from cluster.api.tracker_health import describe_tracker_health
 from testkit.cli_users import Person
 from testkit.network.ports import free_base_port, free_ports
@@ -40,9 +40,10 @@ def test_three_machines_get_a_tracker_each(ana: Person, person: Callable[[str], 
     ana.answer("stop")  # This machine created the cluster.
     assert cho.answer("group", "create", "choir")
     ben.answer("group", "create", "band")
-    assert parse_link(link).tracker != parse_link(ben.answer("invite", "create", "band")["link"]).tracker, (
-        "that tracker is off"
-    )
+    assert (
+        parse_invite_link(link).tracker
+        != parse_invite_link(ben.answer("invite", "create", "band")["link"]).tracker
+    ), "that tracker is off"
     assert "-1 offline); another failure would block changes" in cho.run("status").stdout
 
     # The machine was stolen. The commands that `device remove` suggests work as printed.

@@ -123,7 +123,7 @@ def test_stolen_device_is_locked_out_with_all_derived_credentials(ana: Person, d
     assert re.search(r"attic .* laptop \(removed\)", desktop.run("device", "list").stdout)
     assert desktop.answer("device", "remove", "attic")["added"] == []
 
-    for call in (lambda at: at.login("cho", password), lambda at: at.as_session(session).whoami()):
+    for call in (lambda at: at.login("cho", password), lambda at: at.with_session(session).whoami()):
         with pytest.raises(ApiProblem) as rejection:
             call_tracker(ana, call)
         assert rejection.value.status == 401
@@ -146,8 +146,8 @@ def test_device_password_cannot_replace_a_user_chosen_one(ana: Person, device: D
 
     async def take_over(at: TrackerClient) -> None:
         grant = t.DeviceGrantBody(peer_id=peer_id)
-        await at.as_session(session).create_invite(grant, "0" * 64, saved_password="not the password")
-        await at.as_session(session).change_password(own, "chosen by a thief")
+        await at.with_session(session).create_invite(grant, "0" * 64, saved_password="not the password")
+        await at.with_session(session).change_password(own, "chosen by a thief")
 
     with pytest.raises(ApiProblem, match="current password is wrong"):
         call_tracker(ana, take_over)

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from cluster.api.invite_links import parse_link
+from cluster.api.invite_links import parse_invite_link
 from cluster.node.config import http_address, load_config
 from testkit.cli_users import Person
 from testkit.network.ports import free_base_port, free_ports
@@ -81,7 +81,7 @@ def test_working_listen_address_is_saved_and_status_reports_a_stalled_sync(
         "*.jpg"
     ]
     (tmp_path / "crew").rename(tmp_path / "moved")
-    assert eve.answer("status")["followed"][0]["reason"]
+    assert eve.answer("status")["synced_folders"][0]["reason"]
     eve.answer("stop")
 
 
@@ -133,7 +133,9 @@ async def test_command_restarts_the_daemon_after_a_crash_but_not_after_stop(ana:
     assert rejected.returncode == 6 and "runs only after: trimaran start" in rejected.stderr
     assert ana.answer("start")["started"]
     ana.answer("group", "create", "movers")
-    assert "127.0.0.99" not in repr(tuple(parse_link(ana.answer("invite", "create", "movers")["link"])))
+    assert "127.0.0.99" not in repr(
+        tuple(parse_invite_link(ana.answer("invite", "create", "movers")["link"]))
+    )
 
 
 def let_session_expire(home: Path) -> None:
@@ -201,9 +203,9 @@ def test_invite_with_a_new_address_updates_the_running_daemon(
     ana.answer("group", "create", "nomads")
     fay = person("fay")
     fay.answer("join", ana.answer("invite", "create", "nomads")["link"], "--name", "fay")
-    link = parse_link(ana.answer("invite", "create", "nomads")["link"])
+    link = parse_invite_link(ana.answer("invite", "create", "nomads")["link"])
     address = re.sub(r"//[^:]+", "//localhost", link.tracker)
-    fay.answer("join", str(link._replace(tracker=address, others=())))
+    fay.answer("join", str(link._replace(tracker=address, other_trackers=())))
     assert not fay.answer("start")["started"]
     assert address in fay.answer("config", "trackers")[0]["value"]
     assert fay.answer("status")["groups"] == ["nomads"]

@@ -12,7 +12,7 @@ import pytest
 from aiohttp import web
 
 from cluster.api import certificates
-from cluster.api.invite_links import parse_link
+from cluster.api.invite_links import parse_invite_link
 from cluster.client.address_updates import TrackerUrls, call_daemon
 from cluster.client.client import TrackerClient
 from cluster.node.certificates.authority import load_cluster_authority
@@ -39,7 +39,7 @@ def credentials(ana: Person, tmp_path: Path) -> dict[str, Credential]:
     node, key = DataFolder(ana.home / "tracker"), certificates.new_key()
     # A removed node has the CA key, so it can use any name.
     removed = tmp_path / "removed.pem", tmp_path / "removed.key"
-    request = certificates.make_request(key, "n1")
+    request = certificates.make_csr(key, "n1")
     removed[0].write_text(load_cluster_authority(node).issue_node(request, "n1", ["127.0.0.1"]))
     removed[1].write_bytes(certificates.key_pem(key))
     return {
@@ -102,7 +102,7 @@ def test_qr_code_never_scrolls_the_invite_off_screen(
     shown = at_terminal.on_terminal("invite", "create", "crew")
     assert ("█" in shown) is has_code
     assert sum(len(line) // 80 + 1 for line in shown.splitlines()) < rows
-    assert parse_link(next(word for word in shown.split() if "trimaran-join:" in word))
+    assert parse_invite_link(next(word for word in shown.split() if "trimaran-join:" in word))
 
 
 async def test_tracker_on_a_different_machine_waits_for_a_member_to_connect(ana: Person, ben: Person) -> None:

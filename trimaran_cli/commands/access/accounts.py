@@ -47,7 +47,7 @@ def register(
 
         trimaran register ana --trackers https://a:7000,https://b:7000 --ca ca.pem
     """
-    out = Output.of(common)
+    out = Output.from_options(common)
     peer_settings(common)  # Fail before the password prompt if no tracker is configured.
     password = new_password(password_stdin, "TRIMARAN_PASSWORD", "Password: ")
     with CommandClient(common) as client:
@@ -67,7 +67,7 @@ def login(
 
         trimaran login ana
     """
-    out, report = Output.of(common), None
+    out, report = Output.from_options(common), None
     if not common.tracker_urls:
         raise usage_error(
             "No tracker is known.", f"A new device logs in with a device invite. {DEVICE_INVITE_HINT}"
@@ -95,7 +95,7 @@ def logout(*, common: CommonOptions = DEFAULTS) -> None:
         trimaran logout
     """
     with CommandClient(common) as client:
-        Output.of(common).result(client.account.logout(), "Logged out.")
+        Output.from_options(common).result(client.account.logout(), "Logged out.")
 
 
 def passwd(
@@ -113,7 +113,7 @@ def passwd(
 
         trimaran passwd
     """
-    out = Output.of(common)
+    out = Output.from_options(common)
     # `dry_run` finds the access keys that the change revokes. `revoking_keys` asks for confirmation before
     # the block if devices use them, and lists them after it.
     with (

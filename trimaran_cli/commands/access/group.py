@@ -40,7 +40,7 @@ def create(group: GroupName, /, *, common: CommonOptions = DEFAULTS) -> None:
         trimaran group create crew
     """
     with CommandClient(common) as client:
-        Output.of(common).result(
+        Output.from_options(common).result(
             client.groups.create(group), f"Created the group {group}. You are its owner."
         )
 
@@ -56,7 +56,7 @@ def list_groups(
         trimaran group list
         trimaran group list --as-operator
     """
-    out = Output.of(common)
+    out = Output.from_options(common)
 
     def show(groups: list[Group]) -> None:
         out.result_table(
@@ -95,7 +95,7 @@ def join(group: GroupName, /, *, common: CommonOptions = DEFAULTS) -> None:
         trimaran group join crew
     """
     with CommandClient(common) as client:
-        Output.of(common).result(
+        Output.from_options(common).result(
             client.groups.join(group), f"You asked to join {group}. An admin must accept the request."
         )
 
@@ -111,7 +111,7 @@ def leave(group: GroupName, /, *, yes: Yes = False, common: CommonOptions = DEFA
 
         trimaran group leave crew
     """
-    out = Output.of(common)
+    out = Output.from_options(common)
     question = f"You will need an admin's approval to rejoin, and an empty group is deleted. Leave {group}?"
     with CommandClient(common) as client:
         impact = dry_run(out, lambda: client.groups.impact(group, "leave"), yes=yes)
@@ -130,7 +130,7 @@ def delete(group: GroupName, /, *, yes: Yes = False, common: CommonOptions = DEF
 
         trimaran group delete crew
     """
-    out = Output.of(common)
+    out = Output.from_options(common)
     question = f"Delete the group {group} and its file list for all members?"
     with CommandClient(common) as client:
         impact = dry_run(out, lambda: client.groups.impact(group, "delete"), yes=yes)
@@ -158,7 +158,7 @@ def log(group: GroupName, /, *, common: CommonOptions = DEFAULTS) -> None:
         )
         for entry in entries
     ]
-    Output.of(common).result_table(
+    Output.from_options(common).result_table(
         entries, ("REVISION", "TIME", "BY", "ACTION", "DETAILS"), rows, empty="The log is empty."
     )
 
@@ -201,4 +201,4 @@ def config(
             )
         settings = {key: settings[key]}
     rows = [(name, str(current).lower()) for name, current in settings.items()]
-    Output.of(common).result_table(settings, ("SETTING", "VALUE"), rows, empty="")
+    Output.from_options(common).result_table(settings, ("SETTING", "VALUE"), rows, empty="")

@@ -24,7 +24,7 @@ from cyclopts import App, Parameter
 from trimaran.errors import usage_error
 from trimaran.formatting import format_count, format_time
 from trimaran.hints import command_line
-from trimaran.home import other_homes
+from trimaran.home import nested_homes
 from trimaran.reports import Invite
 from trimaran.values import parse_time
 from trimaran_cli.client import CommandClient
@@ -132,7 +132,7 @@ def list_invites(
         trimaran invite list --tracker
     """
     operator_type = _operator_type(group, device, tracker, account)
-    show = partial(_print_invites, Output.of(common))
+    show = partial(_print_invites, Output.from_options(common))
     if operator_type:
         from trimaran_cli.commands.operating import invites  # noqa: PLC0415
 
@@ -176,7 +176,7 @@ def revoke(
 
     def show(count: int, revision: int | None) -> None:
         document = {"invites_revoked": count, "revision": revision}
-        Output.of(common).result(document, f"Revoked {format_count(count, 'invite')}.")
+        Output.from_options(common).result(document, f"Revoked {format_count(count, 'invite')}.")
 
     if operator_type:
         from trimaran_cli.commands.operating import invites  # noqa: PLC0415
@@ -190,7 +190,7 @@ def revoke(
 
 def _print_invite(common: CommonOptions, invite: Invite) -> None:
     """Print only the invite on stdout, so that it can be redirected to a file. The instructions go to stderr."""
-    out = Output.of(common)
+    out = Output.from_options(common)
     out.result(invite, str(invite.link))
     if not out.json:
         times = "once" if invite.uses == 1 else f"{invite.uses} times"
@@ -204,7 +204,7 @@ def _print_invite(common: CommonOptions, invite: Invite) -> None:
     if invite.warning:
         out.note(invite.warning)
     if invite.type == "device":
-        for home in other_homes(common.home_folder):
+        for home in nested_homes(common.home_folder):
             command = command_line("invite create", device=True, home=home)
             out.note(f"Your account in another cluster needs its own invite: {command}")
     if invite.group and sys.stdout.isatty() and not (out.quiet or out.json):

@@ -50,7 +50,7 @@ def create(
 
         trimaran key create crew --name ci --expires 90d
     """
-    out = Output.of(common)
+    out = Output.from_options(common)
     seconds = None if expires is None else parse_time(expires, "--expires")
     with CommandClient(common) as client:
         created = client.keys.create(group, name, write=write, valid_seconds=seconds)
@@ -79,7 +79,7 @@ def list_keys(group: GroupName, /, *, common: CommonOptions = DEFAULTS) -> None:
     """
     with CommandClient(common) as client:
         keys = client.keys.list(group)
-    Output.of(common).result_table(
+    Output.from_options(common).result_table(
         keys,
         ("NAME", "ACCESS", "CREATED BY", "CREATED", "EXPIRES", "ONLINE", "LAST HOUR"),
         [
@@ -114,7 +114,7 @@ def revoke(group: GroupName, name: KeyName, /, *, yes: Yes = False, common: Comm
 
         trimaran key revoke crew ci
     """
-    out = Output.of(common)
+    out = Output.from_options(common)
     with CommandClient(common) as client:
         # The list of keys stands in for a dry run, so that an outage cannot skip the confirmation.
         impact = dry_run(out, lambda: Impact(keys=client.keys.list(group)), yes=yes)

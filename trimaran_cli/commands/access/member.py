@@ -54,7 +54,7 @@ def list_members(group: GroupName, /, *, common: CommonOptions = DEFAULTS) -> No
     for device in listed.banned:
         reporters = f", reported by {', '.join(device.reporters)}" if device.reporters else ""
         rows.append((device.user, "-", "-", f"banned device {device.peer_id}{reporters}"))
-    Output.of(common).result_table(
+    Output.from_options(common).result_table(
         listed,
         ("USER", "ROLE", "SINCE", "STATE"),
         rows,
@@ -80,7 +80,7 @@ def accept(
     """
 
     def accept_user(client: Client, user: str) -> None:
-        Output.of(common).result(
+        Output.from_options(common).result(
             client.members.accept(group, user, role), f"{user} is now a {role} of {group}."
         )
 
@@ -109,11 +109,11 @@ def remove(
         trimaran member remove crew ben
         trimaran member remove crew --pending
     """
-    out = Output.of(common)
+    out = Output.from_options(common)
 
     def remove_user(client: Client, user: str) -> None:
         # "kick" is the dry run's name for removing a member.
-        impact = dry_run(out, lambda: client.groups.impact(group, "kick", user), yes=yes)
+        impact = dry_run(out, lambda: client.groups.impact(group, "remove-member", user), yes=yes)
         with revoking_keys(
             out, impact.keys, yes=yes, question=f"Remove {user}?" if impact.last_copies else ""
         ):
@@ -156,7 +156,7 @@ def unban(group: GroupName, /, *users: UserNames, common: CommonOptions = DEFAUL
     """
 
     def unban_user(client: Client, user: str) -> None:
-        Output.of(common).result(client.members.unban(group, user), f"Unbanned {user} in {group}.")
+        Output.from_options(common).result(client.members.unban(group, user), f"Unbanned {user} in {group}.")
 
     return _for_each_user(common, users, unban_user)
 
@@ -188,7 +188,7 @@ def set_role(
         trimaran member role crew ben admin
         trimaran member role crew cho owner --as-operator
     """
-    out = Output.of(common)
+    out = Output.from_options(common)
     message = f"{user} now has the role {role} in {group}."
 
     async def appoint_owner() -> None:
@@ -210,8 +210,8 @@ def set_role(
             impact = dry_run(out, lambda: client.groups.impact(group, role, user), yes=yes)
         with revoking_keys(out, impact.keys, yes=yes):
             out.result(client.members.role(group, user, role), message)
-    if impact.links:  # The number of group invites that the demotion revokes.
-        out.note(f"Revoked {format_count(impact.links, 'invite')} to {group}.")
+    if impact.invites:  # The number of group invites that the demotion revokes.
+        out.note(f"Revoked {format_count(impact.invites, 'invite')} to {group}.")
     return None
 
 
@@ -229,6 +229,6 @@ def _for_each_user(
             except (ConflictError, DeniedError, NotFoundError) as error:
                 if len(users) == 1:
                     raise
-                Output.of(common).error(error)
+                Output.from_options(common).error(error)
                 exit_code = exit_code or error.exit_code
     return exit_code

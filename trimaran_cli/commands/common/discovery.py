@@ -35,7 +35,7 @@ class DiscoveryOptions:
     ] = ""
 
     @property
-    def places(self) -> Discovery:
+    def to_discovery(self) -> Discovery:
         """The options as the library's `Discovery`."""
         return Discovery(
             lan=self.lan, dht=self.dht, dht_nodes=[node for node in self.dht_nodes.split(",") if node]

@@ -20,11 +20,11 @@ def confirm(question: str, *, yes: bool) -> None:
 
     There is no prompt with `--yes`, or if stdin is not a terminal.
     """
-    if not yes and sys.stdin.isatty() and not agrees(question):
+    if not yes and sys.stdin.isatty() and not ask_yes_no(question):
         raise UsageError("Nothing was done.", code="declined")
 
 
-def agrees(question: str) -> bool:
+def ask_yes_no(question: str) -> bool:
     """Prompt for yes or no. The default is no."""
     return ask_text(f"{printable(question)} [y/N] ").lower() in ("y", "yes")
 
@@ -48,7 +48,7 @@ def ask_text(prompt: str) -> str:
     return line.strip()
 
 
-def with_name(name: str | None, call: Callable[[str | None], R]) -> R:
+def prompt_for_name_if_needed(name: str | None, call: Callable[[str | None], R]) -> R:
     """Run a call that may create an account, and prompt for a user name if it is missing or taken.
 
     `call` first gets `name`, which is None if the user gave none. It raises the code `name-needed` if it must

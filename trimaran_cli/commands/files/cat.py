@@ -25,7 +25,7 @@ from trimaran.errors import Exit, TrimaranError, usage_error
 from trimaran.formatting import format_size
 from trimaran.hints import command_line
 from trimaran.reports import Discovery, Entry, Progress, State
-from trimaran.values import Source, source_of
+from trimaran.values import Source, classify_source
 from trimaran_cli.client import CommandClient
 from trimaran_cli.commands.common.discovery import NO_DISCOVERY_OPTIONS, DiscoveryOptions
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
@@ -68,14 +68,14 @@ def cat(
     with CommandClient(common) as client:
         # In a pipeline, a progress bar would interfere with programs such as `less` that write to the terminal.
         is_to_file = stat.S_ISREG(os.fstat(sys.stdout.fileno()).st_mode)
-        write_to_stdout(client, shared, discovery.places, has_bar=is_to_file and not common.quiet)
+        write_to_stdout(client, shared, discovery.to_discovery, has_bar=is_to_file and not common.quiet)
 
 
 def write_to_stdout(
     client: CommandClient, shared: Sequence[str], discovery: Discovery, *, has_bar: bool
 ) -> None:
     """Stream shares or send links to stdout in order. A closed pipe counts as success."""
-    sources = [source_of(name) for name in shared]
+    sources = [classify_source(name) for name in shared]
     if Source.TORRENT in sources:
         raise usage_error(
             "A torrent cannot be written to stdout.", f"Download it: {command_line('get', 'TORRENT')}"

@@ -22,7 +22,7 @@ from trimaran.errors import Exit, TrimaranError, usage_error
 from trimaran.formatting import format_count, format_duration, format_names, format_rate, format_size
 from trimaran.hints import command_line
 from trimaran.reports import Discovery, DownloadOptions, DownloadResult
-from trimaran.values import Source, parse_path_in_group, parse_rate, pattern_of, source_of
+from trimaran.values import Source, classify_source, exact_pattern, parse_path_in_group, parse_rate
 from trimaran_cli.client import CommandClient
 from trimaran_cli.commands.common.arguments import DownloadLimit, LocalPath, check_name
 from trimaran_cli.commands.common.discovery import NO_DISCOVERY_OPTIONS, DiscoveryOptions
@@ -96,8 +96,8 @@ def get(
         trimaran get crew/dataset@3 --include 'train/*.parquet' --output data
         trimaran get crew/dataset --replace
     """
-    out, rate = Output.of(common), parse_rate(limit_download or "0")
-    source, *others = {source_of(name) for name in shared}
+    out, rate = Output.from_options(common), parse_rate(limit_download or "0")
+    source, *others = {classify_source(name) for name in shared}
     if len(shared) > 1 and (others or source is not Source.IN_GROUP):
         raise usage_error("A link cannot be combined with other downloads.", "Run one command for each link.")
     if group and (source is not Source.TORRENT or output == STDOUT):
@@ -115,7 +115,7 @@ def get(
             }
             if option := next(filter(unsupported.get, unsupported), None):
                 raise usage_error(f"{option} cannot be used with `-o -`.", "Remove it.")
-            write_to_stdout(client, shared, discovery.places, has_bar=not out.quiet)
+            write_to_stdout(client, shared, discovery.to_discovery, has_bar=not out.quiet)
             return Exit.DONE
         if source is Source.SEND_LINK:
             choices = DownloadOptions(
@@ -125,7 +125,7 @@ def get(
                 down_bytes_per_second=rate,
                 umask=own_umask(),
             )
-            _receive(client, shared[0], output, choices, discovery.places, out, seed=seed)
+            _receive(client, shared[0], output, choices, discovery.to_discovery, out, seed=seed)
             return Exit.DONE
         if source is Source.TORRENT:
             unsupported = {
@@ -167,7 +167,7 @@ def _selected(shared: Sequence[str], include: tuple[str, ...]) -> dict[str, tupl
     whole = set()
     for argument in shared:
         group, name, path = parse_path_in_group(argument)
-        patterns = (pattern_of(path),) if path else include
+        patterns = (exact_pattern(path),) if path else include
         key = f"{group}/{name}"
         if not patterns:
             whole.add(key)

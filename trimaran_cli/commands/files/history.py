@@ -61,7 +61,7 @@ def log(shared: SharedName, /, *, common: CommonOptions = DEFAULTS) -> None:
         for version in versions
     ]
     columns = ("VERSION", "SHARED BY", "WHEN", "SIZE", "AVAILABLE", "COPIES", "MESSAGE")
-    Output.of(common).result_table(versions, columns, rows, empty=f"{shared} has no versions.")
+    Output.from_options(common).result_table(versions, columns, rows, empty=f"{shared} has no versions.")
 
 
 def diff(
@@ -92,7 +92,7 @@ def diff(
         )
         for change in found
     ]
-    Output.of(common).result_table(
+    Output.from_options(common).result_table(
         found, ("CHANGE", "PATH", "SIZE"), rows, empty="Both have the same content."
     )
 
@@ -122,7 +122,7 @@ def mv(
     """
     with CommandClient(common) as client:
         file = client.mv(shared, new_name)
-    out, renamed = Output.of(common), f"{file.group}/{file.name}"
+    out, renamed = Output.from_options(common), f"{file.group}/{file.name}"
     lines = [f"Renamed {shared} to {renamed}."]
     if file.renumbered:
         changes = format_names([f"{old} is now {new}" for old, new in reversed(file.renumbered)])
@@ -167,7 +167,7 @@ def rm(
         raise usage_error(
             "--purge is for a whole share. A withdrawn version is always erased from the replicas."
         )
-    out = Output.of(common)
+    out = Output.from_options(common)
     if not purge:
         confirm(f"Only an admin can restore it. Delete {shared} from the group, for all members?", yes=yes)
         with CommandClient(common) as client:
@@ -226,7 +226,7 @@ def restore(
         trimaran restore crew/campaign@12/brief.odt
         trimaran restore crew/dataset
     """
-    out = Output.of(common)
+    out = Output.from_options(common)
     with CommandClient(common) as client:
         share = client.restore(shared, previous=previous, message=message, file_id=file_id, orphaned=orphaned)
     out.result(share, f"Restored {shared} as version {share.version}.")

@@ -52,7 +52,7 @@ def create(
         trimaran link create crew/trailer.mp4 --expires 12h
         trimaran link create crew/dataset --torrent dataset.torrent
     """
-    out = Output.of(common)
+    out = Output.from_options(common)
     with CommandClient(common) as client:
         with ProgressDisplay(out) as display:
             link = client.links.create(
@@ -92,7 +92,7 @@ def list_links(*, common: CommonOptions = DEFAULTS) -> int:
 
         trimaran link list
     """
-    out = Output.of(common)
+    out = Output.from_options(common)
 
     def show(found: list[PublicLinkInfo]) -> None:
         rows = [
@@ -131,4 +131,4 @@ def revoke(
     """
     with CommandClient(common) as client:
         revoked = client.links.revoke(link)
-    Output.of(common).result(revoked, f"Revoked the link to {revoked.group}/{revoked.name}.")
+    Output.from_options(common).result(revoked, f"Revoked the link to {revoked.group}/{revoked.name}.")

@@ -66,7 +66,7 @@ def ls(
         raise usage_error(
             "--deleted needs a group.", f"For example: {command_line('ls', 'GROUP', deleted=True)}"
         )
-    out = Output.of(common)
+    out = Output.from_options(common)
     with CommandClient(common) as client:
         path = path or client.only_group()
         if peers:

@@ -25,7 +25,7 @@ from trimaran.values import parse_size, split_version
 from trimaran_cli.client import CommandClient, show_each_cluster
 from trimaran_cli.commands.common.arguments import GroupName, Yes, check_name, check_not_empty
 from trimaran_cli.commands.common.impact import dry_run
-from trimaran_cli.commands.common.prompts import agrees, confirm
+from trimaran_cli.commands.common.prompts import ask_yes_no, confirm
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.output import Output
 
@@ -66,10 +66,10 @@ def add(
         trimaran replica add crew /mnt/backup/crew --quota 500G
     """
     quota_bytes = parse_size(quota) if quota else None
-    out = Output.of(common)
+    out = Output.from_options(common)
     with CommandClient(common) as client:
         report = client.replicas.add(group, folder or None, quota_bytes=quota_bytes, tracker=tracker)
-        awaits_operator = tracker and not has_tracker(client.home_of(group))
+        awaits_operator = tracker and not has_tracker(client.home_for_group(group))
     out.result(report, lambda: _print_local(out, [report]))
     if awaits_operator:
         out.note(
@@ -98,7 +98,7 @@ def remove(
         trimaran replica remove crew
         trimaran replica remove crew ben/nas
     """
-    out, name = Output.of(common), device or "this device"
+    out, name = Output.from_options(common), device or "this device"
     with CommandClient(common) as client:
         impact = dry_run(out, lambda: client.groups.impact(group, "remove-replica", device or ""), yes=True)
         if impact.last_copies:
@@ -124,7 +124,7 @@ def list_replicas(
         trimaran replica list crew
         trimaran replica list
     """
-    out = Output.of(common)
+    out = Output.from_options(common)
     if group is None:
         return show_each_cluster(
             common, out, lambda client: client.replicas.local(), lambda reports: _print_local(out, reports)
@@ -172,7 +172,7 @@ def approve(
     with CommandClient(common) as client:
         done = client.replicas.approve(group, device, tracker=tracker)
     also = " It now gets the CA key, and starts a tracker." if tracker else ""
-    Output.of(common).result(done, f"Approved the replica of {group} on {device}.{also}")
+    Output.from_options(common).result(done, f"Approved the replica of {group} on {device}.{also}")
 
 
 @app.command
@@ -200,7 +200,7 @@ def export(
         trimaran replica export /mnt/backup/crew
         trimaran replica export /mnt/backup/crew model@3 -o model
     """
-    out = Output.of(common)
+    out = Output.from_options(common)
     with CommandClient(common) as client:
         if name is not None:
             output = output or split_version(name)[0]
@@ -296,8 +296,8 @@ def offer_replica(client: CommandClient, out: Output, report: JoinResult) -> Non
             f"When you are in a group, this device can store a replica: {command_line('replica add', 'GROUP')}"
         )
     for group in [name for name in groups if name not in excluded][:SHOWN_MAX]:
-        may_ask = sys.stdin.isatty() and not report.home and has_tracker(client.home_of(group))
-        if may_ask and agrees(f"Also store a replica of {group} on this device, for redundancy?"):
+        may_ask = sys.stdin.isatty() and not report.home and has_tracker(client.home_for_group(group))
+        if may_ask and ask_yes_no(f"Also store a replica of {group} on this device, for redundancy?"):
             _print_local(out, [client.replicas.add(group)])
         else:
             command = command_line("replica add", group, home=report.home)

@@ -56,17 +56,17 @@ def rollout(
     """
     if timeout and not wait:
         raise usage_error("--timeout requires --wait.", "Add: --wait")
-    out = Output.of(common)
+    out = Output.from_options(common)
     last_line, last_printed_at = "", -NOTE_SECONDS_MIN
 
     def note(report: Rollout) -> None:
         nonlocal last_line, last_printed_at
         if (
-            report.sentence != last_line
+            report.summary != last_line
             and time.monotonic() - last_printed_at >= NOTE_SECONDS_MIN
             and not out.json
         ):
-            last_line, last_printed_at = report.sentence, time.monotonic()
+            last_line, last_printed_at = report.summary, time.monotonic()
             out.note(last_line)
 
     timeout_seconds = parse_time(timeout, "--timeout") if timeout else None
@@ -78,11 +78,11 @@ def rollout(
 
 
 def _print_report(out: Output, report: Rollout) -> None:
-    out.lines(report.sentence)
+    out.lines(report.summary)
     shown = report.followers[:SHOWN_MAX]
     for device in shown:
         since = f" since {format_time(device.offline_since)}" if device.offline_since else ""
-        out.lines(f"  {device.label}: {device.words}{since}")
+        out.lines(f"  {device.label}: {device.description}{since}")
     total = report.done + report.fetching + report.failed + report.off + report.unwanted
     more = total - len(shown)
     if more:

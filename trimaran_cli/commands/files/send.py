@@ -90,7 +90,7 @@ def send(
 
         trimaran send holiday.mkv --expires 1d
     """
-    out, reports = Output.of(common), []
+    out, reports = Output.from_options(common), []
     valid_seconds = parse_time(valid, "--expires") if valid else None
     for host_port in address:
         parse_host_port(host_port, "--address")
@@ -125,7 +125,7 @@ def send(
                 addresses=address,
                 map_port=map_port,
                 up_bytes_per_second=parse_rate(limit_upload or "0"),
-                discovery=discovery.places,
+                discovery=discovery.to_discovery,
                 on_ready=on_ready,
                 on_progress=display.update,
                 on_note=on_note,

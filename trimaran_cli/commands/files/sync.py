@@ -134,7 +134,7 @@ def add(
         trimaran sync add crew ~/Crew --mode receive-only --exclude '*.iso'
         trimaran sync add prod /srv/models --mode mirror --exec /usr/local/bin/reload
     """
-    out = Output.of(common)
+    out = Output.from_options(common)
     max_size_bytes, quota_bytes = parse_size(max_size or "0"), parse_size(quota or "0")
     busy_timeout_seconds = parse_time(busy_timeout, "--busy-timeout")
     may_publish = mode in _PUBLISHING_MODES or (mode is None and not command)
@@ -213,7 +213,7 @@ def remove(shared: Synced, /, *, common: CommonOptions = DEFAULTS) -> None:
     """
     with CommandClient(common) as client:
         client.sync.remove(shared)
-    Output.of(common).result({"removed": shared}, f"Stopped syncing {shared}. The files stay.")
+    Output.from_options(common).result({"removed": shared}, f"Stopped syncing {shared}. The files stay.")
 
 
 @app.command
@@ -238,7 +238,7 @@ def editors(
     """
     with CommandClient(common) as client:
         file = client.sync.editors(shared, who)
-    out = Output.of(common)
+    out = Output.from_options(common)
     editors = "all members who may write" if file.editors == "all" else f"its owner, {file.owner}"
     out.result(file, lambda: out.lines(f"Editors of {file.group}/{file.name}: {editors}."))
 
@@ -251,7 +251,7 @@ def list_folders(*, common: CommonOptions = DEFAULTS) -> int:
 
         trimaran sync list
     """
-    out = Output.of(common)
+    out = Output.from_options(common)
     return show_each_cluster(
         common, out, lambda client: client.sync.list(), lambda reports: _print_folders(out, reports)
     )

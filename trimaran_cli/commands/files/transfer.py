@@ -51,7 +51,7 @@ def list_transfers(
 
         trimaran transfer list --watch
     """
-    out = Output.of(common)
+    out = Output.from_options(common)
     if not watch:
         return show_each_cluster(
             common, out, lambda client: client.transfers.list(), lambda rows: print_rows(out, rows)
@@ -78,7 +78,7 @@ def pause(shared: SharedName, /, *, common: CommonOptions = DEFAULTS) -> None:
         trimaran transfer pause crew/dataset
     """
     with CommandClient(common) as client:
-        Output.of(common).result(client.transfers.pause(shared), f"{shared} is paused.")
+        Output.from_options(common).result(client.transfers.pause(shared), f"{shared} is paused.")
 
 
 @app.command
@@ -90,7 +90,7 @@ def resume(shared: SharedName, /, *, common: CommonOptions = DEFAULTS) -> None:
         trimaran transfer resume crew/dataset
     """
     with CommandClient(common) as client:
-        Output.of(common).result(client.transfers.resume(shared), f"{shared} is resumed.")
+        Output.from_options(common).result(client.transfers.resume(shared), f"{shared} is resumed.")
 
 
 @app.command
@@ -104,7 +104,7 @@ def cancel(shared: SharedName, /, *, yes: Yes = False, common: CommonOptions = D
     parse_shared_name(shared)  # Reject an invalid name before prompting.
     confirm(f"Cancel {shared}, and delete its partial data?", yes=yes)
     with CommandClient(common) as client:
-        Output.of(common).result(client.transfers.cancel(shared), f"{shared} is cancelled.")
+        Output.from_options(common).result(client.transfers.cancel(shared), f"{shared} is cancelled.")
 
 
 def verify(shared: SharedName, /, *, common: CommonOptions = DEFAULTS) -> None:
@@ -118,7 +118,7 @@ def verify(shared: SharedName, /, *, common: CommonOptions = DEFAULTS) -> None:
     """
     with CommandClient(common) as client:
         row = client.verify(shared)
-    Output.of(common).result(
+    Output.from_options(common).result(
         row, f"{shared}: {format_size(row.done_bytes)} of {format_size(row.size_bytes)} verified"
     )
 

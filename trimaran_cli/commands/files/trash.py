@@ -50,7 +50,7 @@ def list_trash(below: Below = None, /, *, common: CommonOptions = DEFAULTS) -> N
         )
         for item in listed
     ]
-    out = Output.of(common)
+    out = Output.from_options(common)
     out.result_table(
         listed, ("ID", "WHEN", "WHY", "VERSION", "SIZE", "PATH"), rows, empty="The trash is empty."
     )
@@ -81,7 +81,7 @@ def restore(
     """
     with CommandClient(common) as client:
         found = client.trash.restore(what, output)
-    out, restored = Output.of(common), [item for item in found if not item.stays]
+    out, restored = Output.from_options(common), [item for item in found if not item.stays]
     where = restored[0].stored_at if len(restored) == 1 else format_count(len(restored), "file")
     out.result(found, f"Restored {where}.")
     if staying := [item.path for item in found if item.stays]:
@@ -107,4 +107,4 @@ def empty(below: Below = None, /, *, yes: Yes = False, common: CommonOptions = D
             confirm(f"Delete {format_count(len(listed), 'file')} permanently{yours}?", yes=yes)
         deleted = client.trash.empty(below)
     size = format_size(sum(item.size_bytes for item in deleted))
-    Output.of(common).result(deleted, f"Deleted {format_count(len(deleted), 'file')}, {size}.")
+    Output.from_options(common).result(deleted, f"Deleted {format_count(len(deleted), 'file')}, {size}.")

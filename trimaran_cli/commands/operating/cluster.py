@@ -72,7 +72,7 @@ async def status(
         trimaran cluster status
         trimaran cluster status --watch
     """
-    out = Output.of(common)
+    out = Output.from_options(common)
     # What the previous poll saw: a summary of the status, or the code of its error. Only changes are printed.
     last_seen: object = None
     printed = 0
@@ -148,7 +148,7 @@ async def config(
     settings = {"registration": shown.registration, **shown.quotas}
     if key is not None:
         settings = {key: settings[key]}
-    Output.of(common).result_table(settings, ("SETTING", "VALUE"), settings.items(), empty="")
+    Output.from_options(common).result_table(settings, ("SETTING", "VALUE"), settings.items(), empty="")
 
 
 async def _change_setting(client: TrackerClient, key: Literal["registration", Quota], value: str) -> None:
@@ -180,9 +180,9 @@ async def log(
         trimaran cluster log --limit 20
     """
     async with operator_client(common, operator) as client:
-        entries = (await client.operators_log(limit=max(1, limit))).acts
-    Output.of(common).result_table(
-        {"acts": entries},
+        entries = (await client.operators_log(limit=max(1, limit))).entries
+    Output.from_options(common).result_table(
+        {"entries": entries},
         ("TIME", "OPERATOR", "ADDRESS", "ACTION", "DETAILS", "OUTCOME"),
         [
             (
@@ -219,7 +219,7 @@ async def remove(
     confirm(f"Permanently remove the node {node_id}?", yes=yes)
     async with operator_client(common, operator) as client:
         done = await client.remove_node(node_id)
-    out = Output.of(common)
+    out = Output.from_options(common)
     out.result(
         {"revision": done.revision, "revoked_operators": done.revoked_operators},
         f"Removed {node_id} from the cluster.",
@@ -250,7 +250,9 @@ async def move_leader(
     """
     async with operator_client(common, operator) as client:
         done = await client.transfer_leadership(node_id or None)
-    Output.of(common).result({"revision": done.revision}, f"The leader is {done.leader or node_id}.")
+    Output.from_options(common).result(
+        {"revision": done.revision}, f"The leader is {done.leader or node_id}."
+    )
 
 
 @app.command
@@ -279,7 +281,7 @@ async def snapshot(
 
         trimaran cluster snapshot backups/ --with-keys --keep 30
     """
-    out = Output.of(common)
+    out = Output.from_options(common)
     folder = operator_folder(common, operator)
     ca_key = DataFolder(folder).ca_key if with_keys else None
     passphrase = os.environ.get(PASSPHRASE_VARIABLE, "")
@@ -330,7 +332,7 @@ async def rotate_ca(
         trimaran cluster rotate-ca
     """
     confirm("Replace the cluster's CA, and revoke all unused invites and all access keys?", yes=yes)
-    out = Output.of(common)
+    out = Output.from_options(common)
     async with operator_client(common, operator) as client:
         pin, node_ids = await ca_rotation.rotate_ca(client, out.note)
     out.result(

@@ -67,7 +67,7 @@ async def add(
         # Later operator commands then find the certificate without `--operator`.
         record_data_folder(common.home_folder, node_folder)
     folder = output_folder or node_folder
-    Output.of(common).result(
+    Output.from_options(common).result(
         {"name": name, "key": issued.key, "folder": str(folder), "expires_at_ms": issued.expires_at_ms},
         f"{name} is an operator until {format_time(rfc3339(issued.expires_at_ms))}. The certificate is in {folder}.",
     )
@@ -83,7 +83,7 @@ async def list_operators(*, operator: OperatorFolder = "", common: CommonOptions
     """
     async with operator_client(common, operator) as client:
         operators = (await client.list_operators()).operators
-    Output.of(common).result_table(
+    Output.from_options(common).result_table(
         {"operators": operators},
         ("OPERATOR", "KEY", "STATE", "EXPIRES", "STORED ON"),
         [
@@ -132,6 +132,6 @@ async def revoke(
                 f"To list the keys: {command_line('cluster operator list')}",
             )
         done = await client.revoke_operator(found[0].key)
-    Output.of(common).result(
+    Output.from_options(common).result(
         {"revision": done.revision, "key": found[0].key}, f"{found[0].name} is no longer an operator."
     )

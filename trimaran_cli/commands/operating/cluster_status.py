@@ -82,14 +82,14 @@ async def fetch_status(client: TrackerClient, *, node_seconds_max: float) -> Clu
 
     A node that does not respond within `node_seconds_max` counts as unreachable.
     """
-    latest = await client.within(max(node_seconds_max, FIRST_RESPONSE_SECONDS_MIN)).status()
+    latest = await client.with_timeout(max(node_seconds_max, FIRST_RESPONSE_SECONDS_MIN)).status()
     cluster_id = latest.cluster_id
     responses: dict[str, StatusResponse] = {latest.node: latest}
     failures: dict[str, str] = {}
 
     async def query(node: NodeView) -> None:
         try:
-            response = await client.within(node_seconds_max).status(at=node.address)
+            response = await client.with_timeout(node_seconds_max).status(at=node.address)
         except TrackerError as error:
             failures[node.id] = error.message.removeprefix(f"{node.address}: ")
             return

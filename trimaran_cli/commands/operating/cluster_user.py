@@ -14,8 +14,8 @@ from typing import Annotated
 
 from cyclopts import App, Parameter
 
-from cluster.api.invite_links import hash_of
-from cluster.client.link_addresses import new_link
+from cluster.api.invite_links import hash_secret
+from cluster.client.link_addresses import new_invite_link
 from trimaran.formatting import format_names, format_time
 from trimaran.hints import command_line
 from trimaran.values import parse_time
@@ -58,7 +58,9 @@ async def list_users(
         for user in users
     ]
     heads = ("USER", "REGISTERED", "STATE", "DEVICES ONLINE", "GROUPS")
-    Output.of(common).result_table(exported or users, heads, rows, empty="The cluster has no users.")
+    Output.from_options(common).result_table(
+        exported or users, heads, rows, empty="The cluster has no users."
+    )
 
 
 @app.command
@@ -73,7 +75,7 @@ async def disable(
     """
     async with operator_client(common, operator) as client:
         done = await client.disable_user(user)
-    Output.of(common).result(
+    Output.from_options(common).result(
         {"revision": done.revision}, f"Disabled {user}, and stopped all sessions and transfers."
     )
 
@@ -90,7 +92,7 @@ async def enable(
     """
     async with operator_client(common, operator) as client:
         done = await client.enable_user(user)
-    Output.of(common).result({"revision": done.revision}, f"{user} can log in again.")
+    Output.from_options(common).result({"revision": done.revision}, f"{user} can log in again.")
 
 
 @app.command
@@ -109,7 +111,7 @@ async def delete(
     confirm(f"Permanently delete the user {user}?", yes=yes)
     async with operator_client(common, operator) as client:
         done = await client.delete_user(user)
-    Output.of(common).result(
+    Output.from_options(common).result(
         {"revision": done.revision},
         f"{user} is deleted. The name stays reserved, and still appears on shared files, in audit logs and in snapshots.",
     )
@@ -142,7 +144,7 @@ async def reset(
         trimaran cluster user reset ben
         trimaran cluster user reset ben --set-password
     """
-    out = Output.of(common)
+    out = Output.from_options(common)
     seconds = parse_time(expires, "--expires")
     confirm(f"Revoke the password of {user}, and lock out all of their devices?", yes=yes)
     password = new_password(password_stdin) if set_password or password_stdin else None
@@ -151,8 +153,8 @@ async def reset(
             done = await client.reset_password(user, password)
             out.result({"revision": done.revision}, f"{user} must log in again with the new password.")
             return
-        link = await new_link(client, "device", user)
-        expires_at = (await client.recover_user(user, hash_of(link.secret), seconds)).invite.expires_at
+        link = await new_invite_link(client, "device", user)
+        expires_at = (await client.recover_user(user, hash_secret(link.secret), seconds)).invite.expires_at
     assert expires_at is not None, "a device invite always expires"
     out.result(
         {"link": str(link), "user": user, "expires_at": expires_at},

@@ -17,14 +17,14 @@ from contextlib import AbstractAsyncContextManager
 import msgspec
 from msgspec.structs import asdict
 
-from cluster.api.invite_links import hash_of
+from cluster.api.invite_links import hash_secret
 from cluster.api.types import ClusterInviteType, TrackerGrantBody
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
-from cluster.client.link_addresses import new_link, reach_warning
+from cluster.client.link_addresses import new_invite_link, reachability_warning
 from cluster.node.config import host_port
 from cluster.node.data_folder import DataFolder
-from peer.errors import sentence
+from peer.errors import as_sentence
 from peer.home.account import tracker_client
 from peer.rpc.admin.accounts import add_device_grant
 from state_machine.schema.invites import ALL, AccountGrant
@@ -68,15 +68,15 @@ async def create(
     if invite_type == "account":
         secret = secrets.token_hex(16)  # It never begins with a dash, so it can be the value of an option.
         async with _client(common, operator) as client:
-            response = await client.create_cluster_invite(AccountGrant(), hash_of(secret), valid_seconds)
+            response = await client.create_cluster_invite(AccountGrant(), hash_secret(secret), valid_seconds)
         show(msgspec.convert(asdict(response.invite) | {"link": secret}, Invite))
         return
-    out = Output.of(common)
+    out = Output.from_options(common)
     node = (node_id, str(host_port(raft, field="raft", source="--raft"))) if node_id else None
     async with _client(common, operator) as client:
-        link = (await new_link(client, "tracker"))._replace(node=node)
+        link = (await new_invite_link(client, "tracker"))._replace(node=node)
         grant = TrackerGrantBody(only_for=node)
-        response = await client.create_cluster_invite(grant, hash_of(link.secret), valid_seconds)
+        response = await client.create_cluster_invite(grant, hash_secret(link.secret), valid_seconds)
         invites_second_node = len((await client.status()).nodes) == 1
     # The invite is probably for another device of this user. The same secret therefore also becomes a device
     # invite, which logs that device in. `subject` is the user's name.
@@ -84,8 +84,8 @@ async def create(
         try:
             link = link._replace(subject=await add_device_grant(common, link.secret))
         except (TrackerError, TrimaranError) as error:
-            out.note(f"This invite cannot log in the other device as you. {sentence(error.message)}")
-    details = {"link": str(link), "user": link.subject, "warning": reach_warning(link)}
+            out.note(f"This invite cannot log in the other device as you. {as_sentence(error.message)}")
+    details = {"link": str(link), "user": link.subject, "warning": reachability_warning(link)}
     show(msgspec.convert(asdict(response.invite) | details, Invite))
     if invites_second_node:
         out.note(
@@ -117,7 +117,7 @@ async def revoke(
     show(done.invites_revoked, done.revision)
     for invite in invites:
         if invite.node and invite_id in (ALL, invite.id):
-            Output.of(common).note(
+            Output.from_options(common).note(
                 f"{invite.node} had used its invite, and has the CA's key. "
                 f"Replace that key: {command_line('cluster rotate-ca')}"
             )

@@ -73,7 +73,7 @@ async def local(
 
         trimaran tracker local --data-dir cluster
     """
-    out = Output.of(common)
+    out = Output.from_options(common)
     folder = Path(data_dir).expanduser().absolute()
 
     def report_death(node_id: str, exit_code: int) -> None:
@@ -153,7 +153,7 @@ async def init(
         record_data_folder(common.home_folder, folder)
     ca = None if config.insecure else str(config.folder.ca)
     cluster_id = ClusterIdentity.load(config.folder).cluster_id
-    out = Output.of(common)
+    out = Output.from_options(common)
     out.result(
         _node_document(config) | {"cluster_id": cluster_id, "ca": ca, "created": not exists},
         f"The node {config.node_id} {'exists' if exists else 'was created'} in {config.data_dir}.",
@@ -200,7 +200,7 @@ def run(
         log_level=log_level,
     )
     config = load_config(Path(data_dir) if data_dir else None, flags=flags, environment=os.environ)
-    out = Output.of(common)
+    out = Output.from_options(common)
 
     def report_ready(_node: RunningNode) -> None:
         out.result(

@@ -22,12 +22,12 @@ from cluster.client.errors import TrackerError
 from cluster.node.config import NodeConfig, host_port, load_config
 from cluster.node.data_folder import ClusterIdentity, DataFolder
 from cluster.node.errors import NodeConflictError, NodeError
-from cluster.node.folder_checks import OPERATOR_DAYS, Finding, State, certificate_finding, check_folder
+from cluster.node.folder_checks import OPERATOR_DAYS, Finding, Severity, certificate_finding, check_folder
 from cluster.node.recovery.saved_snapshots import find_snapshot
 from cluster.node.recovery.saved_state import SavedState, read_node, read_snapshot, snapshot_summary
 from peer.home.account import tracker_client
 from state_machine.cluster_version import CLUSTER_VERSION_MAX
-from state_machine.queries import counts
+from state_machine.queries import table_row_counts
 from state_machine.schema.timestamps import rfc3339
 from trimaran.formatting import format_count, format_time
 from trimaran.hints import command_line
@@ -75,21 +75,21 @@ async def doctor(
         findings, saved = _check_snapshot(find_snapshot(target))
     else:
         findings, saved = await _check_node(common, load_config(target, environment={}))
-    Output.of(common).result_table(
+    Output.from_options(common).result_table(
         {"checks": findings} | saved,
         ("CHECK", "STATE", "FOUND"),
         [
             (
                 finding.name,
-                finding.state if finding.state is State.OK else finding.state.upper(),
+                finding.state if finding.state is Severity.OK else finding.state.upper(),
                 f"{finding.detail.removesuffix('.')}. {finding.hint}" if finding.hint else finding.detail,
             )
             for finding in findings
         ],
         empty="",
     )
-    # `State` is declared in order of severity, so the position of the worst state is the exit code.
-    return max(list(State).index(finding.state) for finding in findings)
+    # `Severity` is declared in order of severity, so the position of the worst state is the exit code.
+    return max(list(Severity).index(finding.state) for finding in findings)
 
 
 def _check_snapshot(path: Path) -> tuple[list[Finding], dict[str, object]]:
@@ -97,8 +97,8 @@ def _check_snapshot(path: Path) -> tuple[list[Finding], dict[str, object]]:
     about, state = read_snapshot(path)
     saved = f"{path}, saved {format_time(rfc3339(about.created_at_ms))} by node {about.node}, version {about.version}"
     findings = [
-        Finding("snapshot", State.OK, saved),
-        Finding("CA key", State.OK, "included, encrypted" if about.sealed_ca_key else "not included"),
+        Finding("snapshot", Severity.OK, saved),
+        Finding("CA key", Severity.OK, "included, encrypted" if about.sealed_ca_key else "not included"),
         _check_state(state),
     ]
     return findings, snapshot_summary(path, about, state)
@@ -120,22 +120,22 @@ async def _check_node(common: CommonOptions, config: NodeConfig) -> tuple[list[F
     except NodeConflictError:  # The node is running, and verified its log when it started.
         return findings, {}
     except NodeError as error:
-        return [*findings, Finding("log", State.BROKEN, str(error), REPLACE)], {}
+        return [*findings, Finding("log", Severity.BROKEN, str(error), REPLACE)], {}
     log = f"up to entry {state.last_index} of term {state.last_term}"
     if state.changed_at_ms:
         log += f", last changed {format_time(rfc3339(state.changed_at_ms))}"
     if state.damage:
-        findings.append(Finding("log", State.BROKEN, f"{log}. {state.damage}", REPLACE))
+        findings.append(Finding("log", Severity.BROKEN, f"{log}. {state.damage}", REPLACE))
     else:
-        findings.append(Finding("log", State.OK, log))
+        findings.append(Finding("log", Severity.OK, log))
     return [*findings, _check_state(state)], state.summary()
 
 
 def _check_state(state: SavedState) -> Finding:
-    rows = counts(state.machine.state)
+    rows = table_row_counts(state.machine.state)
     content = ", ".join(format_count(rows[f"{noun}s"], noun) for noun in ("user", "group", "file"))
     cluster = f"cluster {state.cluster_id} at version {state.machine.cluster_version} (this build supports {CLUSTER_VERSION_MAX})"
-    return Finding("state", State.OK, f"revision {state.machine.revision} of {cluster}: {content}")
+    return Finding("state", Severity.OK, f"revision {state.machine.revision} of {cluster}: {content}")
 
 
 async def _check_cluster(common: CommonOptions, config: NodeConfig, now: datetime) -> AsyncIterator[Finding]:
@@ -147,7 +147,7 @@ async def _check_cluster(common: CommonOptions, config: NodeConfig, now: datetim
         except TrackerError as error:
             yield Finding(
                 "nodes",
-                State.BROKEN,
+                Severity.BROKEN,
                 error.message,
                 f"Start the nodes: {command_line('tracker run', data_dir='DIR')}",
             )
@@ -159,16 +159,16 @@ async def _check_cluster(common: CommonOptions, config: NodeConfig, now: datetim
             for finding in await _check_operators_and_snapshot(client, now):
                 yield finding
         except TrackerError as error:
-            yield Finding("last snapshot", State.WARNING, f"unknown: {error.message}", error.hint)
+            yield Finding("last snapshot", Severity.WARNING, f"unknown: {error.message}", error.hint)
 
 
 def _check_status(status: ClusterStatus) -> Iterator[Finding]:
     """Check the quorum, the clock skew and the consistency of the nodes' states."""
     unready = [f"{node.view.id}: {node.unready_reason}" for node in status.nodes if node.unready_reason]
     if not status.has_quorum:
-        state = State.BROKEN
+        state = Severity.BROKEN
     else:
-        state = State.WARNING if unready or not status.tolerates_one_failure else State.OK
+        state = Severity.WARNING if unready or not status.tolerates_one_failure else Severity.OK
     all_ready = "the only node is ready" if len(status.nodes) == 1 else f"all {len(status.nodes)} are ready"
     found = "; ".join(unready) or all_ready
     if status.tolerates_one_failure:
@@ -177,24 +177,24 @@ def _check_status(status: ClusterStatus) -> Iterator[Finding]:
     if len(status.nodes) < 3:
         advice = f"{advice} Run three or five nodes, so that one may fail.".strip()
     if any(node.unready_reason == FORMER_CA for node in status.nodes):
-        state, advice = State.BROKEN, REPLACE
+        state, advice = Severity.BROKEN, REPLACE
     yield Finding("nodes", state, found, advice)
 
     wrong = max(status.nodes, key=lambda node: abs(node.clock_ahead_ms))
     if abs(wrong.clock_ahead_ms) > _CLOCK_MS:
         found = f"the clock of {wrong.view.id} is wrong by {abs(wrong.clock_ahead_ms) / 1000:.0f} s"
-        yield Finding("clocks", State.BROKEN, found, "Synchronize it with NTP.")
+        yield Finding("clocks", Severity.BROKEN, found, "Synchronize it with NTP.")
     elif unreachable := [node.view.id for node in status.nodes if not node.is_reachable]:
         advice = f"A node whose clock is far off rejects certificates. See: {command_line('cluster status')}"
-        yield Finding("clocks", State.WARNING, f"unknown for {', '.join(unreachable)}", advice)
+        yield Finding("clocks", Severity.WARNING, f"unknown for {', '.join(unreachable)}", advice)
     else:
-        yield Finding("clocks", State.OK, f"they differ by less than {_CLOCK_MS // 1000} s")
+        yield Finding("clocks", Severity.OK, f"they differ by less than {_CLOCK_MS // 1000} s")
 
     if status.different:
         found = f"{', '.join(status.different)} does not hold the same data as the other nodes"
-        yield Finding("equal data", State.BROKEN, found, REPLACE)
+        yield Finding("equal data", Severity.BROKEN, found, REPLACE)
     else:
-        yield Finding("equal data", State.OK, "no difference was found")
+        yield Finding("equal data", Severity.OK, "no difference was found")
 
 
 async def _check_addresses(status: ClusterStatus) -> Finding:
@@ -224,9 +224,9 @@ async def _check_addresses(status: ClusterStatus) -> Finding:
         f"{node.view.id} has no connection to {other}" for node in status.nodes for other in node.cut_off_from
     ]
     if not broken:
-        return Finding("addresses", State.OK, "all nodes reach each other")
+        return Finding("addresses", Severity.OK, "all nodes reach each other")
     advice = "Check that these nodes run, their addresses in node.toml, and the firewalls."
-    return Finding("addresses", State.BROKEN, "; ".join(broken), advice)
+    return Finding("addresses", Severity.BROKEN, "; ".join(broken), advice)
 
 
 async def _check_operators_and_snapshot(client: TrackerClient, now: datetime) -> list[Finding]:
@@ -247,20 +247,20 @@ async def _check_operators_and_snapshot(client: TrackerClient, now: datetime) ->
         findings.append(
             Finding(
                 "operators",
-                State.WARNING,
+                Severity.WARNING,
                 "there is none",
                 f"Add one: {command_line('cluster operator add', data_dir='DIR')}",
             )
         )
     # `cluster snapshot` records each verified backup in the audit log, which lists the newest entry first.
-    entries = (await client.operators_log()).acts
+    entries = (await client.operators_log()).entries
     saved_ms = next((entry.at_ms for entry in entries if entry.action == "confirm_snapshot"), None)
     days = None if saved_ms is None else (now_ms - saved_ms) / _DAY_MS
     is_fine = days is not None and days < _SNAPSHOT_DAYS
     findings.append(
         Finding(
             "last snapshot",
-            State.OK if is_fine else State.WARNING,
+            Severity.OK if is_fine else Severity.WARNING,
             "none was saved" if days is None else f"{format_count(round(days), 'day')} ago",
             "" if is_fine else f"Save one every night: {command_line('cluster snapshot', 'FILE')}",
         )

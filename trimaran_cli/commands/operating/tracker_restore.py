@@ -115,7 +115,7 @@ async def restore(
     record_data_folder(home, config.data_dir)  # Later operator commands then default to this directory.
     # `state` is what was restored. Its `changed_at_ms` is the time of its last change, if that is known.
     lost_since = rfc3339(state.changed_at_ms) if state.changed_at_ms else None
-    out = Output.of(common)
+    out = Output.from_options(common)
     out.result(
         state.summary()
         | {

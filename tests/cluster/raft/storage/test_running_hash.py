@@ -29,9 +29,9 @@ def test_overwritten_entries_are_rehashed() -> None:
     hashes = RunningHash(log)
     before = hashes.at(19)
     del log[10:]
-    hashes.cut(10)
+    hashes.truncate(10)
     log += log_of(11, 20, other=12)
     assert hashes.at(19) != before
     del log[:5]
-    hashes.drop(5)
+    hashes.compact(5)
     assert hashes.at(14) == RunningHash(log_of(1, 20, other=12)).at(19)

@@ -233,7 +233,7 @@ async def test_wrong_node_at_an_address_is_detected(world: World) -> None:
 async def test_unauthorized_node_is_disconnected_and_cannot_reconnect(world: World) -> None:
     one, two = await world.pair()
     del world.members[one.info.key_fingerprint]
-    two.transport.hang_up("n1")
+    two.transport.disconnect("n1")
     await until(lambda: not two.transport.connected("n1"))
     await until(lambda: "knows no node" in (one.transport._remote_nodes["n2"].last_failure or ""))
     assert two.events == ["+n1", "-n1"]
@@ -242,7 +242,7 @@ async def test_unauthorized_node_is_disconnected_and_cannot_reconnect(world: Wor
 
 async def test_authorized_node_can_reconnect_after_a_hang_up(world: World) -> None:
     one, two = await world.pair()
-    two.transport.hang_up("n1")
+    two.transport.disconnect("n1")
     await until(lambda: two.events == ["+n1", "-n1", "+n1"])
     assert two.transport.send("n1", probe(7))
     await until(lambda: one.messages == [("n2", probe(7))])

@@ -13,13 +13,13 @@ from collections.abc import Iterable, Mapping
 from typing import Final, TypeAlias
 
 from peer.manifest import BUSY_PATHS_MAX, BusyPath, FileEntry, Kind, LinkEntry, Manifest
-from peer.paths import path_errors, with_folders
-from peer.storage.index import FOLDER, Row, Signature, Status, is_file, link_target
-from peer.storage.plan import FOLDER_ROW, Wanted, agrees
+from peer.paths import path_errors, with_ancestors
+from peer.storage.index import FOLDER, FileStatus, Row, Signature, is_file, link_target
+from peer.storage.plan import FOLDER_ROW, TargetEntry, has_same_content
 from trimaran.formatting import format_count, format_size
 
 # The entries of a version by path, including every directory, as `wanted_of` returns them.
-Tree: TypeAlias = Mapping[str, Wanted]
+Tree: TypeAlias = Mapping[str, TargetEntry]
 # New index rows by path. None deletes a row.
 RowUpdates: TypeAlias = dict[str, Row | None]
 
@@ -31,7 +31,7 @@ MASS_DELETION_BYTES_MIN: Final = 64 << 10
 
 def apply_changes(
     head: Tree, rows: Mapping[str, Row], changes: Mapping[str, Row | None]
-) -> tuple[dict[str, Wanted], RowUpdates]:
+) -> tuple[dict[str, TargetEntry], RowUpdates]:
     """Return the tree of the next version, and the row updates to save once that version is published.
 
     `changes` has the new row of each locally changed file, link or directory, or None for a deletion. A change is
@@ -46,18 +46,19 @@ def apply_changes(
         path: change
         for path, change in changes.items()
         # A directory may be in the head without having a row, if this device excludes all of its entries.
-        if agrees(rows.get(path), head.get(path)) or (_is_folder(change) and _is_folder(head.get(path)))
+        if has_same_content(rows.get(path), head.get(path))
+        or (_is_folder(change) and _is_folder(head.get(path)))
     }
     tree = dict(head)
     updates = _remove_entries(tree, rows, accepted)
     for path, change in sorted(accepted.items()):
         if change is None or not _can_add(tree, path, change):
             continue
-        for parent in with_folders([_parent(path)]):
-            tree.setdefault(parent, Wanted(FOLDER))
+        for parent in with_ancestors([_parent(path)]):
+            tree.setdefault(parent, TargetEntry(FOLDER))
             if not _is_folder(rows.get(parent)):
                 updates[parent] = FOLDER_ROW
-        if not agrees(change, tree.get(path)):
+        if not has_same_content(change, tree.get(path)):
             tree[path] = _entry_of(path, change)
         updates[path] = change
     return tree, updates
@@ -69,7 +70,7 @@ def leaves_gaps(tree: Tree, updates: RowUpdates) -> bool:
 
 
 def _remove_entries(
-    tree: dict[str, Wanted], rows: Mapping[str, Row], changes: Mapping[str, Row | None]
+    tree: dict[str, TargetEntry], rows: Mapping[str, Row], changes: Mapping[str, Row | None]
 ) -> RowUpdates:
     """Remove the deleted entries and the replaced directories from `tree`. Return the deletions of their rows."""
     removed = [
@@ -99,22 +100,22 @@ def _can_add(tree: Tree, path: str, change: Row) -> bool:
     if path in tree:
         # A directory that is still in the tree has entries.
         return _is_folder(change) or not _is_folder(tree[path])
-    if any(parent in tree and not _is_folder(tree[parent]) for parent in with_folders([_parent(path)])):
+    if any(parent in tree and not _is_folder(tree[parent]) for parent in with_ancestors([_parent(path)])):
         return False
     relative = path.partition("/")[2]
     return not relative or not any(path_errors([relative], ()))
 
 
-def _entry_of(path: str, row: Row) -> Wanted:
+def _entry_of(path: str, row: Row) -> TargetEntry:
     if not is_file(row.content):
-        return Wanted(row.content)
+        return TargetEntry(row.content)
     size_bytes, mtime_ns = row.signature.size_bytes, row.signature.mtime_ns
-    return Wanted(
+    return TargetEntry(
         row.content, FileEntry(path.partition("/")[2], size_bytes, row.content, row.executable, mtime_ns)
     )
 
 
-def _is_folder(entry: Row | Wanted | None) -> bool:
+def _is_folder(entry: Row | TargetEntry | None) -> bool:
     return entry is not None and entry.content == FOLDER
 
 
@@ -122,7 +123,7 @@ def _parent(path: str) -> str:
     return path.rpartition("/")[0]
 
 
-def manifest_of(kind: Kind, tree: Tree, busy: Iterable[BusyPath] = ()) -> Manifest:
+def manifest_from_tree(kind: Kind, tree: Tree, busy: Iterable[BusyPath] = ()) -> Manifest:
     """Build the manifest of a tree. Raises ManifestError if it exceeds a limit, or does not fit `kind`."""
     files, links, empty_folders = [], [], []
     parents = set(map(_parent, tree))
@@ -167,21 +168,21 @@ def rebase(rows: Mapping[str, Row], old: Tree | None, new: Tree) -> RowUpdates:
     updates: RowUpdates = {}
     for path in rows.keys() | new.keys():
         row, item = rows.get(path), new.get(path)
-        if agrees(row, item):
+        if has_same_content(row, item):
             continue
-        if old is None or agrees(row, old.get(path)):
+        if old is None or has_same_content(row, old.get(path)):
             updates[path] = _unverified_row(item)
-        elif row is not None and not agrees(old.get(path), item):
+        elif row is not None and not has_same_content(old.get(path), item):
             updates[path] = None
     return updates
 
 
-def _unverified_row(item: Wanted | None) -> Row | None:
+def _unverified_row(item: TargetEntry | None) -> Row | None:
     if item is None:
         return None
     if item.content == FOLDER:
         return FOLDER_ROW
-    return Row(item.content, Signature(item.size_bytes, 0, 0), item.executable, Status.CHANGED)
+    return Row(item.content, Signature(item.size_bytes, 0, 0), item.executable, FileStatus.CHANGED)
 
 
 def mass_deletion(before: Tree, after: Tree) -> str:

@@ -13,7 +13,7 @@ from typing import Final, TypeAlias
 from cluster.api import types as t
 from peer.home.records import FolderConfig, GetRequest, PendingPublish, ShareRequest, WorkingCopy
 from peer.storage.plan import Policy
-from peer.sync.situation import (
+from peer.sync.planning.situation import (
     Adopt,
     Confirm,
     Discard,
@@ -64,7 +64,9 @@ def next_step(situation: Situation) -> Step | Status:
     return failed or SYNCING
 
 
-def status_of(situation: Situation, running: Step | None = None, transfer: Status | None = None) -> Status:
+def compute_sync_status(
+    situation: Situation, running: Step | None = None, transfer: Status | None = None
+) -> Status:
     """Return the sync status of a working copy. `transfer` is that of the `running` step's download, if known."""
     status = _status_of_step(situation, running, transfer)
     copy, folder, head = situation.copy, situation.folder, situation.head

@@ -56,7 +56,7 @@ class ShareStatus(NamedTuple):
     )
 
     @classmethod
-    def of(cls, head: t.FileView, sync_status: t.SYNC_STATUS, why: str) -> ShareStatus:
+    def from_file(cls, head: t.FileView, sync_status: t.SYNC_STATUS, why: str) -> ShareStatus:
         return cls(
             head.shared_at,
             head.version,
@@ -68,7 +68,7 @@ class ShareStatus(NamedTuple):
         )
 
 
-class Findings(Struct, frozen=True):
+class GroupSyncStatus(Struct, frozen=True):
     """The status of a group's shares by name, as of a revision. If `failure` is set, none of them can arrive."""
 
     seen_revision: int
@@ -110,7 +110,7 @@ class Findings(Struct, frozen=True):
     def _newest(self, names: Iterable[str], count: int) -> list[str]:
         return heapq.nlargest(count, names, key=lambda name: self.files[name].shared_at)
 
-    def adds_to(self, sent: Findings) -> bool:
+    def adds_to(self, sent: GroupSyncStatus) -> bool:
         """Whether these findings tell the trackers more than they infer from `sent`."""
         if self.failure or sent.failure:
             return (self.failure, self.seen_revision) != (sent.failure, sent.seen_revision)
@@ -160,8 +160,8 @@ def _line(text: str) -> str:
 class _Row(Struct):
     """The report that the trackers should have for one group, and the one that they have. None means no report."""
 
-    wanted: Findings | None = None
-    sent: Findings | None = None
+    wanted: GroupSyncStatus | None = None
+    sent: GroupSyncStatus | None = None
     is_sure: bool = False  # Whether they are known to have `sent`.
     has_failed: bool = False  # A failed report may still arrive.
     revision: int = 0  # Of their last response.
@@ -188,7 +188,7 @@ class Reporter:
         self._changed = asyncio.Event()
         self._sending = asyncio.Lock()
 
-    def note(self, group: str, findings: Findings | None) -> None:
+    def set_report(self, group: str, findings: GroupSyncStatus | None) -> None:
         """Set what to report for a group, or None if this device does not sync it."""
         if findings is not None or group in self._rows or group in self._listed:
             self._rows.setdefault(group, _Row()).wanted = findings
@@ -211,7 +211,7 @@ class Reporter:
             async with asyncio.timeout(FLUSH_SECONDS_MAX):
                 await self._send(group)
 
-    async def keep_reporting(self, followed: Iterable[str]) -> None:
+    async def run_report_loop(self, followed: Iterable[str]) -> None:
         for group in self._listed.difference(followed):
             self._rows.setdefault(group, _Row())
         while True:
@@ -256,7 +256,7 @@ class Reporter:
                 del self._rows[group]
                 await self._set_listed(group, is_listed=False)
 
-    async def _put(self, group: str, row: _Row, findings: Findings | None) -> None:
+    async def _put(self, group: str, row: _Row, findings: GroupSyncStatus | None) -> None:
         """Raises TrackerError."""
         await self._set_listed(group, is_listed=True)
         report, is_repeated = findings.report() if findings else None, not row.has_failed

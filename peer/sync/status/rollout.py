@@ -13,9 +13,9 @@ from cluster.api import types as t
 from cluster.api.tasks import wait_for_event
 from peer.home.records import FolderConfig, GroupKey
 from peer.sync.context import SyncContext
-from peer.sync.reporter import Findings, Reporter, ShareStatus
-from peer.sync.reports import FolderShare, folder_shares
-from peer.sync.situation import Publish, RunHook
+from peer.sync.planning.situation import Publish, RunHook
+from peer.sync.status.reporter import GroupSyncStatus, Reporter, ShareStatus
+from peer.sync.status.reports import FolderShare, folder_shares
 from peer.tracker.group_view import GroupView
 from trimaran.reports import SyncState
 
@@ -29,7 +29,7 @@ LASTING_REPORTS: Final = (
 _PRECEDENCE: Final[tuple[t.SYNC_STATUS, ...]] = ("failed", "fetching", "done", "unwanted")
 
 
-class LastingReason(Struct):
+class DebouncedReason(Struct):
     """Why a version has not arrived. Each report is a write to the trackers' log, so only lasting reasons are sent."""
 
     needed_seconds: float  # It doubles with each reason that is reported.
@@ -54,7 +54,7 @@ class Rollout:
         self._context = context
 
         self.reporter = Reporter(context)
-        self._waits: dict[str, dict[int, LastingReason]] = {}  # By group name and version id.
+        self._waits: dict[str, dict[int, DebouncedReason]] = {}  # By group name and version id.
         self._dirty: set[str] = set()
         self._has_dirty = asyncio.Event()
 
@@ -63,9 +63,9 @@ class Rollout:
     def _view_changed(self, view: GroupView, share_ids: Collection[int] | None) -> None:
         if share_ids is None:
             self.reporter.repeat(view.key.name)
-        self.touch(view.key)
+        self.mark_dirty(view.key)
 
-    def touch(self, group: GroupKey) -> None:
+    def mark_dirty(self, group: GroupKey) -> None:
         self._dirty.add(group.name)
         self._has_dirty.set()
 
@@ -78,7 +78,7 @@ class Rollout:
         """Keep the reports current until cancelled."""
         context = self._context
         groups = {folder.group.name for folder in context.folders.all() if folder.receives}
-        context.run_in_background(self.reporter.keep_reporting(groups))
+        context.run_in_background(self.reporter.run_report_loop(groups))
         self._dirty |= groups
         while True:
             self._has_dirty.clear()
@@ -94,7 +94,7 @@ class Rollout:
 
     def _update(self, group: str) -> None:
         context, earlier_waits = self._context, self._waits.pop(group, {})
-        view = context.agent.views.named(group)
+        view = context.agent.views.by_name(group)
         folders = [
             folder for folder in context.folders.all() if folder.receives and folder.group.name == group
         ]
@@ -102,11 +102,11 @@ class Rollout:
             return
         folders = [folder for folder in folders if view is not None and folder.group == view.key]
         if view is None or view.lost_reason or not folders:
-            self.reporter.note(group, None)
+            self.reporter.set_report(group, None)
             return
         if why := next(filter(None, map(context.folders.unavailable.get, folders)), ""):
-            self.reporter.note(
-                group, Findings(view.revision, {}, failure=f"the synced folder is unavailable ({why})")
+            self.reporter.set_report(
+                group, GroupSyncStatus(view.revision, {}, failure=f"the synced folder is unavailable ({why})")
             )
             return
 
@@ -122,9 +122,9 @@ class Rollout:
             sync_status, why = found.get(head.file_id, ("unwanted", "it syncs other shares"))
             if sync_status == "fetching":
                 why = self._lasting_reason(group, head, why, earlier_waits)
-            shares[head.name] = ShareStatus.of(head, sync_status, why)
+            shares[head.name] = ShareStatus.from_file(head, sync_status, why)
         has_patterns = any(folder.include or folder.exclude for folder in folders)
-        self.reporter.note(group, Findings(view.revision, shares, has_patterns))
+        self.reporter.set_report(group, GroupSyncStatus(view.revision, shares, has_patterns))
 
     def _summarize(self, folder: FolderConfig, share: FolderShare) -> tuple[t.SYNC_STATUS, str]:
         _, _, live, status, has_arrived = share
@@ -152,9 +152,9 @@ class Rollout:
         return "fetching", "" if is_publishing else why
 
     def _lasting_reason(
-        self, group: str, head: t.FileView, reason: str, earlier: dict[int, LastingReason]
+        self, group: str, head: t.FileView, reason: str, earlier: dict[int, DebouncedReason]
     ) -> str:
-        wait = earlier.get(head.version_id) or LastingReason(
+        wait = earlier.get(head.version_id) or DebouncedReason(
             LASTING_REPORTS * self._context.timings.status_report_seconds
         )
         self._waits.setdefault(group, {})[head.version_id] = wait
@@ -164,5 +164,5 @@ class Rollout:
 
     def _is_moving(self, head: t.FileView) -> bool:
         """Whether a version is arriving, as opposed to being between two attempts."""
-        downloads = (live.download for live in self._context.copies.named(head.group, head.name))
+        downloads = (live.download for live in self._context.copies.by_name(head.group, head.name))
         return any(download is not None and download.progress().peers for download in downloads)

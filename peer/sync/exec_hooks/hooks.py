@@ -16,7 +16,7 @@ from cluster.api import types as t
 from cluster.api.tasks import finish_in_thread
 from peer.home.records import FolderConfig, WorkingCopy
 from peer.sharing.context import SharingContext
-from peer.sync import hook_process
+from peer.sync.exec_hooks import hook_process
 
 _POLL_SECONDS_MIN: Final = 0.02
 _POLL_SECONDS_MAX: Final = 0.5

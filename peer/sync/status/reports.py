@@ -1,7 +1,7 @@
 """Renders the sync status for `transfer list` and `sync list`. Nothing here is stored: it is derived on request.
 
 A *working copy* is one share at one local path. Its *base* is the version that it was last merged with, and the *head*
-is the share's newest version. Its `Status` comes from the planner, so a report cannot disagree with what the engine
+is the share's newest version. Its `FileStatus` comes from the planner, so a report cannot disagree with what the engine
 does. A *group folder* has a working copy for each share of a group, and other synced folders are a working copy.
 """
 
@@ -23,14 +23,14 @@ from peer.download.snapshot import swarm_snapshot
 from peer.errors import banned_error
 from peer.home.records import FolderConfig, GetRequest, ShareKey, ShareRequest, WorkingCopy
 from peer.home.state_db import StateDatabase
-from peer.paths import METADATA_FOLDER, original_of
+from peer.paths import METADATA_FOLDER, conflict_original_path
 from peer.storage import index
 from peer.swarm.swarm import Swarm
 from peer.sync import errors
 from peer.sync.context import SyncContext
 from peer.sync.copies import LiveCopy
-from peer.sync.planner import STARTING, SYNCING, has_version
-from peer.sync.situation import Presence, Status
+from peer.sync.planning.planner import STARTING, SYNCING, has_version
+from peer.sync.planning.situation import Presence, Status
 from trimaran.formatting import format_names
 from trimaran.hints import command_line
 from trimaran.reports import Conflict, SkippedShare, State, SyncFolder, SyncState, Transfer
@@ -85,7 +85,7 @@ def saved_transfer_rows(database: StateDatabase) -> list[Transfer]:
 
 def transfer_row(context: SyncContext, live: LiveCopy) -> Transfer:
     copy, status = live.copy, context.reconciler.status(live)
-    folder, head = context.copies.folder_of(copy), context.copies.head_of(live)
+    folder, head = context.copies.synced_folder(copy), context.copies.current_version(live)
     is_watched, is_behind = folder is not None and folder.publishes, False
     if live.download is not None:
         row = _download_row(live.download, copy.path)
@@ -103,13 +103,13 @@ def transfer_row(context: SyncContext, live: LiveCopy) -> Transfer:
         if head is not None and copy.base is not None and not (copy.is_pinned or copy.pending):
             is_behind = head.manifest_id != copy.base.manifest_id or not copy.is_complete
             # If the user has shared the head from another folder, updating the old source would only overwrite it.
-            siblings = (other.copy for other in context.copies.of_share(copy.group, copy.share_id))
+            siblings = (other.copy for other in context.copies.for_share(copy.group, copy.share_id))
             sources = (other for other in siblings if other.is_source and other is not copy)
             if copy.is_source and any(has_version(other, head) for other in sources):
                 is_behind = False
     return replace(
         row,
-        name=context.copies.name_of(live),
+        name=context.copies.current_name(live),
         has_new_version=is_behind,
         is_source=copy.is_source,
         is_removed=copy.is_removed,
@@ -134,7 +134,7 @@ def _why_not_seeding(context: SyncContext, live: LiveCopy, row: Transfer) -> tup
         return None
     if view.is_listed and copy.share_id not in view.shares:
         return "ahead", "not seeding: the trackers have lost this share; share it again"
-    if rejection := context.offers.rejection(ShareKey(group, copy.name, row.manifest_id)):
+    if rejection := context.offers.rejection_reason(ShareKey(group, copy.name, row.manifest_id)):
         return "", f"not seeding: {rejection}"
     if row.state is not State.COMPLETE:
         return None
@@ -169,7 +169,7 @@ def _resting_row(copy: WorkingCopy, modified: Mapping[str, index.Row], *, exists
     size_bytes = copy.base.size_bytes if copy.base else 0
     lost_bytes = sum(row.signature.size_bytes for row in modified.values())
     is_all_gone = lost_bytes >= size_bytes and all(
-        row.status is index.Status.GONE for row in modified.values()
+        row.status is index.FileStatus.MISSING for row in modified.values()
     )
     state, done_bytes, reason = State.COMPLETE, size_bytes, ""
     if not exists:
@@ -191,10 +191,10 @@ def describe_changes(copy: WorkingCopy, modified: Mapping[str, index.Row]) -> st
     if len(modified) > 1:
         return f"{len(modified)} files changed or are gone: {format_names(sorted(str(copy.folder / path) for path in modified))}"
     [(path, row)] = modified.items()
-    if row.status is index.Status.GONE:
+    if row.status is index.FileStatus.MISSING:
         return f"{copy.folder / path} is gone"
     with suppress(OSError):
-        if index.Signature.of((copy.folder / path).stat()) == row.signature:
+        if index.Signature.from_stat((copy.folder / path).stat()) == row.signature:
             return f"{copy.folder / path} changed: its size and time are the same, but its content is corrupt"
     return f"{copy.folder / path} changed"
 
@@ -272,14 +272,14 @@ def folder_shares(context: SyncContext, folder: FolderConfig) -> Iterator[Folder
     """Yield the status of each share in a folder. `sync list` and `rollout` both render this."""
     view, members = context.agent.views.get(folder.group), context.copies.in_folder(folder)
     for live in members:
-        head, status = context.copies.head_of(live), context.reconciler.status(live)
+        head, status = context.copies.current_version(live), context.reconciler.status(live)
         if folder.name and not (folder.publishes and live.copy.share_id):
             # The working copy is about to be bound to the share with this name, which must not count as unwanted.
             head = view.by_name(folder.name) or head
         has_head = head is not None and has_version(live.copy, head) and live.copy.is_complete
         is_present = live.local.disk.presence is Presence.PRESENT and status.state is not SyncState.SKIPPED
         has_arrived = has_head and is_present and live.download is None
-        yield FolderShare(context.copies.name_of(live), head, live, status, has_arrived)
+        yield FolderShare(context.copies.current_name(live), head, live, status, has_arrived)
     if view.is_listed and not folder.name:
         for share_id in view.shares.keys() - {live.copy.share_id for live in members}:
             head = view.shares[share_id]
@@ -289,7 +289,7 @@ def folder_shares(context: SyncContext, folder: FolderConfig) -> Iterator[Folder
 
 
 async def folder_report(context: SyncContext, folder: FolderConfig) -> SyncFolder:
-    unavailable = await context.folders.why_unavailable(folder)
+    unavailable = await context.folders.unavailable_reason(folder)
     trash, top_conflicts = await asyncio.to_thread(_read_folder, context, folder)
     report = replace(
         _empty_report(folder),
@@ -422,7 +422,9 @@ def _read_folder(context: SyncContext, folder: FolderConfig) -> tuple[list[index
             if row.group_key == str(folder.group) and (parent / row.path).is_relative_to(path)
         ]
         for entry in parent.iterdir():
-            if (original := original_of(entry.name)) and (not folder.name or original == path.name):
+            if (original := conflict_original_path(entry.name)) and (
+                not folder.name or original == path.name
+            ):
                 conflicts.append(_conflict_copy(entry, original))
     return trash, conflicts
 
@@ -438,7 +440,7 @@ def _conflicts(context: SyncContext, live: LiveCopy, folder: FolderConfig) -> It
     copy = live.copy
     for path in live.local.observation.conflicts:
         if "/" in path and os.path.lexists(copy.folder / path):
-            yield _conflict_copy(copy.folder / path, original_of(path) or path)
+            yield _conflict_copy(copy.folder / path, conflict_original_path(path) or path)
     for path, issue in (*copy.issues.items(), *live.local.disk.issues.items()):
         yield Conflict(path=str(copy.folder / path), why=issue.message, code=issue.code)
     is_spared = folder.mode == "mirror" and context.copies.effective_folder(live) != folder

@@ -1,0 +1,1 @@
+"""The commands that a synced folder runs for each version."""
