@@ -3,9 +3,16 @@
 fsspec loads this module through an entry point. Caching and read-ahead are left to the daemon. To give readers a
 consistent snapshot, a file system can pin each share to one version.
 
+Pinning has three parts:
+
+- `_look_up_pinned` records the version of a share on first use, and sends later lookups to that version. Every
+  new call to the daemon that takes a path in a share must go through it.
+- `_pin_for_workers` pins shares in advance when the file system is pickled, so that all workers agree.
+- `_url_generation` keeps fsspec's instance cache from returning a wrapper whose pins are outdated.
+
 fsspec and its users treat any `OSError` as "missing": `walk` skips the folder, and zarr fills the chunk with zeros.
 So only a path that is known not to exist raises `FileNotFoundError`. Every read failure raises `TrimaranError`, which
-is not an `OSError`.
+is not an `OSError`. Wrap every call to the daemon in `_translated_errors`, which makes that distinction.
 
 GROUP/NAME is a share, a file or folder with numbered versions that is published to a group. The daemon is the
 background process of a home (a device's state directory), and fetches the data from peers. `key` is an access
@@ -51,7 +58,7 @@ LINKED_BYTES_MAX: Final = 128 << 20
 # The estimated size of one `Info` in memory.
 _INFO_BYTES: Final = 500
 
-# For `_generation_of`: the generation of each URL, and its pinned file systems by (URL, `id` of the object).
+# For `_url_generation`: the generation of each URL, and its pinned file systems by (URL, `id` of the object).
 _generations: Final[Counter[str]] = Counter()
 _live_file_systems: Final[WeakValueDictionary[tuple[str, int], TrimaranFileSystem]] = WeakValueDictionary()
 
@@ -102,7 +109,9 @@ class TrimaranFileSystem(AbstractFileSystem):
         """
         group, _, rest = self._url.partition("/")
         name = unicodedata.normalize("NFC", rest.partition("/")[0])
-        if self._pins is not None and group and not has_magic(group) and split_version(name)[1] is None:
+        names_one_group = bool(group) and not has_magic(group)
+        names_a_version = split_version(name)[1] is not None  # NAME@N needs no pin.
+        if self._pins is not None and names_one_group and not names_a_version:
             with _translated_errors(self._url):
                 files = self._client.ls(group)
             for file in files:
@@ -115,12 +124,13 @@ class TrimaranFileSystem(AbstractFileSystem):
     def _get_kwargs_from_urls(cls, path: str) -> dict[str, Any]:
         url = cls._strip_protocol(path)
         # A chained URL calls this twice and fails if a value differs, so the generation goes into an option's name.
-        return {"one_version": True, "url": url, f"generation_{_generation_of(url)}": True}
+        return {"one_version": True, "url": url, f"generation_{_url_generation(url)}": True}
 
     def _is_outdated(self) -> bool:
         """Return whether a pinned share has a newer version, or whether that cannot be checked."""
         # A share that the user has named with @N cannot become outdated. Of the other pins, those that match
         # a current version are crossed off, so any that remains is outdated.
+        # Iterate over a copy, because other threads may add pins.
         pins = {pin for share, pin in (self._pins or {}).copy().items() if split_version(share)[1] is None}
         try:
             for group in {pin.partition("/")[0] for pin in pins}:
@@ -148,11 +158,11 @@ class TrimaranFileSystem(AbstractFileSystem):
             Path(self._home).expanduser().absolute() if self._home else None, self._key, variables
         )
 
-    def _pinned(self) -> Self:
+    def _with_pinning(self) -> Self:
         """Return a file system with pinning enabled, so that an operation with several steps sees one version."""
         return self if self._pins is not None else type(self)(self._home, self._key, one_version=True)
 
-    def _look_up(self, path: str, lookup: Callable[[str], T]) -> T:
+    def _look_up_pinned(self, path: str, lookup: Callable[[str], T]) -> T:
         """Call `lookup` with the path, rewritten to its share's pinned version if pinning is enabled."""
         if self._pins is None:
             return lookup(path)
@@ -180,7 +190,7 @@ class TrimaranFileSystem(AbstractFileSystem):
         path = self._strip_protocol(path)
         with _translated_errors(path, may_name_a_share=True):
             if "/" in path:
-                return _describe(path, self._resolve_tree(path, 0).top)
+                return _to_info(path, self._resolve_tree(path, 0).top)
             if path:
                 self._client.ls(path)  # This raises if the group cannot be listed.
         return {"name": path, "size": 0, "type": "directory"}
@@ -191,16 +201,18 @@ class TrimaranFileSystem(AbstractFileSystem):
         The result's `top` is the path itself, `steps` is the page, and `total` counts the entries of all
         pages.
         """
-        return self._look_up(path, lambda path: self._client.files._resolve_tree(path, depth, 0, ENTRIES_MAX))
+        return self._look_up_pinned(
+            path, lambda path: self._client.files._resolve_tree(path, depth, 0, ENTRIES_MAX)
+        )
 
     def ls(self, path: str, detail: bool = True, **_: Any) -> list[Any]:
         path = self._strip_protocol(path)
         with _translated_errors(path, may_name_a_share=True):
-            found = self._list(path, 1)[1] if "/" in path else self._list_top(path)
+            found = self._list(path, 1)[1] if "/" in path else self._list_root_or_group(path)
         found.sort(key=lambda info: info["name"])
         return found if detail else [info["name"] for info in found]
 
-    def _list_top(self, group: str) -> list[Info]:
+    def _list_root_or_group(self, group: str) -> list[Info]:
         """List a group's shares or, if `group` is empty, the user's groups."""
         if not group:
             own = (
@@ -230,7 +242,7 @@ class TrimaranFileSystem(AbstractFileSystem):
         # `steps` lists each reachable entry once, under its real path. Further pages use the versioned name
         # `top.shared`.
         first = self._resolve_tree(path, depth)
-        info, top, steps = _describe(path, first.top), _target_of(first.top), first.steps
+        info, top, steps = _to_info(path, first.top), _link_target(first.top), first.steps
         if top.kind != "folder":
             return info, [info]
         for offset in range(ENTRIES_MAX, first.total, ENTRIES_MAX):
@@ -256,7 +268,7 @@ class TrimaranFileSystem(AbstractFileSystem):
                 top, below = self._list(path, depth)
                 return [top, *below]
             found = [{"name": path, "size": 0, "type": "directory"}]
-            for info in self._list_top(path):
+            for info in self._list_root_or_group(path):
                 is_leaf = depth == 1 or info["type"] != "directory"
                 if is_leaf:
                     found.append(info)
@@ -273,7 +285,9 @@ class TrimaranFileSystem(AbstractFileSystem):
         on_error: Any = "omit",
         **more: Any,
     ) -> Any:
-        fs = _Walk(self, maxdepth) if "/" in self._strip_protocol(path) else self._pinned()
+        # Reuse fsspec's own `walk`, but run it on an object whose `ls` sees one version throughout. `cat`,
+        # `cat_ranges` and `get` call the base class in the same way.
+        fs = _Walk(self, maxdepth) if "/" in self._strip_protocol(path) else self._with_pinning()
         return AbstractFileSystem.walk(fs, self._strip_protocol(path), maxdepth, topdown, on_error, **more)
 
     def du(
@@ -282,20 +296,20 @@ class TrimaranFileSystem(AbstractFileSystem):
         sizes = {name: info["size"] for name, info in self.find(path, maxdepth, withdirs, True).items()}
         return sum(sizes.values()) if total else sizes
 
-    def _type_of(self, path: str) -> str | None:
+    def _entry_type(self, path: str) -> str | None:
         try:
             return str(self.info(path)["type"])
         except FileNotFoundError:
             return None
 
     def exists(self, path: str, **_: Any) -> bool:
-        return self._type_of(path) is not None
+        return self._entry_type(path) is not None
 
     def isdir(self, path: str) -> bool:
-        return self._type_of(path) == "directory"
+        return self._entry_type(path) == "directory"
 
     def isfile(self, path: str) -> bool:
-        return self._type_of(path) == "file"
+        return self._entry_type(path) == "file"
 
     def ukey(self, path: str) -> str:
         """Return a key that is equal for files with equal content."""
@@ -306,12 +320,12 @@ class TrimaranFileSystem(AbstractFileSystem):
 
     def modified(self, path: str) -> datetime:
         return datetime.fromisoformat(
-            self._in_share(path, lambda path: _target_of(self._resolve_tree(path, 0).top)).modified_at
+            self._entry_in_share(path, lambda path: _link_target(self._resolve_tree(path, 0).top)).modified_at
         )
 
     # --- reading --------------------------------------------------------------------------------
 
-    def _in_share(self, path: str, find: Callable[[str], Entry]) -> Entry:
+    def _entry_in_share(self, path: str, find: Callable[[str], Entry]) -> Entry:
         """Return `find(path)` with translated errors. Raises IsADirectoryError for the root or a group."""
         path = self._strip_protocol(path)
         if "/" not in path:
@@ -320,16 +334,18 @@ class TrimaranFileSystem(AbstractFileSystem):
         with _translated_errors(path, may_name_a_share=True):
             return find(path)
 
-    def _file(self, path: str) -> Entry:
-        return self._in_share(path, lambda path: self._look_up(path, self._client.files.find_file))
+    def _find_file(self, path: str) -> Entry:
+        return self._entry_in_share(
+            path, lambda path: self._look_up_pinned(path, self._client.files.find_file)
+        )
 
     def _open(self, path: str, mode: str = "rb", **_: Any) -> TrimaranFile:
         if mode != "rb":
             self._reject_write()
-        return TrimaranFile(self, path, self._file(path))
+        return TrimaranFile(self, path, self._find_file(path))
 
     def cat_file(self, path: str, start: int | None = None, end: int | None = None, **_: Any) -> bytes:
-        entry = self._file(path)
+        entry = self._find_file(path)
         start, end, _step = slice(start, end).indices(entry.size_bytes)
         with _translated_errors(entry.shared):
             return self._client.files.read_bytes(entry, start, end)
@@ -340,7 +356,7 @@ class TrimaranFileSystem(AbstractFileSystem):
         `on_error` applies only to missing files and to folders, because a mapper omits any returned error.
         """
         mode = "raise" if on_error == "raise" else "return"
-        found = AbstractFileSystem.cat(self._pinned(), path, recursive, mode, **options)
+        found = AbstractFileSystem.cat(self._with_pinning(), path, recursive, mode, **options)
         if not isinstance(found, dict):
             return found
         for name, result in list(found.items()):
@@ -352,10 +368,10 @@ class TrimaranFileSystem(AbstractFileSystem):
         return found
 
     def cat_ranges(self, *arguments: Any, **options: Any) -> Any:
-        return AbstractFileSystem.cat_ranges(self._pinned(), *arguments, **options)
+        return AbstractFileSystem.cat_ranges(self._with_pinning(), *arguments, **options)
 
     def get(self, *arguments: Any, **options: Any) -> Any:
-        return AbstractFileSystem.get(self._pinned(), *arguments, **options)
+        return AbstractFileSystem.get(self._with_pinning(), *arguments, **options)
 
     def _reject_write(self, *_: Any, **__: Any) -> NoReturn:
         how = command_line("share", "PATH", group="GROUP")
@@ -429,15 +445,15 @@ class _LazyFiles(Files):
         self._fs._client.files.read(entry, start, end, on_data=on_data)
 
 
-def _target_of(step: ResolvedEntry) -> Entry:
+def _link_target(step: ResolvedEntry) -> Entry:
     """Return the final target of a symbolic link that resolves, and otherwise the entry itself."""
     return step.leads_to or step.entry
 
 
-def _describe(name: str, step: ResolvedEntry) -> Info:
+def _to_info(name: str, step: ResolvedEntry) -> Info:
     """Return the fsspec info of an entry. A symbolic link takes the type and size of its target."""
     link = {"islink": True, "destination": step.entry.target} if step.entry.kind == "link" else {}
-    entry = _target_of(step)
+    entry = _link_target(step)
     return link | {
         "name": name,
         "size": entry.size_bytes if entry.kind == "file" else 0,
@@ -481,8 +497,8 @@ def _expand_links(
                     code="link-loop",
                     hint="Name a smaller folder, or give a maxdepth.",
                 )
-            yield _describe(name, step)
-            target = _target_of(step)
+            yield _to_info(name, step)
+            target = _link_target(step)
             if level != depth and target.kind == "folder":
                 followed_links = (*links, step.entry.path) if step.leads_to else links
                 pending.append((name, target.path, level + 1, followed_links))
@@ -498,7 +514,7 @@ def _connect(home: Path | None, key: str | None, _variables: object) -> Client:
     return connect(home, key=key)
 
 
-def _generation_of(url: str) -> int:
+def _url_generation(url: str) -> int:
     """Return a counter that increases whenever a file system created for this URL has become outdated.
 
     fsspec reuses a wrapper such as `filecache::` for equal options, together with the pinned file system inside it.

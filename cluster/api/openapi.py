@@ -1,7 +1,6 @@
 """Generates the tracker's OpenAPI 3.1 document from the route table. Trackers serve it at `/openapi.json`.
 
-A `Route` declares one operation, and `route.answer` is its JSON response type, or None for other media types.
-`Access` says who may call it: anyone, a user with a session (a bearer token), an operator (a cluster
+A `Route` declares one operation. `Access` says who may call it: anyone, a user with a session (a bearer token), an operator (a cluster
 administrator with a client certificate), or the holder of an invite, whose secret is in the body.
 `route.writes` means that the request needs an idempotency key.
 """

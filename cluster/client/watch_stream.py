@@ -8,10 +8,12 @@ without progress, the stream reconnects to the next tracker.
 The stream retries forever. To detect an outage, measure the time since the last heartbeat.
 `TrackerClient.watch` is the public entry point.
 
-A revision counts the changes to the trackers' replicated state, and is the same on all nodes. A session is
-the user's credential. One node's wrong clock can make it look expired, so such a node-local rejection is
-final only when a second node agrees. Revocations (`ahead`) are the exception to the order: they can arrive
-early, and then again in their revision.
+A revision counts the changes to the trackers' replicated state, and is the same on all nodes. A stream carries:
+
+    ": hb"          A comment, which is a heartbeat.
+    "data: JSON"    A `WatchMessage` with the events of one revision. Revocations are the exception to the
+                    order: a message with `ahead` delivers them early, and they come again in their revision.
+    "id: N" alone   No further events match the watch up to revision N, so it can resume from there.
 """
 
 from __future__ import annotations
@@ -46,6 +48,7 @@ _log = logging.getLogger("trimaran.trackers")
 # The heartbeat timeout. The client requests two heartbeats in this time. A peer reports an outage after three
 # seconds, which leaves one second for the failover.
 HEARTBEAT_TIMEOUT_SECONDS = 2.0
+_READ_SECONDS_MIN = 0.05  # The timeout of a read that starts after the heartbeat deadline.
 EVENT_BYTES_MAX = 16 << 20
 # The revisions of a diverged node do not match those of the other nodes, so its stream cannot be resumed there.
 _DIVERGED = Problem(
@@ -98,11 +101,11 @@ class EventStreamParser:
         lines = (self._rest + chunk).split(b"\n")
         self._rest = lines.pop()
         for raw in lines:
-            yield from self._line(raw.removesuffix(b"\r"))
+            yield from self._parse_line(raw.removesuffix(b"\r"))
         if len(self._rest) + self._bytes > EVENT_BYTES_MAX:
             raise EventStreamError(f"an event is larger than {EVENT_BYTES_MAX} bytes")
 
-    def _line(self, raw: bytes) -> Iterator[ServerEvent]:
+    def _parse_line(self, raw: bytes) -> Iterator[ServerEvent]:
         try:
             line = raw.decode()
         except UnicodeDecodeError as error:
@@ -129,7 +132,10 @@ class _StreamEndedError(Exception):
 
 
 class WatchStream:
-    """One watch, which fails over between trackers and resumes from the last revision seen."""
+    """One watch, which fails over between trackers and resumes from the last revision seen.
+
+    The resume point is stored in the instance, so only one call of `messages` may be active at a time.
+    """
 
     def __init__(
         self,
@@ -140,6 +146,7 @@ class WatchStream:
         jitter: random.Random,
         silence_seconds: float = HEARTBEAT_TIMEOUT_SECONDS,
     ) -> None:
+        """`candidates` ranks the trackers by their recent failures. `clock` returns monotonic seconds."""
         self._exchange = exchange
         self._candidates = candidates
         self._clock = clock
@@ -159,19 +166,22 @@ class WatchStream:
         self._revision = since
         failed_rounds = 0
         rejected_by: set[str] = set()  # Nodes that rejected the session since the last heartbeat.
+        # A round tries each tracker once, best first. The backoff and the connect timeout grow with each round
+        # in which no tracker worked.
         while True:
             for url in self._candidates.ranked(self._clock()):
                 self._has_heartbeat = False
                 try:
                     connect_seconds = self._candidates.connect_timeout_seconds(failed_rounds + 1)
-                    async for item in self._follow_one(url, request(self._revision), connect_seconds):
+                    async for item in self._stream_from(url, request(self._revision), connect_seconds):
                         yield item
                 except (_StreamEndedError, ApiProblem) as error:
                     if isinstance(error, ApiProblem):
                         rejected_by.add(error.problem.node)
                         if self._is_final(error.problem, rejected_by):
                             raise
-                    if self._candidates.record_failure(url, self._clock()):
+                    is_first_failure = self._candidates.record_failure(url, self._clock())
+                    if is_first_failure:
                         _log.info(
                             "the event stream of tracker %s ended, failing over: %s",
                             url,
@@ -190,6 +200,8 @@ class WatchStream:
 
     def _is_final(self, problem: Problem, rejected_by: set[str]) -> bool:
         """Return whether a rejection ends the watch. `rejected_by` includes the node that sent it."""
+        # One node's wrong clock can make the user's session look expired. Other rejections are the same on
+        # every node.
         if not is_node_local_rejection(problem):
             return True
         # A second node must agree, if there is one. Until the cluster size is known, each URL counts as a
@@ -197,7 +209,7 @@ class WatchStream:
         node_count = self._candidates.node_count or len(self._candidates.urls())
         return len(rejected_by) >= min(2, node_count)
 
-    async def _follow_one(
+    async def _stream_from(
         self, url: str, request: Request, connect_seconds: float
     ) -> AsyncIterator[WatchMessage | Heartbeat]:
         """Yield the items of one connection. Always ends by raising `_StreamEndedError` or `ApiProblem`."""
@@ -232,7 +244,7 @@ class WatchStream:
         deadline = self._clock() + self._silence_seconds
         while True:
             # The consumer may have been slow, so always read buffered data before timing out.
-            remaining = max(0.05, deadline - self._clock())
+            remaining = max(_READ_SECONDS_MIN, deadline - self._clock())
             try:
                 async with asyncio.timeout(remaining):
                     chunk = await response.content.readany()
@@ -251,7 +263,7 @@ class WatchStream:
                         self._candidates.record_success(url)
                     yield Heartbeat(url, self._revision)
                 elif event.data is not None:
-                    message = _message(event.data)
+                    message = _parse_message(event.data)
                     if message.reason == "diverged":
                         raise HistoryGone(_DIVERGED)
                     if message.revision > self._revision:
@@ -267,7 +279,7 @@ class WatchStream:
                     self._revision = max(self._revision, int(event.event_id))
 
 
-def _message(data: str) -> WatchMessage:
+def _parse_message(data: str) -> WatchMessage:
     try:
         return msgspec.convert(orjson.loads(data), WatchMessage, strict=True)
     except (orjson.JSONDecodeError, msgspec.ValidationError) as error:
@@ -275,6 +287,7 @@ def _message(data: str) -> WatchMessage:
 
 
 async def _raise_for_status(response: aiohttp.ClientResponse) -> None:
+    """Raise `HistoryGone` for 410, `ApiProblem` for other client errors, and `_StreamEndedError` to fail over."""
     body = await read_body(response)
     problem = parse_problem(response.status, response.content_type, body)
     if problem is None:

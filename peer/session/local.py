@@ -5,8 +5,7 @@ read the state database while the engine is stopped.
 
 A *home* is the directory with a device's keys, settings and database, and the *engine* is the set of
 components that transfer files for the logged-in user. A `LocalSession` is a home while it is locked and open.
-It outlives logins, and is not the session token in `SignIn`. In the status queries, `list_transfers` lists transfers,
-`followed` synced folders, and `replica_reports` replicas.
+It outlives logins, and is not the session token in `SignIn`.
 """
 
 from __future__ import annotations

@@ -9,7 +9,10 @@
 Content lookups are scoped to a group, because knowing a hash grants no access. Results are only hints:
 `Store` verifies every byte that it reads. If the disk is full, a write raises OSError and changes nothing.
 
-A *working copy* (`Copy`) holds the files of one share, a named file or folder in a group. Its paths are
+The schema is in `StateDatabase`. `_PUT_ROW` and `put_trash` insert by position, so they follow its column order.
+All methods block.
+
+A *working copy* holds the files of one share, a named file or folder in a group. Its paths are
 relative to its parent folder, so they start with its own name, `top`. A *replica* stores a group's files and
 their old versions for redundancy. A *chunk list* gives the length and hash of each content-defined chunk of a
 file.
@@ -81,17 +84,21 @@ class Signature(Struct, frozen=True, gc=False):
 
 
 class FileStatus(IntEnum):
-    """The state of a file on disk, compared with its row. The SQL queries use these numbers literally."""
+    """The state of a file on disk, compared with its row.
 
-    UNCHANGED = 0  # Unmodified.
+    The SQL queries use these numbers literally: `status>0` is changed or missing, and `status<2` is on disk.
+    """
+
+    UNCHANGED = 0
     CHANGED = 1  # Modified locally. Chunks that still match their hashes are served.
-    MISSING = 2  # Deleted locally.
+    MISSING = 2
 
 
 class ContentScope(IntEnum):
     """Whether content belongs to the group. Only `GROUP` content is served or reused.
 
-    The SQL queries use these numbers literally.
+    The SQL queries use these numbers literally. `scope>0` selects what came from the group, so that updates
+    never turn `LOCAL` content into content that is served.
     """
 
     LOCAL = 0  # Private to this device, such as a pre-existing file that happens to have the same hash.
@@ -107,7 +114,8 @@ class Row(Struct, frozen=True, gc=False):
     executable: bool = False
     status: FileStatus = FileStatus.UNCHANGED
     scope: ContentScope = ContentScope.GROUP
-    # Nonzero only if shared from this device. -1 makes the file watcher hash the file again.
+    # The inode change time if the entry was shared from this device, and 0 if it was downloaded. -1 matches no
+    # file, so the file is hashed again.
     ctime_ns: int = 0
 
 
@@ -180,14 +188,14 @@ class Index:
             "SELECT path, content, size, mtime, inode, executable, status, scope, ctime FROM files "  # noqa: S608
             f"WHERE copy=? AND is_pending=? AND {condition}"
         )
-        statuses, listings = tuple(FileStatus), tuple(ContentScope)
+        statuses, scopes = tuple(FileStatus), tuple(ContentScope)
         rows = []
         for path, content, size, mtime, inode, executable, status, scope, ctime in self._database.read(
             sql, values
         ):
             signature = Signature(size, mtime, inode)
             rows.append(
-                (path, Row(content, signature, executable > 0, statuses[status], listings[scope], ctime))
+                (path, Row(content, signature, executable > 0, statuses[status], scopes[scope], ctime))
             )
         return rows
 
@@ -275,6 +283,7 @@ class Index:
 
     def received_links(self) -> set[int]:
         """Return the inodes of the symlinks that were downloaded from any group."""
+        # Only a link's content is longer than a hash, and only a downloaded row has no ctime.
         sql = "SELECT inode FROM files WHERE length(content)>? AND ctime=0"
         return {inode for (inode,) in self._database.read(sql, (len(_LINK_PADDING),))}
 
@@ -291,7 +300,7 @@ class Index:
     def locations(self, group: GroupKey, file_hashes: Iterable[bytes]) -> dict[bytes, list[ContentLocation]]:
         """Return candidate locations by file hash, unmodified files first. Unknown hashes are omitted."""
         found: dict[bytes, list[ContentLocation]] = {}
-        for file_hash, copy_id, path, status in self._in_batches(_PLACES, group, file_hashes):
+        for file_hash, copy_id, path, status in self._in_batches(_LOCATIONS_BY_HASH, group, file_hashes):
             found.setdefault(file_hash, []).append(ContentLocation(copy_id, path, FileStatus(status)))
         return found
 
@@ -307,7 +316,10 @@ class Index:
 
     def statuses(self, group: GroupKey, file_hashes: Iterable[bytes]) -> dict[bytes, int]:
         """Return the best (lowest) `FileStatus` of each file that has a known location."""
-        return {row[0]: row[3] for row in reversed(list(self._in_batches(_PLACES, group, file_hashes)))}
+        best: dict[bytes, int] = {}
+        for file_hash, _, _, status in self._in_batches(_LOCATIONS_BY_HASH, group, file_hashes):
+            best.setdefault(file_hash, status)  # The query returns the lowest status first.
+        return best
 
     def set_scope(
         self, group: GroupKey, share_id: int, file_hashes: Iterable[bytes], scope: ContentScope
@@ -346,8 +358,10 @@ class Index:
     def put_chunk_lists(
         self, group: GroupKey, lists: Iterable[ChunkList], *, is_pinned: bool = False
     ) -> None:
-        """Save chunk lists. An unreferenced list survives for a day, or with `is_pinned` only while it is
-        pinned.
+        """Save chunk lists, and index their chunks.
+
+        `delete_unused_lists` spares a new list for a day. `is_pinned` means that the caller protects the lists
+        through `Store.pinned_lists`. They then get no grace period, which is stored as `used_at=0`.
         """
         with self._database.transaction() as sql:
             for chunks in lists:
@@ -457,9 +471,10 @@ class Index:
 
 
 _PUT_ROW: Final = "INSERT OR REPLACE INTO files VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
-# Pending rows are included, with status `CHANGED`, so that a file can be found while an update moves it into
-# place.
-_PLACES: Final = """
+# Selects (file hash, working copy id, path, status) for the files of `GROUP` scope, lowest status first. The first
+# half covers working copies. It includes pending rows, with status `CHANGED`, so that a file can be found while an
+# update moves it into place. The second half covers the trash, with no id and an absolute path.
+_LOCATIONS_BY_HASH: Final = """
 SELECT content, copy, path, max(status, is_pending) FROM files INDEXED BY files_by_content
     CROSS JOIN copies ON copies.id=copy
     WHERE content IN ({}) AND group_key=?1 AND scope=1 AND status<2
@@ -472,6 +487,7 @@ ORDER BY 4"""
 def _values(
     copy: WorkingCopy, rows: Mapping[str, Row | None], *, is_pending: bool
 ) -> Iterator[tuple[object, ...]]:
+    """Yield the parameters of `_PUT_ROW` for each row that is not None."""
     for path, row in rows.items():
         if row is not None:
             flags = row.executable, row.status, row.scope

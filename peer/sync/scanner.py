@@ -2,6 +2,10 @@
 
 A scan compares the disk with the working copy's index rows (see `changes`). It holds the working copy's lock, so it
 never sees a half-applied update. It stores the result in `LiveCopy.local`, and then wakes the reconciler.
+
+A *working copy* is one share (a versioned file or folder of a group) at one local path. Scanned paths are relative
+to its parent folder, so they start with its own name, `top`, and scanning `top` scans everything. A working copy may
+belong to a synced folder, which `publishes` local changes in the two-way and send-only modes.
 """
 
 from __future__ import annotations
@@ -33,34 +37,41 @@ RETRY_SECONDS: Final = 10.0
 
 
 @dataclass
-class _Request:
+class _ScheduledScan:
     """The scan that is due for one working copy."""
 
-    due_at: float = math.inf
+    due_at: float = math.inf  # Monotonic time, or infinity if nothing is scheduled.
     paths: set[str] = field(default_factory=set)
-    suspect: set[str] = field(default_factory=set)
-    changed: asyncio.Event = field(default_factory=asyncio.Event)
+    suspect: set[str] = field(default_factory=set)  # Files to hash even if their size and time are unchanged.
+    changed: asyncio.Event = field(
+        default_factory=asyncio.Event
+    )  # Wakes the task, because `due_at` may be earlier.
 
 
 class Scanner:
-    """For the event loop only."""
+    """Runs the scans of all working copies. Call it on the event loop; the disk is read in worker threads."""
 
     def __init__(self, context: DownloadContext, copies: WorkingCopies) -> None:
         self._context = context
         self._copies = copies
-        self._requests: dict[LiveCopy, _Request] = {}  # Each has a task that works it off.
+        self._scheduled: dict[LiveCopy, _ScheduledScan] = {}  # An entry exists while its task runs.
 
     def schedule(
         self, live: LiveCopy, paths: Iterable[str], delay_seconds: float = 0.0, suspect: str = ""
     ) -> None:
-        """Scan these subtrees in the background. The file `suspect` is hashed even if it looks unchanged."""
-        if live not in self._requests:
-            self._requests[live] = _Request()
-            self._context.run_in_background(self._work_off(live, self._requests[live]))
-        request = self._requests[live]
+        """Scan these subtrees in the background. The file `suspect` is hashed even if it looks unchanged.
+
+        Calls are merged into one scan, which starts at the earliest requested time. Without paths, the scan
+        checks again what is already known to have changed.
+        """
+        if live not in self._scheduled:
+            self._scheduled[live] = _ScheduledScan()
+            self._context.run_in_background(self._run_scheduled_scans(live, self._scheduled[live]))
+        request = self._scheduled[live]
         request.due_at = min(request.due_at, time.monotonic() + delay_seconds)
         request.paths.update(paths)
-        request.suspect.update(filter(None, [suspect]))
+        if suspect:
+            request.suspect.add(suspect)
         request.changed.set()
 
     def mark_suspect(self, copy_id: int, path: str) -> None:
@@ -68,13 +79,15 @@ class Scanner:
         if (live := self._copies.by_id.get(copy_id)) is not None:
             self.schedule(live, [path], suspect=path)
 
-    async def _work_off(self, live: LiveCopy, request: _Request) -> None:
+    async def _run_scheduled_scans(self, live: LiveCopy, request: _ScheduledScan) -> None:
+        """Run the scans of one working copy, until none is scheduled or the working copy is removed."""
         try:
             while request.due_at < math.inf and live in self._copies:
                 request.changed.clear()
                 if (seconds := request.due_at - time.monotonic()) > 0:
                     await wait_for_event(request.changed, seconds)
                     continue
+                # Take the pending work. What is scheduled during the scan is left for the next iteration.
                 paths, suspect, started_at = request.paths, request.suspect, time.monotonic()
                 request.due_at, request.paths, request.suspect = math.inf, set(), set()
                 try:
@@ -85,7 +98,7 @@ class Scanner:
                 # A program that keeps writing must not keep the daemon scanning all the time.
                 await asyncio.sleep(min(2 * (time.monotonic() - started_at), RETRY_SECONDS))
         finally:
-            del self._requests[live]
+            del self._scheduled[live]
 
     async def scan(
         self,
@@ -95,7 +108,11 @@ class Scanner:
         *,
         may_hash: bool = True,
     ) -> None:
-        """Scan a working copy now: these subtrees and the paths known to have changed, or all. Raises `OSError`."""
+        """Scan a working copy now: these subtrees and the paths known to have changed, or everything for None.
+
+        Without `may_hash`, the scan reads only metadata, and schedules a second scan if files need hashing.
+        The caller must not hold `live.lock`. Raises `OSError`.
+        """
         context, copy, local = self._context, live.copy, live.local
         async with live.lock:
             if live not in self._copies:
@@ -104,6 +121,7 @@ class Scanner:
             comparison.only, comparison.suspect = self._subtrees(live, paths), suspect
 
             def compare(on_read: OnRead) -> Observation:
+                # `Comparison` hashes files only if it has this callback, which raises on cancellation.
                 comparison.on_read = on_read if may_hash else None
                 found = comparison.run()
                 if found.row_updates:
@@ -112,33 +130,38 @@ class Scanner:
 
             found = await read_in_thread(context.file_threads, compare)
             if comparison.only is not None and found.presence is Presence.PRESENT:
+                # After a partial scan, the paths outside the scanned subtrees keep their previous results.
                 found = found.completed_by(local.observation, comparison.only)
-            is_unrelated = found.presence is Presence.PRESENT and await self._is_unrelated(live)
-            if not is_unrelated:
+            is_path_reused = found.presence is Presence.PRESENT and await self._is_path_reused(live)
+            if not is_path_reused:
                 is_deleted = found.presence is Presence.DELETED
                 if found.presence is not Presence.AWAY and is_deleted != (copy.deleted_at is not None):
                     copy.deleted_at = time.time() if is_deleted else None
                     await self._copies.save_if_possible(live)
                 self._record(live, found)
-        if is_unrelated:
+        if is_path_reused:
             await self._copies.forget(live)  # Its folder creates a new one, which is merged without a base.
             return
         if found.has_unread:
             self.schedule(live, [copy.top])
-        if found.row_updates:
+        if (
+            found.row_updates
+        ):  # Files have changed, so the pieces that this peer can upload may have changed too.
             await context.offers.refresh(copy.group, copy.share_id)
 
-    async def _is_unrelated(self, live: LiveCopy) -> bool:
+    async def _is_path_reused(self, live: LiveCopy) -> bool:
         """Whether something else has taken the path of a two-way working copy that the user deleted a while ago.
 
         With the old rows, it would replace the share. A build that recreates its output does so within the timeout.
         """
         copy, folder = live.copy, self._copies.synced_folder(live.copy)
+        # `live.task` is a running sync step. `deleted_at` is infinite unless the last scan found the path deleted.
         if folder is None or folder.mode != "two-way" or live.task is not None:
             return False
         if copy.deleted_at is None or time.time() - copy.deleted_at < folder.busy_timeout_seconds:
             return False
 
+        # A single entry that still matches its row shows that the same working copy is back.
         return not await asyncio.to_thread(any, unchanged_entries(copy, self._context.store, copy.top))
 
     def _comparison(self, live: LiveCopy) -> Comparison:
@@ -158,6 +181,11 @@ class Scanner:
         return None if live.copy.top in subtrees or len(subtrees) > PATHS_MAX else subtrees
 
     def _record(self, live: LiveCopy, found: Observation) -> None:
+        """Store a complete observation, and wake the reconciler.
+
+        Changes are published only after they have been stable for `settle_seconds`. Until then their paths are
+        *busy*, and another scan is scheduled to check them. A folder that does not publish need not wait.
+        """
         folder, now, local = self._copies.synced_folder(live.copy), time.monotonic(), live.local
         if folder is not None and folder.publishes:
             settle_seconds = self._context.timings.settle_seconds
@@ -165,20 +193,20 @@ class Scanner:
             if local.disk.busy:
                 self.schedule(live, (), local.next_check_at(now, settle_seconds) - now)
         else:
-            local.record(found, now, 0.0, math.inf)
+            local.record(found, now, settle_seconds=0.0, busy_timeout_seconds=math.inf)
         self._copies.mark_dirty(live)
 
     async def scan_all(self, copies: Iterable[LiveCopy] | None = None) -> None:
         """Scan working copies completely, by default all. Files that must be hashed are left to the background."""
-        # A share that has not arrived yet has nothing to compare.
+        # A share that has not arrived yet has nothing to compare. Share id 0 is a local one that is not published.
         wanted = [live for live in copies or self._copies if live.is_saved or not live.copy.share_id]
         for start in range(0, len(wanted), COPIES_PER_JOB):
             batch = wanted[start : start + COPIES_PER_JOB]
             for live, found in zip(batch, await self._compare_without_locks(batch), strict=True):
-                if found != live.local.observation:
+                if found != live.local.observation:  # Also true after an error, which gives None.
                     with suppress(OSError):  # The next round tries again.
                         await self.scan(live, may_hash=False)
-                elif live.local.disk.presence is Presence.UNKNOWN:
+                elif live.local.disk.presence is Presence.UNKNOWN:  # The first scan, and it found no changes.
                     self._record(live, found)
 
     async def _compare_without_locks(self, batch: Sequence[LiveCopy]) -> list[Observation | None]:
@@ -200,5 +228,6 @@ class Scanner:
             started_at = time.monotonic()
             await self.scan_all()
             await after_round()
+            # Pause for a multiple of the scan's duration, which bounds the load that a large folder causes.
             seconds = self._context.timings.rescan_pause_factor * (time.monotonic() - started_at)
             pause_seconds = max(pause_seconds_min, min(seconds, PAUSE_SECONDS_MAX))

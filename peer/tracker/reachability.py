@@ -3,7 +3,7 @@ AutoNAT).
 
 A peer cannot detect by itself that a firewall or NAT blocks its inbound connections. The check runs
 periodically and whenever the peer's addresses change. While it fails, the peer uses a relay
-(`RelayClient`). `TrackerAgent` runs the check, and `ps` shows the result.
+(`RelayClient`). `TrackerAgent` runs the check, and `trimaran transfer` shows the result.
 
 The result for each address is "reached", "unreached", or "untried" if the tracker did not dial it. The
 response also carries the tracker's time, so the report includes a warning about a wrong clock.

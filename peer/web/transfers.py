@@ -8,9 +8,11 @@
     unsynced/GROUP                    For all synced folders of the group: the first `issues` (conflicts and
                                       blocked files), their total `issue_count`, and the `unpublished` edits.
 
-`WebUiServer` runs both polling loops while a tab is open.
+`WebUiServer` runs both polling loops on the event loop while a tab is open.
 
-A *document* is a JSON value that the server streams to the browser. A *manifest id* identifies the content of
+A *document* is a JSON value that the server streams to the browser. The JavaScript looks documents up by these
+keys and field names, so change both together. `replace_all(prefix, ...)` also deletes the other documents under
+the prefix. A *manifest id* identifies the content of
 one version, and a *replica* is background storage of a group's files for redundancy.
 """
 
@@ -57,22 +59,26 @@ async def poll_transfers(store: DocumentStore, host: Host) -> None:
 
 
 async def poll_synced_folders(store: DocumentStore, host: Host) -> None:
-    """Update the documents of synced folders until cancelled. Issues with a remedy come first."""
+    """Update the documents of synced folders until cancelled."""
     async for _ in _ticks(SYNCED_SECONDS):
         reports = await (await host.session()).synced_folders()
-        # A folder with a single share shows up in that share's transfer row.
+        # `name` is set if a folder syncs only one share. Such a folder shows up in that share's transfer row.
         store.replace_all(
             "synced/", {f"synced/{report.group}": report for report in reports if not report.name}
         )
         groups = {report.group for report in reports}
-        store.replace_all("unsynced/", {f"unsynced/{group}": _unsynced(group, reports) for group in groups})
+        store.replace_all(
+            "unsynced/", {f"unsynced/{group}": _unsynced_document(group, reports) for group in groups}
+        )
 
 
-def _unsynced(group: str, reports: list[SyncFolder]) -> dict[str, object]:
+def _unsynced_document(group: str, reports: list[SyncFolder]) -> dict[str, object]:
+    """Return the `unsynced/GROUP` document. Issues for which the web UI can offer a fix (`remedy`) come first."""
     issues, unpublished = [], []
     for report in reports:
         if report.group == group:
             issues += conflicts.list_issues(report)
+            # Split each local path into the share's name and the path inside that share.
             unpublished += [conflicts.locate(report, path) for path in report.unpublished]
     issues.sort(key=lambda issue: not issue.remedy)
     return {
@@ -87,5 +93,7 @@ async def _ticks(seconds_min: float) -> AsyncIterator[None]:
     while True:
         started_at = time.monotonic()
         yield
-        seconds = time.monotonic() - started_at
-        await asyncio.sleep(max(seconds_min - seconds, min(seconds / TIME_FRACTION_MAX, PAUSE_SECONDS_MAX)))
+        body_seconds = time.monotonic() - started_at
+        rest_of_interval = seconds_min - body_seconds
+        pause_to_limit_load = min(body_seconds / TIME_FRACTION_MAX, PAUSE_SECONDS_MAX)
+        await asyncio.sleep(max(rest_of_interval, pause_to_limit_load))

@@ -44,6 +44,7 @@ from .validation import check_hash
 def _require_invite(
     state: State, grant_type: type[GrantT_co], subject: str, secret_hash: str, at_ms: int
 ) -> Invite[GrantT_co]:
+    """Return the valid invite with this secret. `subject` is its group or user, or "" for a tracker invite."""
     invite = state.valid_invite(grant_type, subject, secret_hash, at_ms)
     if invite is None:
         raise RuleError(Error.INVITE_INVALID)
@@ -52,7 +53,11 @@ def _require_invite(
 
 @rule
 def enter_group(state: State, command: EnterGroup, draft: Draft) -> Any:
-    """Redeem a group invite for an existing user. In the result, `asked` means that an admin must accept."""
+    """Redeem a group invite for an existing user, and return the fields of `GroupEntryResponse`.
+
+    `asked` means that the user is not a member yet, because the invite requires an admin's approval
+    (`grant.ask`). `is_invite_void` tells an existing member that the invite was not valid.
+    """
     group, user = command.group, command.actor
     require_user(state, user)
     if state.members.get(group, user) is not None:
@@ -98,9 +103,10 @@ def _admit(state: State, draft: Draft, invite: Invite[GroupGrant], user: str, at
     else:
         if len(state.members.rows(group)) >= limits.MEMBERS_PER_GROUP_MAX:
             raise RuleError(Error.GROUP_FULL, group=group, limit=limits.MEMBERS_PER_GROUP_MAX)
-        if state.join_requests.get(group, user) is not None:
+        if state.join_requests.get(group, user) is not None:  # The invite supersedes a pending request.
             remove_join_request(state, draft, group, user, "accepted")
         add_member(state, draft, group, user, at_ms, is_read_only=grant.read_only)
+    # The audit log calls a join request "ask", and a direct admission "enter".
     action = "ask" if grant.ask else "enter"
     log_action(state, draft, group, at_ms, user, action, invite=invite.id, invited_by=invite.made_by)
     return {"asked": grant.ask}
@@ -112,10 +118,11 @@ def redeem_device_invite(state: State, command: RedeemDeviceInvite, draft: Draft
     user, peer_id = command.user, command.peer_id
     _require_invite(state, DeviceGrant, user, command.secret_hash, command.at_ms)
     check_hash(command.password_hash, "password_hash")
-    before = state.peers.get(peer_id)
-    if before is not None and before.user == user and before.session_id:
+    # The device is already known if it signs in again, as after an account recovery.
+    known_peer = state.peers.get(peer_id)
+    if known_peer is not None and known_peer.user == user and known_peer.session_id:
         # The row is about to lose this session id, so removing the device could not revoke the session later.
-        add_session_revocation(state, draft, user, before.session_id, command.session_expiry_ms)
+        add_session_revocation(state, draft, user, known_peer.session_id, command.session_expiry_ms)
     # The device has no session yet. It signs in with its new password afterwards.
     binding = PutPeer(
         peer_id,
@@ -127,11 +134,12 @@ def redeem_device_invite(state: State, command: RedeemDeviceInvite, draft: Draft
         token_expiry_ms=command.token_expiry_ms,
     )
     put_peer(state, binding, draft)  # This rejects a peer of another user.
-    # The device's origin is `copy_of`, `added_by` and `added_through` in the grant. The invite is read again,
-    # because `put_peer` may have evicted the inviting device, which rewrites the origin in its invites.
+    # The grant records where the device came from: the peer that invited it (`added_by`), a removed device in
+    # between (`added_through`), and the peer whose home it cloned (`copy_of`). Read the invite again, because
+    # `put_peer` may have evicted the inviting device, which rewrites these fields in its invites.
     invite = state.invites_in_scope(DeviceGrant, user)[command.secret_hash]
     peer, grant = find_own_peer(state, peer_id, user), invite.grant
-    if before is None:  # The origin of a known device never changes, so that an attacker cannot hide it.
+    if known_peer is None:  # The origin of a known device never changes, so that an attacker cannot hide it.
         peer = replace(
             peer, copy_of=grant.copy_of, added_by=grant.added_by, added_through=grant.added_through
         )
@@ -141,7 +149,12 @@ def redeem_device_invite(state: State, command: RedeemDeviceInvite, draft: Draft
 
 @rule
 def redeem_tracker_invite(state: State, command: RedeemTrackerInvite, draft: Draft) -> None:
-    """Bind an invite to one node key. The same key may redeem it again, because the first response may have been lost."""
+    """Bind a tracker invite to the key of the node that redeems it.
+
+    This does not add the node to the Raft cluster. The invite stays in the state with `used_by` set, and the
+    leader admits the node once it responds, and then revokes the invite. Until then the same key may redeem
+    the invite again, because the first response may have been lost.
+    """
     invite = _require_invite(state, TrackerGrant, "", command.secret_hash, command.at_ms)
     grant, node = invite.grant, command.node
     is_taken = grant.used_by is not None and grant.used_by.key_fingerprint != node.key_fingerprint
@@ -167,7 +180,7 @@ def redeem_tracker_invite(state: State, command: RedeemTrackerInvite, draft: Dra
         check_new_user(state, *command.account)
         add_user(state, draft, *command.account, command.at_ms)
     state.put_invite(replace(invite, grant=replace(grant, used_by=node), used=1))
-    # Record the join in the operator audit log, as an action that is already done.
+    # Record the join in the operator audit log. `key` is empty because no operator certificate was involved.
     parameters = {"invite": invite.id, "invited_by": invite.made_by}
     who = f"node {node.node_id}"
     action = OperatorAction(
@@ -180,4 +193,4 @@ def redeem_tracker_invite(state: State, command: RedeemTrackerInvite, draft: Dra
         parameters=parameters,
     )
     add_operator_action(state, action)
-    state.operator_action_results.put(str(action.number), True)
+    state.operator_action_results.put(str(action.number), True)  # Mark the action as successful.

@@ -136,7 +136,7 @@ class Impact(Struct, frozen=True, kw_only=True):
     For another member, `last_copies` may be incomplete, because the trackers count copies per device.
     """
 
-    invites: int = 0  # The number of group invites.
+    invites: int = 0
     keys: list[AccessKey] = []
     replicas: list[str] = []  # Each is USER/DEVICE.
     last_copies: list[str] = []  # Human-readable warnings about files that would lose their last copy.

@@ -2,12 +2,17 @@
 
 A replica is a device that stores a group's files and their history for redundancy. Its assignments say which
 versions it should store, and it claims a version before downloading it. A copy is any device with a complete
-version. A device that syncs a group (a "follower" in the paths, unrelated to Raft) reports its status, and a
-rollout sums up those reports for one version. A revision counts the changes to the trackers' state.
+version. A device that syncs a group reports its status (under the path `/followers`, which is unrelated to
+Raft), and a rollout sums up those reports for one version. A revision counts the changes to the trackers' state.
+A share is called a file here, even if it is a folder.
 
 On a route, `role` is the least role that the caller needs in the group, `own_peer` restricts `{peer_id}` to
 the caller's peer, and `allows_keys` admits access keys (credentials of devices without an account).
-Docstrings appear in the API reference.
+`retry="safe"` lets clients repeat the request without an idempotency key, and `counts_as_change` charges it to
+the caller's write rate limit.
+
+The fields of an `Operation` that the path does not name are query parameters in a GET, and otherwise the JSON
+body. Each operation needs a `@handler` on the server. Docstrings appear in the API reference.
 """
 
 from __future__ import annotations
@@ -31,6 +36,8 @@ from state_machine.schema.views import (
 
 
 class CopiesResponse(Page, frozen=True, kw_only=True):
+    """The copy counts of a version, and one page of the peers that have all of it."""
+
     copies: CopyCount
     holders: list[HolderView]
 
@@ -142,9 +149,12 @@ class ListAssignments(Operation[AssignmentsResponse]):
 
 # --- sync status --------------------------------------------------------------------------------
 
+# "unwanted" means that the device's options exclude the file.
 SYNC_STATUS = Literal["done", "fetching", "failed", "unwanted"]
 
 
+# `SyncNote`, `SyncSpan` and `SyncReport` are the JSON forms of the compact structs with the same names in
+# `state_machine.schema.sync_reports`. A new field must be added to both.
 class SyncNote(Body, frozen=True, kw_only=True):
     """The sync status of one file. `why` gives the reason for that status."""
 
@@ -196,9 +206,10 @@ class SyncReportResponse(ApiResponse, frozen=True, kw_only=True):
 class PutSyncReport(Operation[SyncReportResponse]):
     """Report a device's sync status for a group.
 
-    A null `report` means that the device no longer syncs the group. A report is not accepted if another
-    report was stored after `after_revision`. `is_repeated` promises that no earlier request is in flight, so
-    an unchanged report does not have to be written.
+    A null `report` means that the device no longer syncs the group. `after_revision` makes the request a
+    compare-and-set: it is not accepted if another report of this peer was stored after that revision, so a
+    delayed request cannot overwrite a newer report. `is_repeated` promises that no earlier request is in flight,
+    so an unchanged report does not have to be written.
     """
 
     group: str

@@ -6,8 +6,13 @@ timers, sockets, files and replication are not used, because they can lose ackno
 
 `RaftState` inherits from the adapter. No other module may use PySyncObj's private names.
 
-The journal is the log, and is never empty. It buffers changes, so nothing is durable when a method returns:
-callers must wait for the fsync before they send a vote or an acknowledgement.
+To apply a rule, a method builds the message that PySyncObj would have received from the network, and reads the
+response from a fake transport. `_SyncObj__x` is Python's mangled name for the private attribute `SyncObj.__x`.
+
+The journal is the log. `journal[n]` is its nth stored entry, a (command, index, term) tuple. It is never empty:
+its first entry is committed, and serves as the previous entry for the rest. The journal buffers changes, so
+nothing is durable when a method returns: callers must wait for the fsync before they send a vote or an
+acknowledgement.
 """
 
 from __future__ import annotations
@@ -29,7 +34,7 @@ if VERSION != PYSYNCOBJ_VERSION:
     # Another version could silently change the meaning of the private names.
     raise ImportError(f"Trimaran needs PySyncObj {PYSYNCOBJ_VERSION}, found {VERSION}")
 
-FOLLOWER, CANDIDATE, LEADER = 0, 1, 2
+FOLLOWER, CANDIDATE, LEADER = 0, 1, 2  # The values of PySyncObj's `_RAFT_STATE`.
 
 
 class _SyncObj(Protocol):
@@ -79,8 +84,10 @@ class SyncObjAdapter:
         # Without a file name, PySyncObj creates an in-memory journal. Replace that journal and the state that
         # was read from it.
         self._syncobj._SyncObj__raftLog = journal
+        # The term is never lower than that of the last entry.
         self._syncobj._SyncObj__raftCurrentTerm = max(journal.getCurrentTerm(), self.last_term)
         self._syncobj._SyncObj__votedForNodeId = journal.getVotedForNodeId()
+        # The saved commit index is only a hint. Clamp it to the log, whose first entry is always committed.
         self._syncobj._SyncObj__raftCommitIndex = min(
             max(journal.getRaftCommitIndex(), self.first_index), self.last_index
         )
@@ -136,6 +143,7 @@ class SyncObjAdapter:
         return self.first_index <= index <= self.last_index and self.term_at(index) == term
 
     def set_commit_index(self, index: int) -> None:
+        """Set the commit index without any check. The caller must know that the entry at `index` is committed."""
         self._syncobj._SyncObj__raftCommitIndex = index
         self.journal.setRaftCommitIndex(index)
 
@@ -155,7 +163,11 @@ class SyncObjAdapter:
         self._syncobj._SyncObj__raftLeader = None
 
     def recognize_leader(self, leader_id: str, term: int) -> None:
-        """Recognize the leader of `term`, without changing the log or the commit index."""
+        """Become a follower of the leader of `term`, without changing the log or the commit index.
+
+        Does nothing if `term` is older than this node's term. A newer term is saved, and clears the vote.
+        """
+        # Without "prevLogIdx" and without a snapshot ("serialized"), PySyncObj skips all log handling.
         self._receive(
             leader_id,
             {"type": "append_entries", "term": term, "commit_index": self.commit_index, "serialized": None},
@@ -172,8 +184,13 @@ class SyncObjAdapter:
     ) -> bool:
         """Replace everything after the previous entry with `entries`, and commit up to `commit_index`.
 
-        Return False, leaving the log unchanged, if it does not contain the previous entry. Raises
-        `DiskFullError`.
+        Unlike the paper, PySyncObj truncates the log even if the removed entries match, and even if `entries` is
+        empty. The caller must therefore leave out the entries that the log already has, and point the previous
+        entry at the end of the log if none are new. Otherwise a delayed message deletes acknowledged entries.
+        The caller must also cap `commit_index` at the last index that is known to match the leader's log.
+
+        Return False, leaving the log unchanged, if `term` is outdated or the log does not contain the previous
+        entry. Unless `term` is outdated, this also does what `recognize_leader` does. Raises `DiskFullError`.
         """
         response = self._receive(
             leader_id,
@@ -191,6 +208,9 @@ class SyncObjAdapter:
     def grant_vote(self, candidate_id: str, term: int, last_log_index: int, last_log_term: int) -> bool:
         """Vote for a candidate if its log is up to date and this node has not voted in `term`.
 
+        A newer `term` makes this node a follower in that term, even if it denies the vote. A repeated request
+        is denied, even for the candidate that has this node's vote.
+
         Return whether the vote was granted. Raises `DiskFullError`.
         """
         response = self._receive(
@@ -202,7 +222,7 @@ class SyncObjAdapter:
                 "last_log_index": last_log_index,
             },
         )
-        return response is not None
+        return response is not None  # PySyncObj does not respond when it denies a vote.
 
     # -- rules for candidates
 

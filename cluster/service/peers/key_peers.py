@@ -8,8 +8,8 @@ deleted, so the peer is simply bound again on its next request.
 
 An *access key* is a secret with which any number of devices use one group without an account. `user` is the
 generated name under which a key acts, and its *creator* is the admin who made it. To *bind* a peer is to add
-its row to the replicated state. A peer is online while it has a *lease*. Here, "locked out" means throttled
-by this node, and is unrelated to `Peer.is_locked_out`.
+its row to the replicated state. A peer is online while it has a *lease*, which its announcements renew.
+All methods run on the event loop.
 """
 
 from __future__ import annotations
@@ -29,13 +29,16 @@ from state_machine.rules.devices.access_keys import eviction_candidates, is_due_
 PEER_DELETION_SECONDS: Final = 30.0  # The interval between rounds that delete offline peers.
 _DELETIONS_PER_COMMAND_MAX: Final = 256
 # How long a rejected announcement proves that a peer is alive. Peers retry sooner.
-_LOCKOUT_MS: Final = 300_000
+_THROTTLED_MS: Final = 300_000
 # Per creator. A key at its peer limit scans all its peers for each eviction.
 _EVICTIONS_PER_SECOND: Final = 5
 
 
 def key_session_id(peer_id: str, device_name: str) -> str:
-    """Return the session id for a peer of an access key. `KeyPeers.bind` parses this format."""
+    """Return the session id for a peer of an access key.
+
+    `KeyPeers.bind` splits it at the first dot. A peer id is hexadecimal, so only the name can contain dots.
+    """
     return f"{peer_id}.{device_name}"
 
 
@@ -60,13 +63,19 @@ class KeyPeers:
         self._write_for = write_for
         self._wall_ms = wall_ms
         rate = settings.key_changes_per_second
+        # Each write counts against the key's own limit, and against the combined limit of its creator's keys.
         self._changes = KeyRateLimit(
             "changes", CHANGES_BURST_SECONDS * rate, rate, self._creator_of, monotonic
         )
         self._evictions = RateLimit(
-            "new devices with this access key", _EVICTIONS_PER_SECOND, _EVICTIONS_PER_SECOND, monotonic
+            "new devices with this access key",
+            _EVICTIONS_PER_SECOND,  # The burst size.
+            _EVICTIONS_PER_SECOND,
+            monotonic,
         )
-        self._rejected_ms: dict[str, int] = {}  # The time of the last rejected announcement, by peer id.
+        # The time of the last rejected announcement, by peer id. This is not replicated, so other nodes do not
+        # know it, and a restart forgets it.
+        self._throttled_at_ms: dict[str, int] = {}
 
     def _creator_of(self, user: str) -> str:
         return self._machine.state.key_creator(user)
@@ -82,16 +91,16 @@ class KeyPeers:
         Those peers must not be treated as gone, or a rollout would report success without them.
         """
         if peer_id in self._machine.state.key_peers:
-            self._rejected_ms[peer_id] = self._wall_ms()
+            self._throttled_at_ms[peer_id] = self._wall_ms()
 
     def is_throttled(self, peer_id: str) -> bool:
         """Return whether this node recently rejected an announcement from the peer because of a quota."""
-        return self._wall_ms() < self._rejected_ms.get(peer_id, 0) + _LOCKOUT_MS
+        return self._wall_ms() < self._throttled_at_ms.get(peer_id, 0) + _THROTTLED_MS
 
     def prune_throttled(self) -> None:
         """Forget the rejections that are too old to count."""
-        self._rejected_ms = {
-            peer_id: at_ms for peer_id, at_ms in self._rejected_ms.items() if self.is_throttled(peer_id)
+        self._throttled_at_ms = {
+            peer_id: at_ms for peer_id, at_ms in self._throttled_at_ms.items() if self.is_throttled(peer_id)
         }
 
     async def bind(self, user: str, session_id: str) -> None:
@@ -103,6 +112,7 @@ class KeyPeers:
         peer = self._machine.state.peers.get(peer_id)
         if peer is None or peer.user != user:
             self.charge_write(user)
+            # The result is None while there is room for another peer. Otherwise `PutKeyPeer` has to evict one.
             must_evict_a_peer = eviction_candidates(self._machine.state, user, peer_id) is not None
             if must_evict_a_peer:
                 self._evictions.take(self._creator_of(user), kind=kinds.OVERLOADED)
@@ -114,12 +124,13 @@ class KeyPeers:
         # The user names of the revoked keys, then of the expired ones. A key is stored as a kind of invite.
         inactive_keys = [user for _, users in state.revoked_keys.items() for user in users]
         inactive_keys += [key.key_user for key in state.all_invites("key") if key.has_expired(now_ms)]
-        leases = [
-            (peer_id, counter)
-            for user in inactive_keys
-            for peer_id in state.peers_by_user.get(user, ())
-            if (counter := state.leases.get(peer_id)) is not None
-        ]
+        # `ExpirePeers` names each lease with its renewal counter, and spares a lease that was renewed meanwhile.
+        leases = []
+        for user in inactive_keys:
+            for peer_id in state.peers_by_user.get(user, ()):
+                renewal_counter = state.leases.get(peer_id)
+                if renewal_counter is not None:
+                    leases.append((peer_id, renewal_counter))
         for start in range(0, len(leases), EXPIRED_PER_COMMAND_MAX):
             await self._write(ExpirePeers(tuple(leases[start : start + EXPIRED_PER_COMMAND_MAX]), now_ms))
 
@@ -136,6 +147,8 @@ class KeyPeers:
                 for peer_id, _ in shard
                 if is_due_for_deletion(state, peer_id, now_ms) and not self.is_throttled(peer_id)
             ]
+            # Let requests run between shards. The state may change meanwhile, which is safe because
+            # `RemoveKeyPeers` checks again that each peer is due.
             await asyncio.sleep(0)
         for start in range(0, len(due), _DELETIONS_PER_COMMAND_MAX):
             await self._write(RemoveKeyPeers(tuple(due[start : start + _DELETIONS_PER_COMMAND_MAX]), now_ms))

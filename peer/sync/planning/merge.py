@@ -18,7 +18,7 @@ from peer.storage.index import FOLDER, FileStatus, Row, Signature, is_file, link
 from peer.storage.plan import FOLDER_ROW, TargetEntry, has_same_content
 from trimaran.formatting import format_count, format_size
 
-# The entries of a version by path, including every directory, as `wanted_of` returns them.
+# The entries of a version by path, including every directory, as `target_entries` returns them.
 Tree: TypeAlias = Mapping[str, TargetEntry]
 # New index rows by path. None deletes a row.
 RowUpdates: TypeAlias = dict[str, Row | None]

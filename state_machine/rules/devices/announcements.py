@@ -6,9 +6,9 @@ changes needs no log entry. Most of the logic enforces the quotas on swarm entri
 
 The terms are:
 
-- A *fact* is one item of an announcement. It becomes a *swarm entry*: one peer in the swarm of one version.
-- A `whole` announcement is a full list rather than a delta. `Peer.has_full_announcement` means that the trackers have
-  received a full list since the peer's *lease* began, which is how long the peer counts as online.
+- Each `SwarmUpdate` of an announcement adds, changes or removes a *swarm entry*: one peer in the swarm of one
+  version. A full announcement is a complete list rather than a delta.
+- A peer counts as online while it has a *lease*. `Peer.has_full_announcement` is reset with each new lease.
 - A *tombstoned* entry is logically deleted, and waits for a background sweep. A *hidden* entry belongs to a
   peer that members have reported unreachable.
 - A *trusted* member is neither a reader nor an access key. A *replica* stores the group's files for

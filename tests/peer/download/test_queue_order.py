@@ -19,7 +19,7 @@ async def test_started_downloads_go_first_then_the_smallest_and_failed_ones_last
     may_end = {name: asyncio.Event() for name in downloads}
 
     async def run(name: str) -> None:
-        async with queue.admission(downloads[name], has_failed=name == "failed"):
+        async with queue.wait_for_slot(downloads[name], has_failed=name == "failed"):
             order.append(name)
             await may_end[name].wait()
 

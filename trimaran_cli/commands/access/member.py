@@ -112,7 +112,6 @@ def remove(
     out = Output.from_options(common)
 
     def remove_user(client: Client, user: str) -> None:
-        # "kick" is the dry run's name for removing a member.
         impact = dry_run(out, lambda: client.groups.impact(group, "remove-member", user), yes=yes)
         with revoking_keys(
             out, impact.keys, yes=yes, question=f"Remove {user}?" if impact.last_copies else ""
@@ -210,7 +209,7 @@ def set_role(
             impact = dry_run(out, lambda: client.groups.impact(group, role, user), yes=yes)
         with revoking_keys(out, impact.keys, yes=yes):
             out.result(client.members.role(group, user, role), message)
-    if impact.invites:  # The number of group invites that the demotion revokes.
+    if impact.invites:
         out.note(f"Revoked {format_count(impact.invites, 'invite')} to {group}.")
     return None
 

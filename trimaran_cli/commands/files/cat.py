@@ -38,7 +38,7 @@ PIPE_BYTES = 1 << 20  # The default pipe buffer of 64 KiB causes 16 times as man
 _ESCAPED = {
     code: f"\\x{code:02x}" for code in (*range(0x20), *range(0x7F, 0xA0)) if chr(code) not in "\t\n\r"
 }
-STDOUT = Path("/dev/stdout")  # `with_streams` substitutes this path for `-`.
+STDOUT = Path("/dev/stdout")  # `expand_stdio_dashes` substitutes this path for `-`.
 
 
 def cat(

@@ -2,8 +2,7 @@
 
 The trackers (the servers with the group's metadata) assign shares to replicas, and the daemon on each device
 downloads them. A replica `counts` towards redundancy only while it is approved (`accepted`), recently online
-and not banned. In a `LocalReplica`, `coming` counts pending shares, and `forgotten` lists orphaned versions,
-which the trackers lost in a restore. "remove-replica" is the dry run's name for removing a replica.
+and not banned. Orphaned versions are those that the trackers lost in a restore.
 
 The docstrings of the commands are their `--help` text.
 """
