@@ -326,6 +326,7 @@ class GroupViews:
 
     def apply_listing(self, key: GroupKey, listing: t.FilesResponse, stream_revision: int) -> None:
         """Apply a complete listing. The events up to `stream_revision`, which covers its last page, are applied."""
+        self._outage.clear()  # A tracker has responded, so callers must wait for the histories again.
         view = self.get(key)
         view.replace_all(listing.files, listing.revision)
         if listing.era != view.era:

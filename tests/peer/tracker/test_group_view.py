@@ -12,7 +12,7 @@ from test_tracker_agent import SettingsInMemory, agent_of
 
 from cluster.api import types as t
 from cluster.client.client import TrackerClient
-from cluster.client.errors import ApiProblem
+from cluster.client.errors import ApiProblem, Unavailable
 from peer.home.records import GroupKey
 from peer.tracker.agent import TrackerAgent
 from peer.tracker.group_view import EARLIER_GROUP, GroupView, load_views
@@ -134,6 +134,33 @@ async def test_a_history_is_fetched_only_after_missed_changes(
                 view = await tracked_view(agent)
                 await until(lambda: agrees(view, state))
     assert requests == ["b"]
+
+
+async def test_waiting_for_histories_ignores_an_outage_that_has_ended(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def unreachable(client: TrackerClient, group: str, name: str, **query: Any) -> Any:
+        raise Unavailable("no tracker is reachable")
+
+    async with running(tmp_path) as trackers:
+        ada = await trackers.user("ada")
+        await trackers.peer("me", ada)
+        await trackers.group("boats", ada)
+        async with TrackerClient([trackers[0].url], insecure=True, session=ada) as client:
+            await client.send(version("a", 1))
+            head = (await client.send(version("a", 2))).file
+            listing = await client.list_files("boats")
+            async with agent_of(trackers, ada) as agent:
+                with monkeypatch.context() as outage:
+                    outage.setattr(TrackerClient, "list_versions", unreachable)
+                    view = await tracked_view(agent)
+                    await until(lambda: view.is_listed)
+                    await agent.views.wait_for_histories(view.key)
+                    assert view.history(head.file_id) is None
+                    agent.views.mark_stale("boats")
+                agent.views.apply_listing(view.key, listing, listing.revision)
+                await agent.views.wait_for_histories(view.key)
+                assert len(view.history(head.file_id) or ()) == 2
 
 
 async def test_a_later_group_of_the_same_name_gets_its_own_view(tmp_path: Path) -> None:
