@@ -8,6 +8,7 @@ and GROUP/NAME/PATH is a path inside it. A send link (`trimaran:...`) names a do
 
 from __future__ import annotations
 
+import math
 import re
 import unicodedata
 from enum import Enum, auto
@@ -40,7 +41,7 @@ def parse_rate(text: str) -> int:
     rate = float(match[1]) * _RATE_UNITS[match[2].lower()]
     if rate > RATE_MAX:
         raise usage_error(f"The rate “{text}” is too high.", "The highest is 1024G; 0 is unlimited.")
-    return int(rate)
+    return math.ceil(rate)  # Rounding down could turn a limit into 0.
 
 
 def parse_size(text: str) -> int:
@@ -48,7 +49,7 @@ def parse_size(text: str) -> int:
     match = _SIZE.fullmatch(text.strip())
     if match is None:
         raise usage_error(f"“{text}” is not a size.", "Write bytes, like 500M, 20G or 1.5T; 0 is unlimited.")
-    return int(float(match[1]) * _SIZE_UNITS[match[2].lower()])
+    return math.ceil(float(match[1]) * _SIZE_UNITS[match[2].lower()])
 
 
 def parse_time(text: str, what: str) -> int:
@@ -88,12 +89,13 @@ def parse_urls(text: str, *, insecure: bool = False) -> tuple[str, ...]:
 def parse_host_port(text: str, option: str) -> tuple[str, int]:
     """Split `host:7000` or `[::1]:7000` into host and port. `option` is named in the error message."""
     host, colon, port = text.rpartition(":")
+    host = host.removeprefix("[").removesuffix("]")
     if not colon or not host or not port.isdecimal() or int(port) > 65535:
         raise usage_error(
             f"“{text}” is not a HOST:PORT for {option}.",
             "Write it like 0.0.0.0:7000; port 0 picks a free one.",
         )
-    return host.removeprefix("[").removesuffix("]"), int(port)
+    return host, int(port)
 
 
 def parse_address(text: str) -> str:

@@ -21,6 +21,7 @@ from trimaran.values import (
     ("text", "bytes_per_second"),
     [
         ("0", 0),
+        ("0.5", 1),  # Rounding down would mean unlimited.
         ("700", 700),
         ("20M", 20 << 20),
         ("1.5k", 1536),
@@ -51,6 +52,11 @@ def test_any_invalid_text_is_a_usage_error(text: str) -> None:
         parse_host_port(text, "--listen")
     except TrimaranError as error:
         assert error.exit_code is Exit.USAGE
+
+
+def test_empty_brackets_are_not_a_host() -> None:
+    with pytest.raises(TrimaranError):
+        parse_host_port("[]:7000", "--listen")
 
 
 def test_urls_are_complete_and_distinct() -> None:
