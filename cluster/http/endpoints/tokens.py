@@ -96,8 +96,7 @@ async def list_unconfirmed_peers(
 ) -> t.UnconfirmedPeersResponse:
     """List the peers that have not acknowledged the revocation of a user's tokens.
 
-    These are called "unconfirmed" in the route and "unconfirmed" in the state machine. They may still accept the
-    revoked tokens.
+    They may still accept the revoked tokens.
     """
     state = service.machine.state
     if args.user != request.user:  # Members ask about themselves after they have removed a device.
