@@ -129,7 +129,7 @@ async def test_pages_of_any_size_add_up_to_the_same_lists(
             patch.setattr("cluster.http.pagination.PAGE_ROWS_MAX", 1)
             patch.setattr(
                 trackers[0].service.metrics,
-                "request",
+                "record_request",
                 lambda *arguments: pages.append(calls(*arguments)),  # noqa: B023
             )
             joined = await call()
