@@ -477,7 +477,7 @@ class Device:
         if not self.is_online or self.view.era != world.trackers.era:
             raise StepError("cluster-unavailable")
         head = self.situation().head
-        if head is not None and head.version_id == pending.parent_id and not planner.is_parent(head, pending):
+        if pending.parent_manifest_id and (head is None or not planner.is_parent(head, pending)):
             return None
         if world.is_unlucky():
             world.delayed.append(request)

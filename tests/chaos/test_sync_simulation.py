@@ -43,6 +43,10 @@ def test_devices_converge_and_lose_no_edit() -> None:
     assert exercised <= counts.keys()
 
 
+def test_a_publish_that_outlasts_a_restore_does_not_replace_the_version_that_reuses_its_parents_id() -> None:
+    World(2555).run()
+
+
 def test_a_seed_always_gives_the_same_run() -> None:
     first, second = World(7), World(7)
     first.run()

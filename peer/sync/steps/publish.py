@@ -271,7 +271,7 @@ async def _send(
 ) -> t.FileView:
     # The trackers compare only the parent's id, which a restore may have given to another version.
     head = context.agent.views.get(copy.group).shares.get(copy.share_id)
-    if head is not None and head.version_id == pending.parent_id and not is_parent(head, pending):
+    if pending.parent_manifest_id and (head is None or not is_parent(head, pending)):
         raise ConflictError(f"{errors.label(copy)} has changed. Nothing was shared.", code="conflict")
     folder = context.copies.synced_folder(copy)
     is_two_way = pending.is_automatic and folder is not None and folder.mode == "two-way"
