@@ -543,7 +543,8 @@ class Device:
             old, new = self._tree(base.manifest_id), self._tree(self._fetch_manifest(ancestor).id)
         yield
         if base is not None and not planner.descends_from(situation.history or (), base):
-            copy.lost_base = base if copy.is_whole and (ancestor is not None or head is None) else None
+            is_recreated = head is None and not base.last_skip_id
+            copy.lost_base = base if copy.is_whole and (ancestor is not None or is_recreated) else None
         self._has_tried_adoption = True
         self.world.note_rebase(self)
         self._commit(

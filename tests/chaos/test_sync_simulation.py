@@ -43,8 +43,15 @@ def test_devices_converge_and_lose_no_edit() -> None:
     assert exercised <= counts.keys()
 
 
-def test_a_publish_that_outlasts_a_restore_does_not_replace_the_version_that_reuses_its_parents_id() -> None:
-    World(2555).run()
+@pytest.mark.parametrize(
+    "seed",
+    [
+        pytest.param(2555, id="a publish outlasts a restore that reuses the id of its parent"),
+        pytest.param(4177, id="a recreated share lacks a skipped version"),
+    ],
+)
+def test_a_run_that_once_lost_an_edit(seed: int) -> None:
+    World(seed).run()
 
 
 def test_a_seed_always_gives_the_same_run() -> None:

@@ -162,7 +162,9 @@ async def rebase(context: SyncContext, live: LiveCopy, situation: Situation, ste
     updates = await asyncio.to_thread(merge.rebase, rows, old, new)
     if is_lost:
         # Without an ancestor, older files in the head keep their names, so no version will include the lost one.
-        is_recoverable = copy.is_whole and (ancestor is not None or not step.version_id)
+        # Neither does a recreated share include the versions that a revert has skipped.
+        is_recreated = base is not None and not step.version_id and not base.last_skip_id
+        is_recoverable = copy.is_whole and (ancestor is not None or is_recreated)
         copy.lost_base = base if is_recoverable else None
     live.has_tried_adoption = True
     is_complete = copy.is_complete and ancestor is not None
