@@ -150,7 +150,7 @@ def test_a_demoted_admins_report_no_longer_counts_against_an_admin() -> None:
     world = World()
     for user in ("mem", "two"):
         world.ok(c.PromoteMember("g", user, "own", 9))
-    world.announce("own", c.SwarmUpdate("g", "f", M0, True), whole=True)
+    world.announce("own", c.SwarmUpdate("g", "f", M0, True), is_full=True)
 
     def report(user: str) -> bool:
         command = c.ReportPeer("g", "f", M0, world.peer["own"], "bad_piece", user, 9)

@@ -349,7 +349,7 @@ def test_publishing_again_lifts_the_revocation(world: World) -> None:
 
 def test_an_announcement_is_idempotent_and_reports_dropped_items(world: World) -> None:
     facts = (fact(), fact(M1), c.SwarmUpdate("q", "f", M0, True))
-    value = world.announce("mem", *facts, whole=True)
+    value = world.announce("mem", *facts, is_full=True)
     assert value == AnnounceResult(
         known=True,
         needs_full_announcement=False,
@@ -359,7 +359,7 @@ def test_an_announcement_is_idempotent_and_reports_dropped_items(world: World) -
         ),
     )
     digest = state_digest(world.machine)
-    assert world.announce("mem", *facts, whole=True) == value
+    assert world.announce("mem", *facts, is_full=True) == value
     assert state_digest(world.machine) == digest
     assert world.counts() == (1, 0)
 
@@ -376,14 +376,14 @@ def test_a_peer_announces_only_for_its_own_user(world: World) -> None:
 def test_a_full_announcement_withdraws_unlisted_entries(world: World) -> None:
     world.ok(publish("e", M1, "mem"))
     assert world.announce("mem", fact(), fact(M1, name="e")).needs_full_announcement
-    assert not world.announce("mem", fact(M1, name="e"), whole=True).needs_full_announcement
+    assert not world.announce("mem", fact(M1, name="e"), is_full=True).needs_full_announcement
     assert (world.counts("f"), world.counts("e")) == ((0, 0), (1, 0))
     assert not world.announce("mem", fact()).needs_full_announcement
     assert (world.counts("f"), world.counts("e")) == ((1, 0), (1, 0))
 
 
 def test_a_lease_expires_only_at_the_counter_that_was_seen(world: World) -> None:
-    world.announce("mem", fact(), whole=True)
+    world.announce("mem", fact(), is_full=True)
     peer_id = world.peer["mem"]
     counter = dict(world.state.leases.items())[peer_id]
     assert world.ok(c.RenewPeers((peer_id, world.peer["two"]))) == (world.peer["two"],)
@@ -402,7 +402,7 @@ def test_a_lease_expires_only_at_the_counter_that_was_seen(world: World) -> None
 
 def test_a_graceful_exit_leaves_every_swarm_at_once(world: World) -> None:
     world.ok(publish("e", M1, "mem"))
-    world.announce("mem", fact(), fact(M1, name="e"), whole=True)
+    world.announce("mem", fact(), fact(M1, name="e"), is_full=True)
     world.announce("mem", leaving=True)
     assert world.counts("f") == world.counts("e") == (0, 0)
     peer = world.state.peers.get(world.peer["mem"])
@@ -411,7 +411,7 @@ def test_a_graceful_exit_leaves_every_swarm_at_once(world: World) -> None:
 
 
 def test_a_new_address_emits_an_event_for_every_swarm(world: World) -> None:
-    world.announce("mem", fact(), whole=True)
+    world.announce("mem", fact(), is_full=True)
     announcement = c.Announcement(world.peer["mem"], "mem", ("b:2",), ())
     world.ok(c.AnnouncePeers((announcement,), 9))
     [event] = world.changes[-1].events
@@ -420,7 +420,7 @@ def test_a_new_address_emits_an_event_for_every_swarm(world: World) -> None:
 
 @pytest.mark.parametrize("end", ["kick", "leave"])
 def test_a_removed_members_peers_leave_and_tokens_are_revoked(world: World, end: str) -> None:
-    world.announce("mem", fact(), whole=True)
+    world.announce("mem", fact(), is_full=True)
     before = queries.membership(world.state, "g", "mem")
     assert before is not None
     if end == "kick":
@@ -449,7 +449,7 @@ def report(world: World, who: str, fault: Any, of: str = "mem") -> Any:
 
 
 def test_three_members_ban_a_peer_and_an_admin_lifts_the_ban(world: World) -> None:
-    world.announce("mem", fact(), whole=True)
+    world.announce("mem", fact(), is_full=True)
     # Repeated reports count once, and the peer's own user does not count.
     for who in ("two", "two", "mem", "adm", "two"):
         assert not report(world, who, "bad_piece")["banned"]
@@ -459,7 +459,7 @@ def test_three_members_ban_a_peer_and_an_admin_lifts_the_ban(world: World) -> No
     [peer] = queries.swarm_peers(world.state, "g", "f", M0) or []
     assert peer.banned
     assert [p.peer_id for p in queries.list_bans(world.state, "g")] == [world.peer["mem"]]
-    world.announce("mem", fact(), whole=True)
+    world.announce("mem", fact(), is_full=True)
     assert world.counts() == (0, 0), "announcing again does not lift it"
     assert world.no(c.LiftBan("g", world.peer["mem"], "two", 9)).describe().code == Code.DENIED
     world.ok(c.LiftBan("g", world.peer["mem"], "adm", 9))
@@ -468,7 +468,7 @@ def test_three_members_ban_a_peer_and_an_admin_lifts_the_ban(world: World) -> No
 
 
 def test_a_removed_reporter_no_longer_counts(world: World) -> None:
-    world.announce("mem", fact(), whole=True)
+    world.announce("mem", fact(), is_full=True)
     report(world, "two", "bad_piece")
     report(world, "adm", "bad_piece")
     world.ok(c.RemoveMember("g", "two", "own", 9, 99))
@@ -477,7 +477,7 @@ def test_a_removed_reporter_no_longer_counts(world: World) -> None:
 
 @pytest.mark.parametrize("fault", ["unreachable", "stalled"])
 def test_two_members_hide_an_unreachable_peer_until_it_announces(world: World, fault: str) -> None:
-    world.announce("mem", fact(), whole=True)
+    world.announce("mem", fact(), is_full=True)
     for who in ("two", "two", "mem"):
         assert not report(world, who, fault)["hidden"]
     assert report(world, "adm", fault)["hidden"]
@@ -524,7 +524,7 @@ def test_reports_are_of_limited_number_by_design() -> None:
 
 
 def test_reporters_are_named_and_ignored_after_a_ban_is_lifted(world: World) -> None:
-    world.announce("mem", fact(), whole=True)
+    world.announce("mem", fact(), is_full=True)
     reporters = ("two", "adm", "own")
     for who in reporters:
         report(world, who, "bad_piece")
@@ -540,7 +540,7 @@ def test_reporters_are_named_and_ignored_after_a_ban_is_lifted(world: World) -> 
 
 
 def test_members_cannot_ban_the_peer_of_an_admin(world: World) -> None:
-    world.announce("own", fact(), whole=True)
+    world.announce("own", fact(), is_full=True)
     world.ok(c.RequestJoin("g", "out", 9))
     world.ok(c.AcceptRequest("g", "out", "own", 9))
     for who in ("mem", "two", "out"):
@@ -553,10 +553,10 @@ def test_members_cannot_ban_the_peer_of_an_admin(world: World) -> None:
 
 
 def test_two_members_hide_a_peer_only_once_a_day(world: World) -> None:
-    world.announce("mem", fact(), whole=True)
+    world.announce("mem", fact(), is_full=True)
     report(world, "two", "unreachable")
     assert report(world, "adm", "unreachable")["hidden"]
-    world.announce("mem", fact(), whole=True)
+    world.announce("mem", fact(), is_full=True)
     report(world, "two", "unreachable")
     assert not report(world, "adm", "unreachable")["hidden"]
     assert world.counts() == (1, 0)
