@@ -1,5 +1,6 @@
 """Downloads and range reads: fetching the files of a version from other peers.
 
-A `Download` brings files into a staging folder, and its caller, which is sync or a replica, moves them into place.
-`queue` decides which downloads run, `space` whether they fit, and `driver` sends the requests for pieces.
+A `Download` fetches files into a staging folder. Its caller, which is sync or a replica, then moves them into
+place. A `Reading` fetches byte ranges into the read cache. Both use a `DownloadDriver` to request pieces, and
+`DownloadQueue` decides which downloads may run.
 """

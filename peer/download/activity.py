@@ -16,13 +16,18 @@ class Activity:
     def __init__(self, stall_seconds: float) -> None:
         self._stall_seconds = stall_seconds
         self._done_bytes = 0
-        self._arriving_bytes = (
-            0  # The maximum since the last piece, because bytes that are resent are not new.
-        )
-        self._moved_at = time.monotonic()
-        self._limit_seconds = stall_seconds
+        # The most unverified bytes that were in flight since `_done_bytes` last changed. Only a new maximum
+        # counts as progress, so that a peer cannot appear active by resending the same bytes.
+        self._arriving_bytes = 0
+        self._moved_at = time.monotonic()  # The time of the last progress.
+        self._limit_seconds = stall_seconds  # The idle time after which the download is stalled.
 
     def record_progress(self, progress: Progress) -> None:
+        """Restart the idle timer if the download has new bytes or is queued, and choose the stall timeout.
+
+        A download that has a source or is verifying local files gets `SILENT_SECONDS`. Any other download
+        gets `stall_seconds`.
+        """
         has_new_bytes = (
             progress.done_bytes != self._done_bytes or progress.arriving_bytes > self._arriving_bytes
         )

@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 
 
 class DownloadContext(DriverContext, Protocol):
-    """`Engine` implements this protocol."""
+    """The dependencies of downloads, reads and replicas. `Engine` implements this protocol."""
 
     drivers: Drivers
     downloads: Downloads

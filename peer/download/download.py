@@ -1,7 +1,7 @@
 """One download: fetches the manifest and some files of a version into a staging folder.
 
-A download knows nothing of working copies or replicas. Its caller decides which files are needed, and moves them out
-of the staging folder.
+A download knows nothing of working copies or replicas. Its caller decides which files are needed, and moves
+them out of the staging folder.
 """
 
 from __future__ import annotations
@@ -36,9 +36,9 @@ from trimaran.reports import DownloadSource, Progress, State
 T = TypeVar("T")
 
 
-MANIFEST_SECONDS_MAX: Final = (
-    3.0  # How long an automatic download asks for a manifest before others get a turn.
-)
+# How long an automatic download asks for a manifest before it gives up and frees its slot.
+MANIFEST_SECONDS_MAX: Final = 3.0
+# Maps the scheduler's wait reasons to `Progress.reason_code`.
 _WAIT_CODES: Final = {
     WaitReason.NO_PEERS: "no-peers",
     WaitReason.NO_PEERS_NO_TRACKER: "no-peers",
@@ -50,10 +50,15 @@ _WAIT_CODES: Final = {
 
 
 class Download:
-    """Create one with `Downloads.open`. For the event loop only.
+    """Fetches the files of one version into a staging folder, and reports its progress.
 
-    `account` is "sync" or "replica" for an automatic download, which is subject to quotas and gives up without
-    peers. It is empty for a download that a command requested.
+    Create a download with `Downloads.open`, then call `fetch_manifest` and `fetch_files`, in that order. Use
+    it only from the event loop.
+
+    `account` is "sync" or "replica" for an automatic download, which is subject to quotas and gives up if no
+    peer responds. It is "" for a download that a command requested, which has no timeout of its own.
+    `quota_bytes` is the quota of the synced folder or replica, or 0 if there is none. Here it only limits
+    stored manifests.
     """
 
     def __init__(
@@ -72,20 +77,20 @@ class Download:
         self.account = account
         self._quota_bytes = quota_bytes
         self.activity = Activity(context.timings.stall_seconds)
-        self.manifest: Manifest | None = None
-        self.staging: Staging | None = None
+        self.manifest: Manifest | None = None  # Set by `fetch_manifest`.
+        self.staging: Staging | None = None  # Set by `fetch_files`.
         self.driver: DownloadDriver | None = None  # Set while pieces are being fetched.
         self.sources: dict[str, Contribution] = {}  # By peer id.
         self.size_bytes = version.size_bytes  # The caller lowers this if it wants only some files.
         self.done_bytes = 0  # Valid while no driver runs.
-        self.bytes_per_second_max = 0
+        self.bytes_per_second_max = 0  # This download's own rate limit. 0 means unlimited.
         # Local files that are not served, but whose chunks the caller allows this download to reuse.
         self.reusable: Mapping[bytes, list[ContentLocation]] = {}
         self.has_begun = False  # Whether peers have been asked for pieces.
         self.is_behind_other = False  # Whether it waits for another download of the same manifest.
         self._responders = Responders()
-        self._is_held = False
-        self._has_met_gap = False  # Whether some piece was unavailable.
+        self._is_held = False  # Remembered here so that it also applies to the next driver.
+        self._has_met_gap = False  # Whether `fetch_files` has returned early because of unavailable pieces.
         self.set_state(State.QUEUED)
 
     @property
@@ -93,6 +98,10 @@ class Download:
         return self._state is not State.QUEUED and self.activity.is_stalled
 
     def set_state(self, state: State, reason: str = "", code: str = "") -> None:
+        """Set the state that `progress` reports.
+
+        `reason` is shown to the user, and `code` is for programs.
+        """
         self._state, self._reason, self._code, self._read_bytes = state, reason, code, 0
 
     def set_held(self, is_held: bool) -> None:
@@ -102,6 +111,7 @@ class Download:
             self._context.drivers.hold(self.driver, is_held=is_held)
 
     def progress(self) -> Progress:
+        """Return the current progress. A held or waiting driver overrides the state from `set_state`."""
         driver, state, reason, code = self.driver, self._state, self._reason, self._code
         done_bytes = self.done_bytes
         if driver is not None and self.staging is not None:
@@ -147,7 +157,10 @@ class Download:
         return await read_in_thread(self._context.file_threads, work, count)
 
     async def fetch_manifest(self) -> Manifest:
-        """Fetch and save the manifest, and hold the version. Raises `TrimaranError` and `OSError`."""
+        """Fetch and save the manifest, and start offering the local pieces of the version to other peers.
+
+        Raises `TrimaranError` and `OSError`.
+        """
         context, version = self._context, self.version
         self.set_state(State.VERIFYING)
         try:
@@ -156,7 +169,8 @@ class Download:
             )
         except UnfinishedError as error:
             raise errors.stalled(self._code or error.code, self._reason or NO_PEER_ONLINE) from error
-        # Local files may belong to a withdrawn version, and must not be reused before the trackers were asked.
+        # Local files may belong to a withdrawn version, and must not be reused before the trackers were
+        # asked.
         await context.offers.wait_for_withdrawals(self.group)
         if self.account:
             await context.downloads.manifest_quota.store(
@@ -167,16 +181,20 @@ class Download:
         return manifest
 
     async def fetch_files(self, numbers: Sequence[int]) -> bool:
-        """Bring the files with these indexes in the manifest into the staging folder, each named by its hash.
+        """Fetch files into the staging folder, where each is named by its hash.
 
-        Returns False if no peer has the rest of them, and some are complete. The caller can then move those away,
-        and call again. Staged files that `numbers` does not name are deleted. Raises `TrimaranError` and `OSError`.
+        `numbers` are indexes into `manifest.files`. Staged files that are not among them are deleted.
+
+        Returns True when all the files are complete. Returns False if some are complete and no connected peer
+        has the rest. The caller can then move the complete files away, and call again. Raises `TrimaranError`
+        and `OSError`.
         """
         context, manifest = self._context, self.manifest
         assert manifest is not None, "call fetch_manifest first"
         files = [manifest.files[number] for number in numbers]
         staging = self.staging = await context.downloads.open_staging(self.staging_path, self.group)
         total_bytes = sum(file.size_bytes for file in files)
+        # Identical files are staged only once, but the caller needs space for every copy.
         duplicate_bytes = total_bytes - sum({file.file_hash: file.size_bytes for file in files}.values())
 
         def require_space(needed_bytes: int) -> None:
@@ -191,10 +209,13 @@ class Download:
             staging.reuse(on_read, self.reusable)
 
         large = [file for file in files if file.size_bytes > SMALL_BYTES_MAX]
-        if self.account and large:  # A member could otherwise send chunk lists without end.
+        # Check the free space before fetching chunk lists. Otherwise a member could fill the home's disk with
+        # the lists of files that will never fit.
+        if self.account and large:
             await asyncio.to_thread(require_space_for_lists, context, large)
             if not await asyncio.to_thread(os.listdir, self.staging_path):
                 await asyncio.to_thread(require_space, total_bytes)
+        # Pinning protects the chunk lists from garbage collection. `Downloads.open` unpins them on exit.
         context.store.pinned_lists[id(self)] = frozenset(file.file_hash for file in large)
         try:
             await self._fetcher(context.timings.give_up_seconds).chunk_lists(
@@ -207,12 +228,15 @@ class Download:
                     return True
                 self.has_begun = True
                 is_complete = await self._fetch_in_turn(staging)
+                # Otherwise start over: `prepare` reuses what another download has fetched, and rehashes
+                # staged files that are suspected of corruption.
                 if is_complete is not None and not staging.is_suspect:
                     return is_complete
         except ChunkListError as error:
             raise errors.bad_manifest(self.version, error) from error
 
     def _fetcher(self, patience_seconds: float) -> Fetcher:
+        """Create a metadata fetcher. `patience_seconds` is its timeout if the download is automatic."""
         request = FetchRequest(
             self.group,
             self.version.name,
@@ -223,7 +247,11 @@ class Download:
         return Fetcher(self._context, request, self._responders)
 
     async def _fetch_in_turn(self, staging: Staging) -> bool | None:
-        """Fetch pieces, unless another download fetches the same manifest. Return None to prepare again."""
+        """Fetch the missing pieces, or wait for another download that is fetching the same manifest.
+
+        Only one download at a time may add pieces to a swarm. Returns None after waiting, so that the caller
+        checks again what is missing. Otherwise returns the result of `_fetch`.
+        """
         context, key = self._context, (self.group, self.version.manifest_id)
         turn = context.lock(("fetching", key))
         if not turn.locked():
@@ -241,11 +269,14 @@ class Download:
             self.is_behind_other = False
 
     async def _fetch(self, staging: Staging) -> bool | None:
+        """Run a driver for the missing pieces, and return the result of `_wait_for_driver`."""
         context, manifest = self._context, staging.manifest
 
         def find_pieces() -> tuple[tuple[PieceSet, PieceSet], PieceSet]:
+            """Return the result of `Staging.missing_pieces`, and the pieces to advertise to other peers."""
             missing = staging.missing_pieces()
-            # Others are not invited to ask for a piece that is on its way, unless it may never arrive.
+            # A piece that still lacks chunks is not advertised, because it should be complete soon. Once some
+            # pieces have proved unavailable, that may never happen, so partial pieces are advertised too.
             have = without(
                 context.store.available_pieces(self.group, manifest, staged=staging.needed_hashes)[0],
                 missing[0],
@@ -258,6 +289,7 @@ class Download:
         async with context.offers.fetching(self.group, manifest, have) as swarm:
 
             def on_piece(index: int, is_complete: bool) -> None:
+                # The shift gives the bit of this piece if it is complete, and the empty set otherwise.
                 swarm.add_pieces(is_complete << index)
 
             self.set_state(State.DOWNLOADING)
@@ -280,13 +312,20 @@ class Download:
                     self.driver, self.done_bytes = None, self.size_bytes - staging.missing_bytes
 
     async def _wait_for_driver(self, driver: DownloadDriver, staging: Staging) -> bool | None:
+        """Wait until the driver has finished, or cannot continue.
+
+        Returns True if all pieces have arrived. If the remaining pieces are unavailable, returns None to
+        yield to a waiting download of the same manifest, or False to let the caller take the files that are
+        complete. In all other cases it keeps waiting, unless the driver fails or `_raise_if_hopeless` raises.
+        """
         context = self._context
+        # The driver's byte count when the staged files were last examined, or -1 before the first time.
         checked_at_bytes = -1
         while True:
             received_bytes = driver.received_bytes
             await asyncio.wait({driver.done}, timeout=context.timings.unavailable_seconds)
             if driver.done.done():
-                driver.done.result()
+                driver.done.result()  # This raises the driver's error, if there is one.
                 return True
             if driver.received_bytes != received_bytes or driver.wait_reason is None:
                 continue
@@ -302,7 +341,8 @@ class Download:
             if checked_at_bytes != received_bytes:
                 checked_at_bytes = received_bytes
                 driver.unfinished = await asyncio.to_thread(staging.unfinished_paths)
-                # A `get` leaves its target alone until it has everything, unless a source has changed for good.
+                # A `get` does not change its target until it has every file. The exception is a peer that
+                # sent only part of a piece: its file was modified, so the rest may never become available.
                 if (self.account or driver.has_met_changed_file) and any(
                     map(staging.has, staging.needed_hashes)
                 ):
@@ -310,6 +350,7 @@ class Download:
                     return False
 
     def _raise_if_hopeless(self, driver: DownloadDriver) -> None:
+        """Raise if this peer is banned, its session has ended, or an automatic download has timed out."""
         context = self._context
         if context.authorizer.is_banned(self.group.name, context.peer_id):
             raise banned_error(self.group.name, context.peer_id)

@@ -25,7 +25,7 @@ log = logging.getLogger("trimaran.peer.download")
 
 
 class Downloads:
-    """For the event loop only."""
+    """Opens and queues downloads, and owns their staging folders. Use only from the event loop."""
 
     def __init__(self, context: DownloadContext) -> None:
         self._context = context
@@ -49,8 +49,12 @@ class Downloads:
     ) -> AsyncIterator[Download]:
         """Queue a download, and wait until it may start. The staging folder stays on disk afterwards.
 
-        With `keeps_staging_open`, the caller must call `close_staging`. Until then, the next download into the same
-        folder continues without hashing the staged files again.
+        With `keeps_staging_open`, the caller must call `close_staging`. Until then, the next download into
+        the same folder continues without hashing the staged files again.
+
+        `account` and `quota_bytes` are passed to `Download`. `has_failed` means that an earlier attempt
+        failed, which lowers the priority. `on_queued` receives the download before it waits, so that the
+        caller can show its progress.
         """
         context = self._context
         download = Download(context, group, version, staging_path, account, quota_bytes)
@@ -77,7 +81,10 @@ class Downloads:
         return self._stagings[path]
 
     async def close_staging(self, path: Path, *, syncs: bool = True) -> None:
-        """Close a staging folder if it is open. Errors are only logged, because reopening it hashes its files."""
+        """Close a staging folder if it is open. With `syncs`, flush its files to disk first.
+
+        A failed flush is only logged, because the files are hashed again when the folder is reopened.
+        """
         staging = self._stagings.pop(path, None)
         if staging is None:
             return
@@ -90,7 +97,11 @@ class Downloads:
             staging.close()
 
     async def find_version(self, group: str, name: str, number: int | None = None) -> t.FileView:
-        """Return a version from the trackers, or from the group view during an outage. Raises `TrimaranError`."""
+        """Look up version `number` of a share, or its newest version if `number` is None.
+
+        If no tracker is reachable, this falls back to the cached group view, but only for the newest version.
+        Raises `TrimaranError`.
+        """
         agent = self._context.agent
         try:
             await agent.ensure_token(group)
@@ -109,7 +120,10 @@ class Downloads:
     async def fetch_manifest(
         self, file: t.FileView, patience_seconds: float, *, slow_seconds_max: float = 0.0
     ) -> Manifest:
-        """Fetch and save the manifest of a version, without queueing. Raises `TrimaranError` and `OSError`."""
+        """Fetch and save the manifest of a version, without queueing. Raises `TrimaranError` and `OSError`.
+
+        `FetchRequest` describes the two timeouts.
+        """
         group = self._context.agent.credentials.require_group(file.group)
         request = FetchRequest(
             group,
@@ -121,7 +135,10 @@ class Downloads:
         return await self.checked_manifest(Fetcher(self._context, request), file, saves=True)
 
     async def checked_manifest(self, fetcher: Fetcher, file: t.FileView, *, saves: bool) -> Manifest:
-        """Fetch a manifest, and check it against what the trackers list. Raises `TrimaranError` and `OSError`."""
+        """Fetch a manifest, and check it against what the trackers list.
+
+        Raises `TrimaranError` and `OSError`.
+        """
         try:
             manifest = await fetcher.manifest(saves=saves)
             if (manifest.kind, manifest.size_bytes, manifest.pieces) != (

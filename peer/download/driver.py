@@ -1,10 +1,11 @@
-"""The driver of one download: connects the scheduler, which decides, with the network and the disk.
+"""The I/O side of a download: connects the piece scheduler to the network and the disk.
 
-The runner (`runner.py`) or a reading (`reading.py`) starts it, through `drivers.py`.
-The scheduler (`strategy/scheduler.py`) takes events and returns
-actions, for example "request piece 7 from this peer". The driver performs these actions and reports the results to the
-scheduler as events. Connections and the trackers' events reach the scheduler through `feed`. The driver also counts what each
-peer has sent. Its `Sink` checks and writes the chunks, in threads.
+`PieceScheduler` makes all decisions and does no I/O. It takes events and returns actions, such as "request
+piece 7 from this peer". The driver executes the actions, and reports their results as new events. Swarm
+connections and peer discovery also deliver their events through `DownloadDriver.feed`. Received chunks go to
+a `Sink`, which verifies and stores them in worker threads.
+
+`Download` and `Reading` start their drivers with `Drivers.start`.
 """
 
 from __future__ import annotations
@@ -43,28 +44,38 @@ from trimaran.formatting import format_names
 
 log = logging.getLogger("trimaran.peer.download")
 
-UNSYNCED_BYTES_MAX: Final = 64 << 20  # limits the last sync, for which the user waits
-# A slower link gains by compression. zstd makes about 50 MB of output a second on one slow core.
+# The sink is flushed after this many bytes, which keeps the final flush short. The user waits for that one.
+UNSYNCED_BYTES_MAX: Final = 64 << 20
+# Compression is requested on links slower than this. On faster links it would be the bottleneck, because zstd
+# produces about 50 MB of output per second on one slow core.
 SLOW_BYTES_PER_SECOND: Final = 30e6
 
 ONLY_WRONG_PIECES: Final = "the peers that have this file sent corrupt pieces, and are banned"
 
 
 class Sink(Protocol):
-    """Where the chunks go: a staging folder, or a reading. The driver calls it in threads."""
+    """The destination of received chunks: a `Staging` folder or a `Reading`.
+
+    The driver calls the methods from worker threads, except as noted for `is_missing_in_memory`.
+    """
 
     manifest: Manifest
-    is_missing_in_memory: bool  # then `missing_in` is called in the event loop
+    # If True, `missing_in` must not block. The driver then calls it in the event loop, and for every piece.
+    is_missing_in_memory: bool
 
     def missing_in(self, index: int) -> list[Missing]:
-        """Return the chunks of a piece to ask for, in order."""
+        """Return the chunks of a piece that must be requested, sorted by offset."""
 
     def receive(
         self, index: int, parts: Sequence[tuple[int, memoryview]], asked: list[Missing] | None = None
     ) -> tuple[int, bool]:
-        """Check and keep the chunks in `parts`: ranges of the joined files. `asked` is None if the whole piece was.
+        """Verify and store the chunks of a response for the piece `index`.
 
-        Return how many bytes were new, and whether the answer was complete. Raises CorruptChunkError, and then keeps nothing.
+        `parts` are (offset, data) pairs, with offsets into the concatenation of all files of the version.
+        `asked` lists the requested chunks, or is None if the whole piece was requested.
+
+        Returns the number of new bytes, and whether the response had all the requested chunks. Raises
+        `CorruptChunkError`, in which case nothing is stored.
         """
 
     def sync(self) -> None: ...
@@ -81,39 +92,49 @@ class Contribution(msgspec.Struct):
 
 
 class RetryAfter(Struct):
-    """The field of the body of a 429 that the driver needs."""
+    """The part of a 429 or 503 response body that the driver uses."""
 
     retry_after_seconds: float = 1.0
 
 
 class _LinkMeter:
-    """Measures how fast answers arrive while any is under way. The time in which peers read and compress is left out, or
-    compression would make a fast link look slow."""
+    """Estimates the download throughput, to decide whether to request compression.
+
+    Only the time during which at least one response body is arriving counts. If the time that peers spend
+    reading and compressing were included, compression would make a fast link look slow.
+    """
 
     def __init__(self) -> None:
-        self._answers = 0
-        self._since = 0.0
+        self._answers = 0  # The number of response bodies that are arriving.
+        self._since = 0.0  # The time of the last call to `count`.
         self._bytes = 0.0
         self._seconds = 0.0
 
     def count(self, answers: int, size_bytes: int, now: float) -> None:
-        """Note that an answer has begun (1), or has ended (-1) after so many bytes."""
+        """Record that a response body has started (`answers` is 1), or ended after `size_bytes` (-1)."""
         if self._answers:
             self._seconds += now - self._since
         self._answers, self._since = self._answers + answers, now
         self._bytes += size_bytes
-        if self._seconds > 2.0:  # let the past fade
+        # Halving both totals keeps the rate, and gives more weight to recent samples.
+        if self._seconds > 2.0:
             self._bytes, self._seconds = self._bytes / 2, self._seconds / 2
 
     @property
     def is_slow(self) -> bool:
-        """Also before the first answer: a small download is over before its link is known."""
+        """Whether the link is slow enough to benefit from compression.
+
+        This is True before the first measurement, because a small download ends before its speed is known.
+        """
         return self._bytes <= SLOW_BYTES_PER_SECOND * self._seconds
 
 
 class DownloadDriver:
-    """Call `start`, wait for `done`, then call `stop`. `done` raises the error if writing to the disk failed. For use
-    in the event loop only."""
+    """Fetches pieces from one swarm into a sink, by executing the actions of a `PieceScheduler`.
+
+    Call `start`, wait for the future `done`, and always call `stop` afterwards. `done` raises the error if
+    the sink failed. Use only from the event loop.
+    """
 
     def __init__(
         self,
@@ -135,9 +156,14 @@ class DownloadDriver:
         find_peers: Callable[[DownloadDriver], None],
         report: Callable[[DownloadDriver, str, Fault], None],
     ) -> None:
-        """`missing` is the result of `Staging.missing_pieces`. What each peer sends is added to `sources`.
+        """Create a driver. It sends no requests yet.
 
-        `on_answer(piece, is_complete)` is called when the sink has taken an answer.
+        `missing` is a pair: the pieces to fetch, and those of which only some chunks are needed. `sources` is
+        updated in place with what each peer sends, by peer id. `memory_bytes` sets the initial budget for
+        pieces in flight. `limiter` is the rate limiter that all downloads share.
+
+        `on_answer(index, is_complete)` is called after the sink has stored a response. `token(group)` returns
+        the current access token, or None if there is none. `find_peers` and `report` must not block.
         """
         manifest = sink.manifest
         self._flush_seconds = flush_seconds
@@ -153,37 +179,41 @@ class DownloadDriver:
             budget_pieces=max(2, memory_bytes // manifest.piece_bytes),
         )
         self.sources = sources
-        self.received_bytes = 0
+        self.received_bytes = 0  # The new, verified bytes that the sink has stored.
         self.done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._sink = sink
         self._on_answer = on_answer
-        self._in_part = missing[1]  # pieces of which only some chunks are needed
+        self._in_part = missing[1]  # The pieces of which only some chunks are needed.
         self._compress = compress
         self._link = _LinkMeter()
-        self._synced_bytes = 0
+        self._synced_bytes = 0  # The value of `received_bytes` when the last flush began.
         self._must_sync = asyncio.Event()
         self._peer_client = peer_client
         self._executor = executor
         self._connections = connections
         self._token = token
-        self.own_limiter = RateLimiter()  # for this download alone
+        self.own_limiter = RateLimiter()  # Applies to this download only.
         self._limiters = [limiter, self.own_limiter]
         self._find_peers = find_peers
         self._report = report
-        self._requests: dict[int, asyncio.Task[None]] = {}
-        self._writes = TaskSet()  # pieces being checked and written
+        self._requests: dict[int, asyncio.Task[None]] = {}  # By the scheduler's request number.
+        self._writes = TaskSet()  # The tasks that verify and store responses.
         self._loop = asyncio.get_running_loop()
         self._next_step: asyncio.Handle | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._syncer: asyncio.Task[None] | None = None
-        self.unfinished: list[str] = []  # by the runner: the files that no peer has, when it last looked
-        self.has_met_changed_file = False  # a peer had only a part of a piece
+        # The paths of the incomplete files, for `wait_message`. `Download` sets this when pieces are
+        # unavailable.
+        self.unfinished: list[str] = []
+        # Whether a response lacked requested chunks, which suggests that the peer's file was modified.
+        self.has_met_changed_file = False
         self.is_stopped = False
-        self.is_held = False  # see `Drivers.hold`
+        self.is_held = False  # Change this only through `Drivers.hold`.
 
     # --- start and stop -------------------------------------------------------------------------
 
     def start(self) -> None:
+        """Start the periodic flush, and tell the scheduler about the swarm's existing connections."""
         self.swarm.head_start.end()
         self._syncer = asyncio.create_task(self._sync_regularly())
         for connection in self.swarm.connections.values():
@@ -191,7 +221,7 @@ class DownloadDriver:
         self._schedule_step()
 
     async def stop(self) -> None:
-        """End all requests, and wait for the threads that still use the staging folder. Written pieces stay on the disk."""
+        """Cancel all requests, and wait for the threads that still use the sink. Stored pieces are kept."""
         self.is_stopped = True
         for handle in (self._next_step, self._timer):
             if handle is not None:
@@ -211,6 +241,7 @@ class DownloadDriver:
             self._schedule_step()
 
     def on_connected(self, peer_id: str, addresses: tuple[str, ...], have: PieceSet, user: str) -> None:
+        """Record the user and address of a connected peer, and tell the scheduler which pieces it has."""
         source = self._source(peer_id)
         source.user = user
         source.address = addresses[0] if addresses else ""
@@ -221,7 +252,10 @@ class DownloadDriver:
             self._source(peer.peer_id).device = peer.device
 
     def ask_first(self, seeders: Iterable[t.SwarmPeer]) -> None:
-        """Request the first pieces from seeders that just sent the manifest, without waiting for a connection to them."""
+        """Treat the seeders that have just sent metadata as connected, and open connections to them.
+
+        A seeder has every piece, so the first requests do not have to wait for its bitfield.
+        """
         for seeder in seeders:
             addresses = tuple(seeder.addresses)
             self.record_device_name(seeder)
@@ -230,7 +264,7 @@ class DownloadDriver:
 
     @property
     def wait_reason(self) -> WaitReason | None:
-        """Why no piece arrives; None while pieces arrive."""
+        """The reason why the download is waiting, or None if it is not."""
         return self.scheduler.wait_reason
 
     @property
@@ -240,7 +274,7 @@ class DownloadDriver:
 
     @property
     def wait_message(self) -> str:
-        """Why no piece arrives, for the user; "" while pieces arrive."""
+        """The `wait_reason` as a message for the user, or "" if the download is not waiting."""
         reason = self.wait_reason
         if reason is None:
             return ""
@@ -249,10 +283,10 @@ class DownloadDriver:
         failures = list(self.swarm.connect_failures.values())[-FAILURES_SHOWN_MAX:]
         if reason in (WaitReason.NO_PEERS, WaitReason.NO_PEERS_NO_TRACKER) and failures:
             return f"{reason.value} ({'; '.join(failures)})"
-        named = (
+        file_names = (
             format_names(list(filter(None, self.unfinished))) if reason is WaitReason.PIECES_MISSING else ""
         )
-        return f"{reason.value}, of {named}" if named else reason.value
+        return f"{reason.value}, of {file_names}" if file_names else reason.value
 
     def bytes_per_second(self) -> float:
         return self.scheduler.bytes_per_second(self._loop.time())
@@ -261,10 +295,12 @@ class DownloadDriver:
         return self.sources.setdefault(peer_id, Contribution())
 
     def _schedule_step(self) -> None:
+        """Run `_step` in the next iteration of the event loop, so that a burst of events causes one step."""
         if self._next_step is None and not self.is_stopped:
             self._next_step = self._loop.call_soon(self._step)
 
     def _step(self) -> None:
+        """Execute the scheduler's pending actions, and set a timer for its next deadline."""
         self._next_step = None
         if self.is_stopped:
             return
@@ -301,7 +337,8 @@ class DownloadDriver:
                 self._report(self, action.peer_id, action.fault)
             case ev.FindPeers():
                 self._find_peers(self)
-                # A peer that rejected a piece may have it again. Its connection tells of each piece only once.
+                # A peer that rejected a request for a piece may have that piece again. A connection announces
+                # each piece only once, so replay the bitfields to let the scheduler retry.
                 for connection in self.swarm.connections.values():
                     self.feed(ev.Have(connection.peer_id, connection.have))
             case ev.Done():
@@ -311,6 +348,7 @@ class DownloadDriver:
     # --- pieces ---------------------------------------------------------------------------------
 
     async def _fetch(self, action: ev.RequestPiece | ev.RequestNext) -> None:
+        """Execute one piece request, and report its outcome to the scheduler."""
         try:
             answer, asked = await self._request(action)
         except FetchError as fault:
@@ -320,23 +358,32 @@ class DownloadDriver:
             self._fail(error)
             return
         self.feed(ev.PieceArrived(action.request))
-        # In a separate task, so that the piece is not lost if the request is cancelled now.
+        # The write runs in its own task, so that cancelling the request cannot lose a received piece.
         self._writes.start(self._check_and_write(action, answer, asked))
 
     async def _request(
         self, action: ev.RequestPiece | ev.RequestNext
     ) -> tuple[Response, list[Missing] | None]:
-        """Request the missing chunks of a piece from a peer. Raises FetchError."""
+        """Request the missing chunks of a piece from a peer.
+
+        Returns the response and the requested chunks, or None in place of the chunks if the whole piece was
+        requested. With `RequestNext`, the peer chooses the piece. Raises `FetchError`.
+        """
+        # Unless the user has chosen, ask for compression on a slow link. None lets the sender decide.
         compress = {"always": True, "never": False}.get(self._compress, self._link.is_slow or None)
         if isinstance(action, ev.RequestPiece):
             index = action.index
         else:
-            want, in_part = (to_wire(each, self.swarm.pieces) for each in (action.want, self._in_part))
-            answer = await self._ask(action, "next", NextBody(want, in_part, compress), action.want)
-            if answer.length:
-                return answer, None
-            assert answer.piece is not None
-            index = answer.piece
+            want, in_part = (
+                to_wire(piece_set, self.swarm.pieces) for piece_set in (action.want, self._in_part)
+            )
+            response = await self._ask(action, "next", NextBody(want, in_part, compress), action.want)
+            if response.length:
+                return response, None
+            # An empty body means that the peer chose a piece that is only partly needed. A second request
+            # names the chunks.
+            assert response.piece is not None
+            index = response.piece
         asked, ranges = None, None
         if self._sink.is_missing_in_memory:
             asked, ranges = self._missing_ranges(index)
@@ -345,19 +392,28 @@ class DownloadDriver:
         return await self._ask(action, f"pieces/{index}", PieceBody(ranges, compress), 1 << index), asked
 
     def _missing_ranges(self, index: int) -> tuple[list[Missing], list[Range] | None]:
+        """Return the missing chunks of a piece and their byte ranges.
+
+        If there are too many ranges for one request, they are None, which requests the whole piece.
+        """
         missing = self._sink.missing_in(index)
-        ranges = merge_ranges((each.start, each.start + each.chunk.length) for each in missing)
+        ranges = merge_ranges((item.start, item.start + item.chunk.length) for item in missing)
         return missing, ranges if len(ranges) <= RANGES_MAX else None
 
     async def _ask(
         self, action: ev.RequestPiece | ev.RequestNext, resource: str, body: Struct, want: PieceSet
     ) -> Response:
+        """Send one HTTP request for a piece, and return the response if its status is 200.
+
+        The response must be for one of the pieces in `want`. Raises `FetchError`.
+        """
         token = self._token(self.group)
         if token is None:
             raise FetchError(Failure.REJECTED)
-        length = None
+        length = None  # Set when the response headers have been accepted.
 
         def buffer(answer: Response) -> memoryview:
+            """Validate the response headers, and allocate the buffer for the body."""
             nonlocal length
             if answer.piece is None or answer.piece < 0 or not want >> answer.piece & 1:
                 raise FetchError(Failure.MALFORMED, "a piece that was not requested")
@@ -388,6 +444,7 @@ class DownloadDriver:
     async def _check_and_write(
         self, action: ev.RequestPiece | ev.RequestNext, answer: Response, asked: list[Missing] | None
     ) -> None:
+        """Pass a response to the sink in a worker thread, and report the result to the scheduler."""
         index, sink = answer.piece, self._sink
         assert index is not None, "`_ask` has checked it"
         try:
@@ -398,11 +455,11 @@ class DownloadDriver:
                 ),
             )
         except (CorruptChunkError, PieceError):
-            # No honest peer does that, because each hashes what it sends.
+            # This counts against the peer, because an honest peer verifies every chunk before sending it.
             log.warning("peer %s sent corrupt piece %d of %s", action.peer_id, index, self.swarm.manifest_id)
             self.feed(ev.PieceCorrupt(action.request))
             return
-        except Exception as error:  # a disk error or a defect; both end the download
+        except Exception as error:  # A disk error or a bug. Both end the download.
             self.feed(ev.PieceFailed(action.request, Failure.LOCAL))
             self._fail(error)
             return
@@ -421,8 +478,10 @@ class DownloadDriver:
         self._on_answer(index, is_complete)
 
     async def _sync_regularly(self) -> None:
-        """Sync the files every few seconds, and after many bytes. So a power failure loses few pieces, and little is
-        left to sync at the end of the download."""
+        """Flush the sink every `flush_seconds`, or sooner after `UNSYNCED_BYTES_MAX` new bytes.
+
+        This limits both the data lost in a power failure and the duration of the final flush.
+        """
         while True:
             await wait_for_event(self._must_sync, self._flush_seconds)
             self._must_sync.clear()
@@ -432,8 +491,8 @@ class DownloadDriver:
             try:
                 await finish_in_thread(self._sink.sync)
             except OSError as error:
-                # If the last piece has arrived, `done` is set already. Then the completion fails, because the staging folder
-                # reports this error again.
+                # If the last piece has already arrived, `done` is set and `_fail` does nothing. The error is
+                # not lost, because the staging folder raises it again when the download is completed.
                 self._fail(error)
                 return
 
@@ -443,7 +502,7 @@ class DownloadDriver:
 
 
 def _rejection(answer: Response) -> FetchError:
-    """Return the error for an answer without a piece."""
+    """Convert a response with a status other than 200 to a `FetchError`."""
     match answer.status:
         case 204:
             return FetchError(Failure.NOTHING_TO_CHOOSE)
@@ -453,9 +512,9 @@ def _rejection(answer: Response) -> FetchError:
             return FetchError(Failure.PIECE_MISSING)
         case 429 | 503:
             try:
-                seconds = msgspec.json.decode(answer.body, type=RetryAfter)
+                retry_after = msgspec.json.decode(answer.body, type=RetryAfter)
             except msgspec.DecodeError:
-                seconds = RetryAfter()
-            return FetchError(Failure.BUSY, "", min(max(seconds.retry_after_seconds, 0.01), 60.0))
+                retry_after = RetryAfter()
+            return FetchError(Failure.BUSY, "", min(max(retry_after.retry_after_seconds, 0.01), 60.0))
         case _:
             return FetchError(Failure.MALFORMED)

@@ -1,4 +1,4 @@
-"""The running drivers of this peer, of downloads and of readings. They share the memory for pieces and the download rate."""
+"""The running drivers of all downloads and reads, which share one memory budget and one rate limit."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class DriverContext(SharingContext, Protocol):
 
 
 class Drivers:
-    """For the event loop only."""
+    """Starts and stops drivers, and divides memory and bandwidth among them. Use only from the event loop."""
 
     def __init__(self, context: DriverContext) -> None:
         self._context = context
@@ -44,7 +44,12 @@ class Drivers:
         answered: Responders,
         on_answer: Callable[[int, bool], None],
     ) -> DownloadDriver:
-        """See `DownloadDriver`. It makes its first requests in the next turn of the loop. The caller must `stop` it."""
+        """Create and start a driver. The caller must pass it to `stop` later.
+
+        The first requests are sent in the next iteration of the event loop, so the caller can still set a
+        rate limit or hold the driver. `answered` has the peers that were found while fetching metadata.
+        `DownloadDriver` describes the other arguments.
+        """
         context = self._context
         driver = DownloadDriver(
             peer_id=context.peer_id,
@@ -76,6 +81,7 @@ class Drivers:
         return driver
 
     async def stop(self, driver: DownloadDriver) -> None:
+        """Stop a driver and redistribute its budget. The driver stops even if the caller is cancelled."""
         try:
             await finish_even_if_cancelled(driver.stop())
         finally:
@@ -84,7 +90,7 @@ class Drivers:
             self.update_budgets()
 
     def hold(self, driver: DownloadDriver, *, is_held: bool) -> None:
-        """A held driver keeps its connections, and leaves its budget to the others."""
+        """Pause or resume a driver. A held driver keeps its connections, but the others get its budget."""
         if driver.is_held != is_held:
             driver.is_held = is_held
             if is_held:
@@ -92,10 +98,15 @@ class Drivers:
             self.update_budgets()
 
     def update_budgets(self) -> None:
-        """Divide the memory for pieces and the download rate again. Call this after a limit has changed."""
+        """Divide the piece memory and the download rate evenly among the drivers that are not held.
+
+        Call this after a limit has changed. Each driver gets at least two pieces, even if that exceeds the
+        memory limit.
+        """
         rate = self._context.download_limiter.bytes_per_second
         running = [driver for driver in self._running if not driver.is_held]
         for driver in running:
             pieces = max(2, self._context.settings.memory_bytes // driver.piece_bytes // len(running))
+            # A rate of 0 means unlimited, so the lowest nonzero limit applies.
             limits = [limit for limit in (rate / len(running), driver.own_limiter.bytes_per_second) if limit]
             driver.feed(ev.BudgetChanged(pieces, min(limits, default=0.0)))

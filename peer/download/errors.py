@@ -1,4 +1,8 @@
-"""The errors of downloads and reads. Automatic downloads show `message` as the reason why a share is skipped."""
+"""The errors of downloads and reads.
+
+Automatic downloads show an error's `message` as the reason why a share was skipped. That is why some messages
+are lowercase fragments.
+"""
 
 from __future__ import annotations
 
@@ -133,5 +137,5 @@ def reading_stopped() -> TrimaranError:
 
 
 def share_label(file: t.FileView | Entry) -> str:
-    """Return GROUP/NAME, or only the name for the share of a send link, which is in no group."""
+    """Return "GROUP/NAME", or only the name for the share of a send link, which belongs to no group."""
     return f"{file.group}/{file.name}" if file.group else file.name

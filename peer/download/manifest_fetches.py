@@ -16,12 +16,10 @@ from trimaran.errors import UnfinishedError
 
 PATIENCE_SECONDS: Final = 3.0  # The timeout while no peer sends the manifest.
 SLOW_SECONDS_MAX: Final = 1800.0  # The timeout while a peer is sending it.
-FETCHES_MAX: Final = (
-    8  # Fetches that continue in the background. The least recently requested is cancelled first.
-)
-FAILURE_KEPT_SECONDS: Final = (
-    20.0  # How long a failure waits for the next call, which would otherwise start over.
-)
+# The most fetches that continue in the background. The least recently requested one is cancelled first.
+FETCHES_MAX: Final = 8
+# How long a failed fetch is kept, so that the next call gets its error instead of starting over.
+FAILURE_KEPT_SECONDS: Final = 20.0
 
 
 class ManifestFetches:
@@ -29,12 +27,14 @@ class ManifestFetches:
 
     def __init__(self, context: DownloadContext) -> None:
         self._context = context
-        self._fetches: dict[
-            SwarmKey, asyncio.Task[Manifest]
-        ] = {}  # In LRU order: the first is cancelled next.
+        # The fetches are in LRU order: the first entry is cancelled next.
+        self._fetches: dict[SwarmKey, asyncio.Task[Manifest]] = {}
 
     async def manifest(self, file: t.FileView, seconds_max: float) -> Manifest:
-        """Return the manifest of a version. Raises `TrimaranError`, with the code `still-fetching` on timeout."""
+        """Return the manifest of a version, waiting at most `seconds_max` for it.
+
+        Concurrent calls share one fetch. Raises `TrimaranError`, with the code `still-fetching` on timeout.
+        """
         key = self._context.agent.credentials.require_group(file.group), file.manifest_id
         fetch = self._fetches.pop(key) if key in self._fetches else self._begin(key, file)
         self._fetches[key] = fetch
@@ -52,7 +52,8 @@ class ManifestFetches:
 
     def _begin(self, key: SwarmKey, file: t.FileView) -> asyncio.Task[Manifest]:
         def on_end(fetch: asyncio.Task[Manifest]) -> None:
-            if fetch.cancelled() or fetch.exception() is None:  # The store has the manifest.
+            # A successful fetch need not be kept, because the next call finds the manifest in the store.
+            if fetch.cancelled() or fetch.exception() is None:
                 self._forget(key, fetch)
             else:
                 fetch.get_loop().call_later(FAILURE_KEPT_SECONDS, self._forget, key, fetch)
@@ -65,5 +66,6 @@ class ManifestFetches:
         return fetch
 
     def _forget(self, key: SwarmKey, fetch: asyncio.Task[Manifest]) -> None:
+        """Remove a fetch, unless a newer fetch has replaced it under the same key."""
         if self._fetches.get(key) is fetch:
             del self._fetches[key]

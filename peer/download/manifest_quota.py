@@ -1,7 +1,7 @@
 """The quota for the manifests that automatic downloads store in the home.
 
-A share with almost no content can have a manifest of many megabytes, so the quota of a synced folder or a replica does not
-limit manifests. Each publisher in a group has a separate allowance, so one member cannot use up that of another. A
+A share with almost no content can have a manifest of many megabytes, so a quota on content does not limit
+manifests. Each publisher in a group has a separate allowance, so one member cannot use up another's. A
 manifest is charged until it is deleted from the home, even if its download has failed.
 """
 
@@ -18,25 +18,27 @@ from peer.manifest import Manifest
 from peer.sharing.context import SharingContext
 from peer.storage.index import disk_bytes
 
-# A publisher's allowance is as large as the folder's quota, and at least the minimum.
+# A publisher's allowance equals the folder's quota, but is never less than this.
 QUOTA_BYTES_MIN: Final = 8 << 20
-QUOTA_BYTES_DEFAULT: Final = 2 << 30  # for a folder without a quota
+QUOTA_BYTES_DEFAULT: Final = 2 << 30  # The allowance if the folder has no quota.
 RECLAIM_SECONDS: Final = 30.0  # Reclaiming reads all records, so a publisher can trigger it only this often.
 
 
 class ManifestQuota:
-    """For the event loop only."""
+    """Saves manifests, and charges them to their publishers. Use only from the event loop."""
 
     def __init__(self, context: SharingContext) -> None:
         self._context = context
-        self._reclaimed_at: dict[str, float] = {}  # by account
+        self._reclaimed_at: dict[str, float] = {}  # The monotonic time of the last reclaim, by account.
 
     async def store(
         self, group: GroupKey, purpose: str, manifest: Manifest, publisher: str, quota_bytes: int
     ) -> None:
-        """Save a manifest in the home and charge its publisher. `quota_bytes` is the folder's quota; 0 is unlimited.
+        """Save a manifest in the home, and charge it to its publisher.
 
-        Raises NoSpaceError with the code `over-quota` if the manifest does not fit, and OSError if the disk is full.
+        `purpose` is "sync" or "replica". `quota_bytes` is the folder's quota, or 0 if it has none, in which
+        case the allowance is `QUOTA_BYTES_DEFAULT`. Raises `NoSpaceError` with the code `over-quota` if the
+        manifest does not fit, and `OSError` if the disk is full.
         """
         # A replica stores the whole history, which must not count against a synced folder of the same group.
         account = f"{group}/{purpose}/{publisher}"
@@ -49,7 +51,11 @@ class ManifestQuota:
                 raise errors.manifest_quota_exceeded(publisher, quota_bytes)
 
     def _store_if_it_fits(self, account: str, manifest: Manifest, quota_bytes: int) -> bool:
-        """Blocks."""
+        """Save and charge a manifest, or return False if that would exceed the allowance.
+
+        An account is charged only once for a manifest. This blocks, and the caller must hold the account's
+        lock.
+        """
         home, store = self._context.home, self._context.store
         if store.index.is_manifest_charged(account, manifest.id):
             home.touch_manifest(manifest)

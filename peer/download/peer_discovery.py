@@ -1,7 +1,7 @@
-"""Peer discovery: asks the trackers for the peers of running downloads, and reports faulty peers to the trackers.
+"""Peer discovery: asks the trackers for the peers of running downloads, and reports faulty peers to them.
 
-The driver of a download calls `find` and `report`. Peers also name each other over their connections (peer exchange); that
-does not go through this module.
+For a large swarm, a tracker returns only a random sample of `SWARM_SAMPLE_PEERS` peers. Downloads then rely
+on peer exchange, which runs over the swarm connections and does not involve this module.
 """
 
 from __future__ import annotations
@@ -21,26 +21,35 @@ from peer.strategy import events as ev
 from peer.tracker.agent import TrackerAgent
 from peer.tracker.trackers import Trackers
 
-NEWS_SECONDS_MIN: Final = 0.5  # between two lookups for one download, if the trackers have told of new peers
-# The same in a swarm of which the trackers name only a sample. It doubles each time: there, thousands may ask.
+# The minimum interval between two lookups for one download, when a tracker event says that swarms have
+# changed.
+NEWS_SECONDS_MIN: Final = 0.5
+# The initial and maximum interval between lookups in a large swarm. The interval doubles with each sample,
+# because thousands of peers may be asking the trackers.
 SAMPLE_SECONDS: Final = 5.0
 SAMPLE_SECONDS_MAX: Final = 120.0
-# After this time, a report that a peer cannot be reached may be wrong, and is given up.
+# The timeout for reporting an unreachable peer. A report that arrived later might no longer be true.
 OUTDATED_SECONDS: Final = 3.0
 
 
 class _Search(Struct):
-    """The requests for the peers of one download."""
+    """The lookup state of one download. Times are on the event loop's clock."""
 
-    asked_at: float = float("-inf")  # in the future if a request is scheduled
-    named: set[str] = set()  # by the trackers, and not known to have left
-    sample_seconds: float = 0.0  # 0 while the trackers name the whole swarm
-    sample_due_at: float = 0.0
-    received_bytes: int = 0  # when a sample was last due
+    # The time of the latest lookup. It is in the future while a lookup is scheduled.
+    asked_at: float = float("-inf")
+    # The ids of the peers that the trackers have listed, and that are not known to have left.
+    named: set[str] = set()
+    # The current interval between lookups in a large swarm, or 0 while the trackers list the whole swarm.
+    sample_seconds: float = 0.0
+    sample_due_at: float = 0.0  # The earliest time for the next sample.
+    received_bytes: int = 0  # The driver's byte count when a sample was last due.
 
 
 class PeerDiscovery:
-    """For all downloads of this peer. `run_in_background` starts a task that is cancelled when the peer stops."""
+    """Finds peers for all downloads and reads of this peer. Use only from the event loop.
+
+    `run_in_background` must start a task that is cancelled when the peer stops.
+    """
 
     def __init__(
         self,
@@ -57,23 +66,31 @@ class PeerDiscovery:
         self._reports: set[asyncio.Task[None]] = set()
 
     async def finish_reports(self) -> None:
-        """Wait a moment for unfinished reports: a short `get` must not end before it has reported a faulty peer."""
+        """Wait briefly for pending reports, so that a short `get` reports a faulty peer before it exits."""
         if self._reports:
             await asyncio.wait(self._reports, timeout=self._agent.timings.shutdown_report_seconds)
 
     def find(self, driver: DownloadDriver, *, has_updates: bool = False) -> None:
-        """Ask a tracker which peers the swarm has now. In a large swarm only if no bytes arrive, whatever the connected
-        peers promise, or if it has a single connection: peer exchange does the rest."""
+        """Schedule a tracker lookup for the peers of a download. Lookups are rate limited and coalesced.
+
+        In a large swarm, the lookup is skipped until the next sample is due. Even then it is skipped if a
+        connected peer has a missing piece, and the download either is held, or is receiving data and has more
+        than one connection. Advertised pieces alone are not enough, because a peer may never send them.
+
+        `has_updates` means that a tracker event has reported a change in the group's swarms. It bypasses the
+        rules for large swarms, and the minimum interval is then `NEWS_SECONDS_MIN`.
+        """
         now, search = asyncio.get_running_loop().time(), self._searches.setdefault(driver, _Search())
         if search.sample_seconds and not has_updates:
             if now < search.sample_due_at:
                 return
-            before_bytes, search.received_bytes = search.received_bytes, driver.received_bytes
-            is_served = driver.received_bytes > before_bytes and len(driver.swarm.connections) > 1
-            if driver.has_source and (is_served or driver.is_held):
+            previous_bytes, search.received_bytes = search.received_bytes, driver.received_bytes
+            is_progressing = driver.received_bytes > previous_bytes and len(driver.swarm.connections) > 1
+            if driver.has_source and (is_progressing or driver.is_held):
                 search.sample_due_at = now + SAMPLE_SECONDS
                 return
-        if search.asked_at <= now:  # otherwise a request is scheduled already
+        # If `asked_at` is in the future, a lookup is already scheduled.
+        if search.asked_at <= now:
             search.asked_at = max(
                 now,
                 search.asked_at
@@ -85,9 +102,13 @@ class PeerDiscovery:
     async def _find(
         self, driver: DownloadDriver, search: _Search, delay_seconds: float, *, is_stuck: bool
     ) -> None:
+        """Look up the swarm under each of its share names after a delay, and tell the driver the result.
+
+        `is_stuck` asks the tracker to include the publisher and the replicas in a sample.
+        """
         await asyncio.sleep(delay_seconds)
         group, manifest_id = driver.group, driver.swarm.manifest_id
-        left, is_whole = set(search.named), True
+        departed_ids, is_full_listing = set(search.named), True
         for name in driver.swarm.known_names:
             client = (
                 self._client.with_timeout(self._agent.timings.peer_lookup_seconds)
@@ -95,23 +116,29 @@ class PeerDiscovery:
                 else self._client
             )
             try:
-                answer = await client.show_swarm(group, name, manifest_id=manifest_id, is_stuck=is_stuck)
+                response = await client.show_swarm(group, name, manifest_id=manifest_id, is_stuck=is_stuck)
             except TrackerError:
-                # Peers from the cache may still be running, and name further peers.
+                # Fall back to the cached peers. They may still be online, and can supply others by peer
+                # exchange.
                 self.add_peers(driver, self._agent.cache.peers(group, manifest_id))
                 return
-            self._agent.cache.set_peers(group, answer.manifest_id, answer.peers)
-            self.add_peers(driver, answer.peers)
-            left -= {peer.peer_id for peer in answer.peers}
-            is_whole &= len(answer.peers) < t.SWARM_SAMPLE_PEERS
-        if is_whole:
+            self._agent.cache.set_peers(group, response.manifest_id, response.peers)
+            self.add_peers(driver, response.peers)
+            departed_ids -= {peer.peer_id for peer in response.peers}
+            is_full_listing &= len(response.peers) < t.SWARM_SAMPLE_PEERS
+        # A peer that is missing from a sample may still be in the swarm. Only a full listing shows who has
+        # left.
+        if is_full_listing:
             search.sample_seconds = 0.0
-            search.named -= left
-            for peer_id in left:
+            search.named -= departed_ids
+            for peer_id in departed_ids:
                 driver.feed(ev.PeerLeft(peer_id))
 
     def add_peers(self, driver: DownloadDriver, peers: Collection[t.SwarmPeer]) -> None:
-        """Tell a download about peers that a tracker listed."""
+        """Tell a download about peers that a tracker listed.
+
+        A list of at least `SWARM_SAMPLE_PEERS` peers is taken to be a sample, and postpones the next lookup.
+        """
         search = self._searches.setdefault(driver, _Search())
         if len(peers) >= t.SWARM_SAMPLE_PEERS:
             search.sample_seconds = min(2 * search.sample_seconds, SAMPLE_SECONDS_MAX) or SAMPLE_SECONDS
@@ -129,6 +156,7 @@ class PeerDiscovery:
         task.add_done_callback(self._reports.discard)
 
     async def _report(self, driver: DownloadDriver, peer_id: str, fault: ev.Fault) -> None:
+        # A report of a corrupt piece stays true however late it arrives, so it gets the normal timeout.
         client = self._client if fault is ev.Fault.BAD_PIECE else self._client.with_timeout(OUTDATED_SECONDS)
         for name in driver.swarm.known_names:
             with contextlib.suppress(TrackerError):

@@ -1,9 +1,9 @@
-"""Streams byte ranges of one version to readers, and fetches the chunks that this peer lacks with read-ahead.
+"""Streams byte ranges of one version to readers, and fetches missing chunks with read-ahead.
 
-A reader takes one block after another from local storage or the read cache. From the first missing chunk on, it
-*wants* that chunk and those in a read-ahead window. A `DownloadDriver` fetches the wanted chunks of all readers into
-the cache, nearest first. The window advances only when the reader takes a block, and grows with the bytes that the
-reader has taken. `Readings` opens and closes readings.
+A reader takes one block after another from local storage or the read cache. Once a chunk is missing, that
+chunk and the missing chunks in a read-ahead window are marked as wanted. A `DownloadDriver` fetches the
+wanted chunks of all readers into the cache, nearest first. The window advances only when the reader takes a
+block, and grows with the number of bytes read. `Readings` opens and closes readings.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ WINDOWS_BYTES_MAX: Final = 24 << 20  # For all readers together. It is less than
 WINDOW_SHARE: Final = 0.25
 STEPS_PER_WINDOW: Final = 4  # Each advance of a window costs a thread call and a database query.
 BLOCK_BYTES_MAX: Final = 2 << 20
-RESTING_MAX: Final = 16  # Runs whose read has ended, and that a later read may continue.
+RESTING_MAX: Final = 16  # The most runs that are kept after their read, for a later read to continue.
 LOOK_SECONDS: Final = 1.0  # How often a waiting reader checks whether a download has brought its chunks.
 # Unverified bytes extend the timeout at this rate, so that a slow link is tolerated but a trickle is not.
 SLOW_BYTES_PER_SECOND: Final = 8192.0
@@ -45,11 +45,14 @@ SLOW_BYTES_PER_SECOND: Final = 8192.0
 
 @dataclass(slots=True, eq=False)
 class _Run:
-    """One sequential pass of a reader through a file, which may span many calls. Offsets are within the file."""
+    """One sequential pass of a reader through a file, which may span many calls.
+
+    Offsets are within the file.
+    """
 
     number: int  # The index of the file in the manifest.
-    position: int
-    taken_bytes: int = 0
+    position: int  # The offset of the next byte to yield.
+    taken_bytes: int = 0  # The bytes yielded so far, which determine the size of the window.
     # The offset up to which missing chunks have been searched for, or None until a chunk was missing.
     looked_until: int | None = None
     # The wanted chunks, by their offset in the concatenation of all files of the version.
@@ -57,7 +60,12 @@ class _Run:
 
 
 class Reading:
-    """The reads of one version, and the sink of their driver. Use only from the event loop."""
+    """Serves all reads of one version, and is the `Sink` of their driver.
+
+    `count_readers` returns the number of running reads of all versions, which share `WINDOWS_BYTES_MAX`.
+    `on_received` is called with the size of each fetched chunk. Use only from the event loop, except for
+    `receive` and `sync`, which the driver calls in worker threads.
+    """
 
     is_missing_in_memory = True
 
@@ -80,10 +88,10 @@ class Reading:
         self._count_readers = count_readers
         self._on_received = on_received
         self._driver: DownloadDriver | None = None
-        self._runs: set[_Run] = set()
-        self._resting: list[_Run] = []  # Oldest first.
-        self._missing: dict[int, dict[int, Missing]] = {}  # By piece index and offset.
-        self._arrived: deque[Missing] = deque()  # Appended by the piece threads.
+        self._runs: set[_Run] = set()  # The active and the resting runs.
+        self._resting: list[_Run] = []  # The runs that a later read may continue, oldest first.
+        self._missing: dict[int, dict[int, Missing]] = {}  # The wanted chunks, by piece index and offset.
+        self._arrived: deque[Missing] = deque()  # Worker threads append, and `_on_answer` consumes.
         self._has_changed = asyncio.Event()
 
     @property
@@ -101,6 +109,7 @@ class Reading:
             await self._context.drivers.stop(self._driver)
 
     def check(self) -> None:
+        """Raise the error that was passed to `end`, if the reading has ended."""
         if self.error is not None:
             raise self.error.with_traceback(None)
 
@@ -109,15 +118,21 @@ class Reading:
     async def read(
         self, number: int, chunks: ChunkList, start: int, end: int, *, reads_whole_range: bool
     ) -> AsyncGenerator[memoryview]:
-        """Yield a non-empty range that lies within the file at index `number`. Raises `TrimaranError` and `OSError`."""
+        """Yield the bytes [start, end) of the file at index `number` of the manifest, in blocks.
+
+        The range must be non-empty and lie within the file. `chunks` is the file's chunk list.
+        `reads_whole_range` means that the caller intends to consume the whole range, so the window grows
+        faster. Raises `TrimaranError` and `OSError`.
+        """
         resting = (run for run in self._resting if (run.number, run.position) == (number, start))
         if (run := next(resting, None)) is not None:
             self._resting.remove(run)
         run = run or _Run(number, start)
         self._runs.add(run)
         # Read beyond the requested range only for a reader that continues where it stopped.
-        last = chunks.size_bytes if run.taken_bytes else end
-        # A reader that names an end reads up to it. A browser asks for the rest of a video, but reads little.
+        read_ahead_limit = chunks.size_bytes if run.taken_bytes else end
+        # A range that ends before the end of the file is likely to be read in full, so it can be fetched at
+        # once. An open-ended range is not: a browser requests the rest of a video, but reads little of it.
         sure_end = end if end < chunks.size_bytes else 0
         try:
             while run.position < end:
@@ -128,9 +143,12 @@ class Reading:
                 window_bytes = max(WINDOW_BYTES_MIN, min(window_bytes, share_bytes))
                 block_end = min(end, run.position + min(window_bytes // 2, BLOCK_BYTES_MAX))
                 block = [chunks[index] for index in chunks.covering(run.position, block_end)]
-                data = await self._read_some(run, chunks, block, min(last, run.position + window_bytes))
-                taken = range(block[0].offset, block[0].offset + len(data))
-                data = data[run.position - taken.start : end - taken.start]
+                data = await self._read_some(
+                    run, chunks, block, min(read_ahead_limit, run.position + window_bytes)
+                )
+                data_range = range(block[0].offset, block[0].offset + len(data))
+                # The data consists of whole chunks, so trim it to the requested range.
+                data = data[run.position - data_range.start : end - data_range.start]
                 self.check()
                 run.position += len(data)
                 run.taken_bytes += len(data)
@@ -147,18 +165,21 @@ class Reading:
     async def _read_some(
         self, run: _Run, chunks: ChunkList, block: list[Chunk], window_end: int
     ) -> memoryview:
-        """Return the first chunks of a block, at least one."""
-        entry, first = (
+        """Return the data of the available prefix of `block`, waiting until that has at least one chunk.
+
+        This also extends the read-ahead to the file offset `window_end`.
+        """
+        entry, first_start = (
             self.manifest.files[run.number],
             self.manifest.starts[run.number] + block[0].offset,
         )
-        moved_at, received_bytes = time.monotonic(), self._received_bytes
+        progressed_at, received_bytes = time.monotonic(), self._received_bytes
         if run.looked_until is not None:
             await self._want(run, chunks, [], window_end)
         while True:
             with suppress(TimeoutError):
                 async with asyncio.timeout(LOOK_SECONDS):
-                    while first in run.wanted and self.error is None:
+                    while first_start in run.wanted and self.error is None:
                         await self._has_changed.wait()
             self.check()
             if data := self._context.store.cache.in_memory(self.swarm.group, block):
@@ -169,19 +190,22 @@ class Reading:
             await self._want(run, chunks, absent, window_end)
             if absent[0] != block[0]:
                 return data[: absent[0].offset - block[0].offset]
-            # Count it as progress if the peers that have this chunk are busy with the chunks of other readers.
-            if self._received_bytes > received_bytes and self._is_offered(first):
-                moved_at, received_bytes = time.monotonic(), self._received_bytes
-            self._check_patience(time.monotonic() - moved_at)
+            # Count it as progress if the peers that have this chunk are busy with the chunks of other
+            # readers.
+            if self._received_bytes > received_bytes and self._is_offered(first_start):
+                progressed_at, received_bytes = time.monotonic(), self._received_bytes
+            self._check_patience(time.monotonic() - progressed_at)
 
     async def _want(self, run: _Run, chunks: ChunkList, absent: list[Chunk], window_end: int) -> None:
-        """Mark as wanted the missing chunks of the current block, and those up to the end of the window."""
-        entry, origin = self.manifest.files[run.number], self.manifest.starts[run.number]
+        """Mark the `absent` chunks of the current block as wanted, and all missing ones up to `window_end`."""
+        entry, file_start = self.manifest.files[run.number], self.manifest.starts[run.number]
         piece_bytes = self.manifest.piece_bytes
         if window_end - run.position > 2 * piece_bytes and window_end < entry.size_bytes:
-            window_end -= (origin + window_end) % piece_bytes  # Then a piece takes one request.
+            # End the window at a piece boundary, so that the last piece is not split over two requests.
+            window_end -= (file_start + window_end) % piece_bytes
         looked_until = max(run.looked_until or 0, run.position)
         step_bytes = window_end - looked_until
+        # Unless the reader is missing chunks now, advance the window only in steps that are worth their cost.
         if not absent and (step_bytes <= 0 or looked_until - run.position > STEPS_PER_WINDOW * step_bytes):
             return
         run.looked_until = max(looked_until, window_end)
@@ -189,12 +213,14 @@ class Reading:
             absent = absent + await asyncio.to_thread(
                 self._find_absent, entry, chunks, looked_until, window_end
             )
-        passed = origin + chunks[chunks.covering(run.position, run.position + 1)[0]].offset
-        run.wanted = {start: missing for start, missing in run.wanted.items() if start >= passed}
+        current_chunk_start = file_start + chunks[chunks.covering(run.position, run.position + 1)[0]].offset
+        run.wanted = {start: missing for start, missing in run.wanted.items() if start >= current_chunk_start}
         for chunk in absent:
             if not self._context.store.cache.has(self.swarm.group, chunk):  # It may have arrived meanwhile.
                 number = chunks.covering(chunk.offset, chunk.offset + 1)[0]
-                run.wanted[origin + chunk.offset] = Missing(origin + chunk.offset, entry, number, chunk)
+                run.wanted[file_start + chunk.offset] = Missing(
+                    file_start + chunk.offset, entry, number, chunk
+                )
         self._tell_driver()
 
     @property
@@ -202,10 +228,12 @@ class Reading:
         return self._driver.received_bytes if self._driver is not None else 0
 
     def _is_offered(self, start: int) -> bool:
+        """Return whether any peer advertises the piece at offset `start` of the concatenated files."""
         driver = self._driver
         return driver is not None and driver.scheduler.picker.copies(start // driver.piece_bytes) > 0
 
     def _check_patience(self, waited_seconds: float) -> None:
+        """Raise if this peer is banned, the driver has failed, or the reader has waited too long."""
         context, driver, group = self._context, self._driver, self.swarm.group.name
         if context.authorizer.is_banned(group, context.peer_id):
             raise banned_error(group, context.peer_id)
@@ -221,6 +249,7 @@ class Reading:
             raise errors.not_readable(group, self.name, reason)
 
     def _wake_readers(self) -> None:
+        """Wake all waiting readers. The event is replaced, so that nobody has to clear it."""
         self._has_changed.set()
         self._has_changed = asyncio.Event()
 
@@ -232,26 +261,32 @@ class Reading:
         Without a buffer, only find the missing chunks. The caller has then checked the cache already.
         """
         store, group, base = self._context.store, self.swarm.group, chunks[0].offset
-        left: Sequence[Chunk] = [chunk for chunk in chunks if not is_hole(chunk, entry.size_bytes)]
-        if left and buffer is not None:
-            left = store.cache.read(group, left, buffer[left[0].offset - base :])
-        if left and (
-            places := existing_locations(store.locations(group, [entry.file_hash]).get(entry.file_hash, ()))
+        remaining: Sequence[Chunk] = [chunk for chunk in chunks if not is_hole(chunk, entry.size_bytes)]
+        if remaining and buffer is not None:
+            remaining = store.cache.read(group, remaining, buffer[remaining[0].offset - base :])
+        if remaining and (
+            locations := existing_locations(
+                store.locations(group, [entry.file_hash]).get(entry.file_hash, ())
+            )
         ):
             if buffer is None:
                 buffer = _buffer_for(chunks)
-            left = store.read(places, left, buffer[left[0].offset - base :], may_lack=True)
-        absent = dict.fromkeys(left)
-        for chunk, data in store.read_from_other_files(group, entry.file_hash, left):
+            remaining = store.read(locations, remaining, buffer[remaining[0].offset - base :], may_lack=True)
+        absent = dict.fromkeys(remaining)
+        for chunk, data in store.read_from_other_files(group, entry.file_hash, remaining):
             if buffer is not None:
                 buffer[chunk.offset - base : chunk.offset - base + chunk.length] = data
             del absent[chunk]
         return list(absent)
 
     def _find_absent(self, entry: FileEntry, chunks: ChunkList, start: int, end: int) -> list[Chunk]:
+        """Return the chunks that start in [start, end) and are neither cached nor in a local file."""
         cache, absent = self._context.store.cache, []
-        for at in range(start, end, 2 * BLOCK_BYTES_MAX):
-            listed = (chunks[index] for index in chunks.starting_in(at, min(end, at + 2 * BLOCK_BYTES_MAX)))
+        for batch_start in range(start, end, 2 * BLOCK_BYTES_MAX):
+            listed = (
+                chunks[index]
+                for index in chunks.starting_in(batch_start, min(end, batch_start + 2 * BLOCK_BYTES_MAX))
+            )
             if block := [chunk for chunk in listed if not cache.has(self.swarm.group, chunk)]:
                 absent += self._read_here(entry, block, None)
         return absent
@@ -272,12 +307,14 @@ class Reading:
             return
         drivers = self._context.drivers
         if self._driver is None:
+            # Every piece counts as only partly needed, because a reading requests individual chunks.
             needed = mask_from_indices(missing), self.swarm.all_pieces
             self._driver = drivers.start(self.swarm, self, needed, {}, self.answered, self._on_answer)
         self._driver.feed(ev.Wanted(tuple(sorted(distances, key=distances.__getitem__))))
         drivers.hold(self._driver, is_held=not missing)
 
     def _on_answer(self, _index: int, _is_complete: bool) -> None:
+        """Remove the chunks that have arrived from the wanted chunks of all runs, and wake the readers."""
         while self._arrived:
             arrived = self._arrived.popleft()
             self._on_received(arrived.chunk.length)
@@ -287,18 +324,21 @@ class Reading:
         self._wake_readers()
 
     def missing_in(self, index: int) -> list[Missing]:
+        """Return the wanted chunks of a piece, sorted by offset. This implements `Sink`."""
         return [missing for _, missing in sorted(self._missing.get(index, {}).items())]
 
     def receive(
         self, index: int, parts: Sequence[tuple[int, memoryview]], asked: list[Missing] | None = None
     ) -> tuple[int, bool]:
+        """Verify the requested chunks and add them to the read cache. This implements `Sink`."""
         found, is_complete = checked_chunks(asked or (), parts)
         size_bytes = sum(missing.chunk.length for missing, _ in found)
         if found:
-            # Cache the response buffer itself if it has only these chunks, because a copy costs more than hashing.
+            # Cache the response buffer itself if it has only these chunks, because a copy costs more than
+            # hashing.
             (first, data), last = found[0], found[-1][0]
-            is_one_run = last.start + last.chunk.length - first.start == size_bytes <= len(data)
-            if not is_one_run or len(memoryview(data.obj)) > size_bytes + CHUNK_BYTES_MIN:
+            is_contiguous = last.start + last.chunk.length - first.start == size_bytes <= len(data)
+            if not is_contiguous or len(memoryview(data.obj)) > size_bytes + CHUNK_BYTES_MIN:
                 data = memoryview(b"".join(part[: missing.chunk.length] for missing, part in found))
             self._context.store.cache.put(
                 self.swarm.key, [missing.chunk for missing, _ in found], data[:size_bytes]

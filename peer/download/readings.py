@@ -1,8 +1,9 @@
 """Range reads of versions that are not downloaded, as for `cat`, `Client.open` and previews.
 
-A `Reading` fetches the chunks of one version into the read cache, which is private to this peer. This module finds the
-version of an entry, opens its reading, and closes the reading when it is idle. The chunks stay cached after that. If
-the user loses access to the version, or it leaves the history, the reading ends and its chunks are dropped at once.
+A `Reading` fetches the chunks of one version into the read cache, which is private to this peer. This module
+finds the version of an entry, opens its reading, and closes the reading when it is idle. The chunks stay
+cached after that. If the user loses access to the version, or it leaves the history, the reading ends and its
+chunks are dropped at once.
 """
 
 from __future__ import annotations
@@ -36,14 +37,14 @@ VERSIONS_MAX: Final = 1024  # Versions with chunks in the cache.
 SHARES_MAX: Final = 16  # Shares that are remembered for one manifest. The oldest is dropped first.
 IDLE_SECONDS: Final = 30.0  # After this time without a call, a reading closes its connections.
 UNUSED_SECONDS: Final = 86_400.0  # After this time without a call, a version leaves the cache.
-TIDY_SECONDS: Final = 5.0
+TIDY_SECONDS: Final = 5.0  # The interval between calls of `tidy`.
 
 
 @dataclass(slots=True)
 class _CachedVersion:
     """A version that is being read, or has chunks in the read cache."""
 
-    names: dict[int, str] = field(default_factory=dict)  # The shares as which it was read, by id.
+    names: dict[int, str] = field(default_factory=dict)  # The names of the shares it was read from, by id.
     # The files that were read, whose chunk lists must stay in the home.
     file_hashes: set[bytes] = field(default_factory=set)
     used_at: float = 0.0  # On the monotonic clock. It is set when the reading closes.
@@ -57,7 +58,7 @@ class Readings:
         self.received_bytes = 0  # The verified bytes that other peers have sent for reads.
         self._rate = DisplayRate()
         self._open: dict[SwarmKey, Reading] = {}
-        self._cached: dict[SwarmKey, _CachedVersion] = {}
+        self._cached: dict[SwarmKey, _CachedVersion] = {}  # Every key of `_open` is also in here.
         self._reader_count = 0
         self._tasks: dict[Hashable, asyncio.Task[None]] = {}  # The shared work of `_once`.
         self._closing = TaskSet()
@@ -74,6 +75,7 @@ class Readings:
         return manifest_ids, file_hashes
 
     def _count(self, size_bytes: int) -> None:
+        """Add fetched bytes to the total and to the displayed rate."""
         self.received_bytes += size_bytes
         self._rate.add(size_bytes, time.monotonic())
 
@@ -92,6 +94,7 @@ class Readings:
         self._reader_count += 1
         try:
             is_named = self._name_of(key, entry) is not None
+            # This is a loop because the reading may be closed again before this task resumes.
             while not is_named or key not in self._open:
                 await self._once((key, entry.name), lambda: self._begin(key, entry))
                 is_named = True
@@ -133,21 +136,24 @@ class Readings:
             task.exception()  # Retrieve the error, because all callers may have left.
 
     def _name_of(self, key: SwarmKey, entry: Entry) -> str | None:
-        """Return the current name of an entry's share, or None unless the share is known to list the version."""
+        """Return the current name of an entry's share, or None if it is not known to list the version."""
         cached = self._cached.get(key)
         return None if cached is None else cached.names.get(entry.file_id)
 
     async def _begin(self, key: SwarmKey, entry: Entry) -> None:
-        """Open the reading of a version, or add a share to it. Shares with the same manifest use one reading."""
+        """Open the reading of a version, or add a share to it.
+
+        Shares with the same manifest use one reading.
+        """
         context, (group, manifest_id), share_id = self._context, key, entry.file_id
         if (name := self._name_of(key, entry)) is None:
             await self._ensure_token(group.name)
             self._check_access(group)
             share_id, name = await self._find_share(key, entry)
-        asked = FetchRequest(
+        request = FetchRequest(
             group, name, manifest_id, lambda *_: self._check_access(group), context.timings.give_up_seconds
         )
-        fetcher = Fetcher(context, asked)
+        fetcher = Fetcher(context, request)
         manifest = await fetcher.manifest()
         self._check_access(group)
         cached = self._cached.setdefault(key, _CachedVersion())
@@ -182,7 +188,8 @@ class Readings:
     async def _find_share(self, key: SwarmKey, entry: Entry) -> tuple[int, str]:
         """Return the id and the current name of the share that lists an entry's version.
 
-        If no tracker responds, the entry is trusted. Raises `TrimaranError` if the group does not list the version.
+        If no tracker responds, the entry is trusted. Raises `TrimaranError` if the group does not list the
+        version.
         """
         (group, manifest_id), views = key, self._context.agent.views
         head = views.get(group).by_name(entry.name)
@@ -215,16 +222,17 @@ class Readings:
             if chunks is not None:
                 return chunks
             if not is_fetched:
-                asked = FetchRequest(
+                request = FetchRequest(
                     key[0], name, key[1], lambda *_: reading.check(), context.timings.give_up_seconds
                 )
-                fetcher = Fetcher(context, asked, reading.answered)
+                fetcher = Fetcher(context, request, reading.answered)
                 await self._once((key, number), lambda: fetcher.chunk_lists(reading.manifest, [number]))  # noqa: B023
         raise ChunkListError("a chunk list in the home is corrupt")
 
     # --- access ---------------------------------------------------------------------------------
 
     def _check_access(self, group: GroupKey) -> None:
+        """Raise `TrimaranError` if reads have stopped, access is lost, or another group now has this name."""
         if self._error is not None:
             raise self._error.with_traceback(None)
         if self._context.agent.credentials.require_group(group.name) != group:
@@ -239,7 +247,10 @@ class Readings:
                 self._end(key, error)
 
     def _view_changed(self, view: GroupView, share_ids: Container[int] | None) -> None:
-        """Follow renames, and end the reading of a version once none of its shares lists it."""
+        """Apply renames, and end the reading of a version once none of its shares lists it.
+
+        `share_ids` are the shares that have changed, or None if any share may have.
+        """
         if not view.is_listed:
             return
         for key, cached in [(key, cached) for key, cached in self._cached.items() if key[0] == view.key]:
@@ -257,6 +268,7 @@ class Readings:
     # --- closing --------------------------------------------------------------------------------
 
     async def run_cleanup(self) -> None:
+        """Call `tidy` periodically until cancelled."""
         while True:
             await asyncio.sleep(TIDY_SECONDS)
             self.tidy()
@@ -275,6 +287,10 @@ class Readings:
                 self._end(key, errors.reading_stopped())
 
     def _close_idle(self, kept_count: int) -> None:
+        """Close the idle readings that have timed out.
+
+        Other idle readings are closed too, in LRU order, while more than `kept_count` readings are open.
+        """
         idle = [(key, reading) for key, reading in self._open.items() if not reading.call_count]
         for key, reading in sorted(idle, key=lambda pair: pair[1].used_at):
             if len(self._open) > kept_count or time.monotonic() > reading.used_at + IDLE_SECONDS:
@@ -282,11 +298,13 @@ class Readings:
                 self._close(key, errors.reading_stopped(), drops_chunks=False)
 
     def _end(self, key: SwarmKey, error: TrimaranError) -> None:
+        """Forget a version, drop its cached chunks, and make its readers raise `error`."""
         del self._cached[key]
         self._context.store.cache.drop(key)
         self._close(key, error, drops_chunks=True)
 
     def _close(self, key: SwarmKey, error: TrimaranError, *, drops_chunks: bool) -> None:
+        """Close the reading of a version if it is open. Its driver is stopped in the background."""
         if (reading := self._open.pop(key, None)) is None:
             return
         reading.end(error)
@@ -306,6 +324,7 @@ class Readings:
         self._error = self._error or error or errors.reading_stopped()
         for task in self._tasks.values():
             task.cancel()
+        # With `_error` set, every access check fails, so this ends all readings.
         self.permissions_changed()
         await asyncio.gather(*self._closing)
         await asyncio.to_thread(self._context.store.cache.close)
@@ -314,6 +333,8 @@ class Readings:
 def _is_unlisted(view: GroupView, share_id: int, manifest_id: str) -> bool:
     """Return whether a listed view shows that a share has no version with this manifest."""
     if share_id not in view.shares:
-        return share_id <= view.revision  # A share's id is the revision that created it.
+        # A share's id is the revision that created it, so a view at or past that revision would list the
+        # share if it still existed.
+        return share_id <= view.revision
     history = view.history(share_id)
     return history is not None and all(version.manifest_id != manifest_id for version in history)

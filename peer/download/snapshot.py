@@ -57,6 +57,7 @@ def piece_map(picker: PiecePicker, cells_max: int) -> tuple[str, str]:
     cells = min(picker.pieces, cells_max)
     states, copies = "", ""
     for cell in range(cells):
+        # These are the bits of the consecutive pieces that this cell represents.
         covered = full_mask((cell + 1) * picker.pieces // cells) ^ full_mask(cell * picker.pieces // cells)
         shown: PieceSet = covered & unavailable or covered & requested or covered
         index = shown.bit_length() - 1

@@ -24,7 +24,10 @@ _NEGLIGIBLE_LISTS_BYTES: Final = 64 << 10
 
 
 def free_disk_bytes(disk: tuple[int, int, int], *, keeps_reserve: bool) -> int:
-    """Return the usable space, given the result of `shutil.disk_usage`."""
+    """Return the usable space, given the result of `shutil.disk_usage`.
+
+    With `keeps_reserve`, the reserve for automatic downloads is subtracted, so the result may be negative.
+    """
     total, _, free = disk
     if not total:  # Some file systems do not report their size.
         return sys.maxsize
@@ -34,7 +37,8 @@ def free_disk_bytes(disk: tuple[int, int, int], *, keeps_reserve: bool) -> int:
 def require_space_for_lists(context: SharingContext, files: Iterable[FileEntry]) -> None:
     """Check that the chunk lists of these files leave the reserve of the home's disk free.
 
-    The home may be on a much smaller disk than the files, and sparse files have chunk lists but take no space.
+    The home may be on a much smaller disk than the files, and sparse files have chunk lists but take no
+    space.
     """
     lists_bytes = sum(list_bytes_max(file.size_bytes) for file in files)
     if lists_bytes > _NEGLIGIBLE_LISTS_BYTES:
@@ -46,7 +50,10 @@ def require_space_for_lists(context: SharingContext, files: Iterable[FileEntry])
 def require_disk_space(
     context: SharingContext, group: GroupKey, folder: Path, needed_bytes: int, is_automatic: bool
 ) -> None:
-    """Check that the disk of `folder` has `needed_bytes` free. Also raises `OSError`."""
+    """Check that the disk of `folder` has `needed_bytes` free, evicting old versions if that is enough.
+
+    An automatic download must also leave the reserve free. Raises `OSError` if the disk cannot be accessed.
+    """
     disk = shutil.disk_usage(folder)
     lacking_bytes = needed_bytes - free_disk_bytes(disk, keeps_reserve=is_automatic)
     if not needed_bytes or lacking_bytes <= 0:
@@ -60,7 +67,7 @@ def require_disk_space(
 def require_quota(
     context: SharingContext, group: GroupKey, folder: Path, quota_bytes: int, added_bytes: int
 ) -> None:
-    """Check that a group's working copies in a folder, with their trash and `added_bytes`, fit into a quota."""
+    """Check that a group's working copies in a folder, their trash and `added_bytes` fit into a quota."""
     trash = _trash_of(context, group, folder)
     trash_bytes = sum(disk_bytes(row.size_bytes) for row in trash)
     excess_bytes = (
@@ -75,6 +82,10 @@ def _trash_of(context: SharingContext, group: GroupKey, folder: Path) -> list[Tr
 
 
 def _evict(context: SharingContext, group: GroupKey, trash: list[TrashRow], needed_bytes: int) -> bool:
+    """Evict old versions from the trash, and return whether that freed `needed_bytes`.
+
+    Nothing is evicted if the evictable versions together are too small.
+    """
     evictable_bytes = sum(disk_bytes(row.size_bytes) for row in context.trash.evictable_rows(trash))
     if evictable_bytes < needed_bytes:
         return False
