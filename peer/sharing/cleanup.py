@@ -12,19 +12,23 @@ from peer.sharing.context import SharingContext
 
 log = logging.getLogger("trimaran.peer.sharing")
 
-CLEAN_SECONDS: Final = 3600.0
-CLEAN_AFTER_LIST_BYTES: Final = 16 << 20
+CLEAN_SECONDS: Final = 3600.0  # The interval between periodic cleanups.
+CLEAN_AFTER_LIST_BYTES: Final = 16 << 20  # Fetching this many bytes of chunk lists triggers a cleanup.
 
 
 class Cleaner:
-    """`find_needed` returns the manifest ids and the file hashes that reads, offers and replicas still use."""
+    """Deletes unused manifests, unused chunk lists and expired trash.
+
+    `find_needed` is called in the event loop, and returns the manifest ids and file hashes that reads,
+    downloads, offers and replicas still use. It must return a new set of ids, because the cleaner adds to it.
+    """
 
     def __init__(
         self, context: SharingContext, find_needed: Callable[[], tuple[set[str], set[bytes]]]
     ) -> None:
         self._context = context
         self._find_needed = find_needed
-        self._fetched_list_bytes = 0  # Since they last triggered a cleanup.
+        self._fetched_list_bytes = 0  # The bytes of chunk lists fetched since the last early cleanup.
 
     async def run(self) -> None:
         """Clean up periodically until cancelled."""
@@ -34,17 +38,27 @@ class Cleaner:
             await asyncio.sleep(CLEAN_SECONDS)
 
     async def note_fetched_lists(self, size_bytes: int) -> None:
-        """Clean up early after many chunk lists, because a publisher can abandon versions whose lists were fetched."""
+        """Count fetched chunk lists, and clean up early once they reach `CLEAN_AFTER_LIST_BYTES`.
+
+        Otherwise a publisher could fill the home by abandoning versions whose lists were already fetched.
+        """
         self._fetched_list_bytes += size_bytes
         if self._fetched_list_bytes >= CLEAN_AFTER_LIST_BYTES:
             self._fetched_list_bytes = 0
             await self.clean()
 
     async def clean(self, trackers_seconds: float | None = None) -> None:
-        """Delete unused manifests and chunk lists. Given the trackers' Unix time, also delete expired trash."""
+        """Delete unused manifests and chunk lists.
+
+        Given the trackers' Unix time, also delete expired trash.
+        """
         await asyncio.to_thread(self._clean, trackers_seconds, *self._find_needed())
 
     def _clean(self, trackers_seconds: float | None, manifest_ids: set[str], file_hashes: set[bytes]) -> None:
+        """Delete what neither the arguments nor a working copy needs.
+
+        This blocks, and only logs disk errors.
+        """
         home, store = self._context.home, self._context.store
         try:
             if trackers_seconds is not None:

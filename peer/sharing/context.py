@@ -28,7 +28,7 @@ T = TypeVar("T")
 
 
 class SharingContext(Protocol):
-    """`Engine` implements this protocol."""
+    """The dependencies of the code that serves and fetches content. `Engine` implements this protocol."""
 
     signed_in_as: str  # The user name that the trackers and other peers know.
     records_owner: str  # The `user` of saved records. It is the same for all access keys.

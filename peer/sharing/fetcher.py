@@ -1,8 +1,8 @@
 """Fetches a version's manifest and chunk lists from the swarm, like BitTorrent's metadata exchange.
 
-Requests are hedged: if a peer is slow, the next one is asked too, and the first valid response wins. Peers are
-untrusted, so each response is limited in size and verified against its hash. Downloads use the fetcher, and so does
-the publisher, to check whether the group already has some content.
+Requests are hedged: if a peer is slow, the next one is asked too, and the first valid response wins. Peers
+are untrusted, so each response is limited in size and verified against its hash. Downloads use the fetcher,
+and so does the publisher, to check whether the group already has some content.
 """
 
 from __future__ import annotations
@@ -39,12 +39,12 @@ from trimaran.errors import UnfinishedError
 T = TypeVar("T")
 
 HEDGE_SECONDS: Final = 0.5  # The hedging delay before the next peer is asked too.
-ASKED_AT_ONCE: Final = 3
-# Leaves one request for a seeder even if all these leechers hang.
+ASKED_AT_ONCE: Final = 3  # The most requests in flight for one resource.
+# The number of leechers that are asked first. It leaves one request for a seeder, even if they all hang.
 ASKED_BEFORE_SEEDERS: Final = ASKED_AT_ONCE - 1
-# Peers that trickle bytes must not block the others. The newest request is therefore cancelled after one turn, and
-# all requests after one round. Both times double after each slow round, so that an honest response eventually fits
-# on any link.
+# Peers that trickle bytes must not block the others. The newest request is therefore cancelled after one
+# turn, and all requests after one round. Both times double after each slow round, so that an honest response
+# eventually fits on any link.
 TURN_SECONDS: Final = 3.0
 TURNS_PER_ROUND: Final = t.SWARM_SAMPLE_PEERS
 RETRY_SECONDS_MIN: Final = 0.25  # The shortest pause before the known peers are retried after an event.
@@ -58,8 +58,8 @@ UNREACHABLE_SECONDS_MAX: Final = 1.0
 FAILURES_SHOWN_MAX: Final = 3  # The most connection failures that one message lists.
 NO_PEER_ONLINE: Final = "no peer that has this file is online"
 
-# Decoding a manifest takes many times its size in memory, and the allocator keeps that memory for each thread that has
-# used it. So one thread decodes all responses.
+# Decoding a manifest takes many times its size in memory, and the allocator keeps that memory for each thread
+# that has used it. So one thread decodes all responses.
 _DECODING_THREAD: Final = ThreadPoolExecutor(1, "decode")
 _lists_decoder: Final = msgspec.msgpack.Decoder(Annotated[list[bytes], msgspec.Meta(max_length=LISTS_MAX)])
 
@@ -100,8 +100,10 @@ def quick_client(context: SharingContext) -> Trackers:
 
 
 class Fetcher:
-    """Fetches the metadata of one version. The methods raise `TrimaranError`, and `OSError` if the home's disk is
-    full.
+    """Fetches the manifest and the chunk lists of one version.
+
+    `answered` records the peers that have responded. Pass it on to later fetchers and to the driver, so that
+    they ask those peers first. The methods raise `TrimaranError`, and `OSError` if the home's disk is full.
     """
 
     def __init__(
@@ -110,7 +112,7 @@ class Fetcher:
         self._context = context
         self._asked = asked
         self._turn_seconds = TURN_SECONDS
-        self._was_round_cut = False
+        self._was_round_cut = False  # Whether the last round timed out with requests still in flight.
         self.answered = answered or Responders()
 
     async def manifest(self, *, saves: bool = True) -> Manifest:
@@ -119,7 +121,8 @@ class Fetcher:
         Automatic downloads pass `saves=False`, and save it through `ManifestQuota` instead.
         """
         context, group, manifest_id = self._context, self._asked.group, self._asked.manifest_id
-        # The home stores the manifests of all groups, so a saved manifest counts only if it came from this group.
+        # The home stores the manifests of all groups, so a saved manifest counts only if it came from this
+        # group.
         key = group, manifest_id
         is_known = context.offers.is_offered(key) or key in context.store.fetched
         load = context.store.touch_manifest if saves else context.store.manifest
@@ -135,9 +138,8 @@ class Fetcher:
             manifest = await self._from_any_peer("manifest", None, MANIFEST_BYTES_MAX, decode)
             if saves:
                 await asyncio.to_thread(context.store.save_manifest, manifest)
-        if (
-            key not in context.store.fetched
-        ):  # Also for a held version, because a range read may outlive the offer.
+        # Record this even for a version that is offered, because a range read may outlive the offer.
+        if key not in context.store.fetched:
             context.store.fetched.append(key)
         return manifest
 
@@ -146,8 +148,8 @@ class Fetcher:
     ) -> None:
         """Fetch the missing chunk lists of the files at the indexes `numbers`, and save them in the index.
 
-        `is_pinned` means that the caller has put them in `Store.pinned_lists`. Raises `ChunkListError` for an invalid
-        list.
+        `is_pinned` means that the caller has put them in `Store.pinned_lists`. Raises `ChunkListError` for an
+        invalid list.
         """
         index, group = self._context.store.index, self._asked.group
         large = {
@@ -156,36 +158,42 @@ class Fetcher:
             if manifest.files[number].size_bytes > SMALL_BYTES_MAX
         }
         listed = await asyncio.to_thread(index.hashes_with_chunk_lists, group, large) if large else set()
-        left = [number for file_hash, number in large.items() if file_hash not in listed]
-        while left:
-            batch = left[:LISTS_MAX]
+        remaining = [number for file_hash, number in large.items() if file_hash not in listed]
+        while remaining:
+            batch = remaining[:LISTS_MAX]
 
             def decode(body: memoryview, batch: list[int] = batch) -> dict[int, ChunkList] | None:
                 try:
-                    answers = zip(batch, _lists_decoder.decode(body), strict=False)
+                    encoded_lists = zip(batch, _lists_decoder.decode(body), strict=False)
                 except msgspec.DecodeError:
                     return None
                 return {
                     number: ChunkList.decode(encoded, manifest.files[number].size_bytes)
-                    for number, encoded in answers
+                    for number, encoded in encoded_lists
                     if hash_chunk_list(encoded) == manifest.files[number].file_hash
                 } or None
 
             longest = max(list_bytes_max(manifest.files[number].size_bytes) for number in batch)
             body = msgspec.msgpack.encode(ListsBody(batch))
+            # The size limit allows for a full response plus the longest list, and for the MessagePack
+            # framing.
             found = await self._from_any_peer("lists", body, LISTS_BYTES + longest + 8 * LISTS_MAX, decode)
             await asyncio.to_thread(index.put_chunk_lists, group, found.values(), is_pinned=is_pinned)
             await self._context.cleaner.note_fetched_lists(
                 sum(len(chunks.encoded) for chunks in found.values())
             )
-            left = [number for number in left if number not in found]
+            remaining = [number for number in remaining if number not in found]
 
     async def _from_any_peer(
         self, resource: str, body: bytes | None, bytes_max: int, decode: Callable[[memoryview], T | None]
     ) -> T:
-        """Request `resource` in rounds until `decode` accepts a response. Raises `UnfinishedError` on timeout.
+        """Request `resource` in rounds until `decode` accepts a response, and return the decoded result.
 
-        The peers that responded before are tried first. Later rounds use the trackers' peer list and swarm events.
+        The peers that responded before are tried first. Later rounds use the peers that the trackers list or
+        report in events. Raises `UnfinishedError` on timeout.
+
+        `bytes_max` limits the size of a response. `decode` runs in a worker thread. It returns None to reject
+        a response, and any exception that it raises ends the fetch.
         """
         context, asked, loop = self._context, self._asked, asyncio.get_running_loop()
         started_at = loop.time()
@@ -193,6 +201,7 @@ class Fetcher:
         patience_seconds = asked.patience_seconds
 
         async def ask(peer: t.SwarmPeer) -> T | None:
+            """Request the resource from one peer. On failure, record the reason and return None."""
             nonlocal patience_seconds
 
             def buffer(answer: Response) -> memoryview:
@@ -213,6 +222,7 @@ class Fetcher:
                 failures[peer.user] = describe_rejection(answer.status)
                 return None
             self.answered.peer_ids.add(peer.peer_id)
+            # This is recorded in advance, and is only shown if `decode` rejects the response.
             failures[peer.user] = "invalid response"
             # One decode per user at a time, so that no user can fill the queue.
             async with context.lock(("decode", peer.user)):
@@ -260,7 +270,7 @@ class Fetcher:
     async def _round(
         self, peers: list[t.SwarmPeer], ask: Callable[[t.SwarmPeer], Coroutine[Any, Any, T | None]]
     ) -> T | None:
-        """Ask the peers once within the round's time limit, and double the limit if the round failed slowly."""
+        """Ask the peers once within the round's time limit, which doubles if the round fails slowly."""
         started_at = time.monotonic()
         found = None
         self._was_round_cut = True
@@ -298,11 +308,15 @@ class Fetcher:
 
 
 def _jitter() -> float:
+    """Return a random factor for a delay, so that many peers do not retry at the same moment."""
     return random.uniform(0.75, 1.25)  # noqa: S311 - jitter
 
 
 def asking_order(peers: Sequence[t.SwarmPeer]) -> list[t.SwarmPeer]:
-    """Order shuffled peers for asking. A few leechers come first, so that a flash crowd does not overload the seeder."""
+    """Order shuffled peers for asking.
+
+    A few leechers come first, so that a flash crowd does not overload the seeder.
+    """
     seeders = [peer for peer in peers if peer.complete]
     others = [peer for peer in peers if not peer.complete]
     return others[:ASKED_BEFORE_SEEDERS] + seeders + others[ASKED_BEFORE_SEEDERS:]
@@ -331,8 +345,8 @@ async def _first_result(
             for task in done:
                 requests.remove(task)
                 if not task.cancelled() and (error := task.exception()) is not None:
-                    # The frames hold a rejected response and its decoded form. They are part of a reference cycle,
-                    # and the garbage collector runs too rarely to keep up with a hostile publisher.
+                    # The frames hold a rejected response and its decoded form. They are part of a reference
+                    # cycle, and the garbage collector runs too rarely to keep up with a hostile publisher.
                     traceback.clear_frames(error.__traceback__)
                 if (result := task.result()) is not None:
                     return result

@@ -21,7 +21,10 @@ ASK_SECONDS_MAX: Final = 5.0
 
 
 class FilePermissions(Struct, frozen=True):
-    """The permissions of one user in one group. `role` and the group's setting `editors` are None if unknown."""
+    """The permissions of one user in one group.
+
+    `role` and the group's setting `editors` are None if unknown.
+    """
 
     user: str
     role: str | None = None
@@ -29,6 +32,7 @@ class FilePermissions(Struct, frozen=True):
 
     @classmethod
     async def fetch(cls, trackers: Trackers, group: str, user: str) -> FilePermissions:
+        """Ask the trackers for the user's role and the group's setting. Both are None if a request fails."""
         quick = trackers.with_timeout(ASK_SECONDS_MAX)
         try:
             return cls(
@@ -51,7 +55,11 @@ class FilePermissions(Struct, frozen=True):
         return self.role != "reader" and (is_open or self.may_manage(file))
 
     def name_taken_error(self, file: t.FileView, outcome: str) -> TrimaranError:
-        """Return the error for other content under the name of this file, with advice that can work."""
+        """Return the error for publishing different content under the name of an existing file.
+
+        The hint suggests only what the user is permitted to do. `outcome` is a sentence that ends the
+        message.
+        """
         if self.may_replace(file):
             return ConflictError(
                 f"{file.group} already has a file {file.name}. {outcome}",

@@ -1,7 +1,7 @@
-"""The table `held`: the manifests that came from a group or were published here, and this device's pieces of them.
+"""The `held` table: the manifests that came from a group or were published here, and their local pieces.
 
-Any member can publish any manifest id, so a manifest in the home proves nothing about who may have it. Only a row
-in this table lets the peer serve a version to a group. `Offers` is the only writer. All functions block.
+Any member can publish any manifest id, so a manifest in the home proves nothing about who may have it. Only a
+row in this table lets the peer serve a version to a group. `Offers` is the only writer. All functions block.
 """
 
 from __future__ import annotations
@@ -27,11 +27,12 @@ class OfferState(StrEnum):
 
 
 class OfferedManifest(Struct, kw_only=True, eq=False):
-    """One manifest of one share."""
+    """A row of the `held` table: one manifest of one share. Rows are mutable, and compare by identity."""
 
     group: GroupKey
-    # The versions with this manifest that were last seen in the share's history, oldest first. Never empty. If none
-    # of them is listed any more, the content was withdrawn, even if a member has published the manifest again.
+    # The versions with this manifest that were last seen in the share's history, oldest first. Never empty.
+    # If none of them is listed any more, the content was withdrawn, even if a member has published the
+    # manifest again.
     versions: list[t.FileView]
     era: int  # The group's era when those versions were last seen.
     # These two come from the manifest, because the trackers cannot verify what a publisher claims.

@@ -1,11 +1,12 @@
 """Connection limits for the piece server, as a defence against connection exhaustion.
 
-There are three separate pools of slots: connections in the TLS handshake, unauthenticated connections that have not
-sent a valid token yet, and authenticated connections. Unauthenticated clients thus cannot displace users.
+There are three separate pools of slots: connections in the TLS handshake, unauthenticated connections that
+have not sent a valid token yet, and authenticated connections. Unauthenticated clients thus cannot displace
+users.
 
-When a pool is full, the network or user with the most connections loses its oldest one. An authenticated connection's
-age counts from its latest request, and swarm connections are counted separately. Otherwise a fleet's idle connections
-would evict its active ones.
+When a pool is full, the network or user with the most connections loses its oldest one. An authenticated
+connection's age counts from its latest request, and swarm connections are counted separately. Otherwise a
+fleet's idle connections would evict its active ones.
 """
 
 from __future__ import annotations
@@ -39,8 +40,10 @@ DESCRIPTORS: Final = 4 * CONNECTIONS_MAX
 
 
 class LimitedServer(web.Server):
-    """An aiohttp server with connection limits. Call `mark_authenticated` for each request with a valid token. For the event loop
-    only.
+    """An aiohttp server with connection limits.
+
+    Call `mark_authenticated` for each request with a valid token, or its connection is closed after
+    `UNAUTHENTICATED_SECONDS_MAX`. Use only from the event loop.
     """
 
     def __init__(
@@ -53,7 +56,7 @@ class LimitedServer(web.Server):
         self._handshakes = Acceptor(self._handshake, pending_max=slots // 8, log=log)
         self._unauthenticated: ConnectionSlots[web.RequestHandler] = ConnectionSlots(slots // 8)
         self._users: ConnectionSlots[web.RequestHandler] = ConnectionSlots(slots - 2 * (slots // 8))
-        # When each unauthenticated connection is closed.
+        # The timer that closes each unauthenticated connection.
         self._deadlines: dict[web.RequestHandler, asyncio.TimerHandle] = {}
         self._peer_ids: dict[web.RequestHandler, str] = {}
         self._relayed_handshakes = Acceptor(self._relayed_handshake, pending_max=slots // 8, log=log)
@@ -124,11 +127,14 @@ class LimitedServer(web.Server):
         self._users.release(handler)
 
     def remote_peer_id(self, connection: web.RequestHandler) -> str | None:
-        """Return the remote peer's id, "" if its certificate is not a peer certificate, or None without TLS."""
+        """Return the remote peer's id, "" if it has no peer certificate, or None without TLS."""
         return self._peer_ids.get(connection, "") if self._tls is not None else None
 
     def mark_authenticated(self, connection: web.RequestHandler, user: str, *, is_link: bool = False) -> None:
-        """Move a connection to the authenticated pool, or refresh its age there. `is_link` marks a swarm connection."""
+        """Move a connection to the authenticated pool, or refresh its age there.
+
+        `is_link` marks a swarm connection.
+        """
         if self._unauthenticated.release(connection) or self._users.release(connection):
             self._end_deadline(connection)
             _close(self._users.take(connection, f"{user}/links" if is_link else user))
@@ -142,13 +148,13 @@ class _Connection(web.RequestHandler):
     async def finish_response(
         self, request: web.BaseRequest, resp: web.StreamResponse, start_time: float | None
     ) -> tuple[web.StreamResponse, bool]:
-        """Hide software versions in the Server header, including in aiohttp's own responses to malformed requests."""
+        """Hide software versions in the Server header, even in aiohttp's responses to malformed requests."""
         resp.headers["Server"] = SERVER_NAME
         return await super().finish_response(request, resp, start_time)
 
 
 def connections_max() -> int:
-    """Return the most connections that this process accepts, which is at most half of its file descriptor limit."""
+    """Return the most connections that this process accepts: at most half of its file descriptor limit."""
     descriptors, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     return (
         CONNECTIONS_MAX if descriptors == resource.RLIM_INFINITY else min(CONNECTIONS_MAX, descriptors // 2)
@@ -156,6 +162,7 @@ def connections_max() -> int:
 
 
 def _listen(host: str, port: int) -> socket.socket:
+    """Create a listening socket. An empty `host` means all addresses, including IPv6 if it is available."""
     all_addresses = not host and socket.has_dualstack_ipv6()
     family = socket.AF_INET6 if ":" in host or all_addresses else socket.AF_INET
     return socket.create_server((host, port), family=family, backlog=BACKLOG, dualstack_ipv6=all_addresses)

@@ -1,13 +1,13 @@
 """Derives what this peer offers to other peers: the versions that it holds and that the trackers still list.
 
-A version is *held* if its manifest came from its group or was published here. It is offered with the pieces that
-the store has anywhere in that group: in working copies, the trash or a replica. To *measure* a version is to look
-those pieces up in the index. `_sync_swarm` then makes the swarm and the announcements agree with the result. No
-other class adds or removes a swarm.
+A version is *held* if its manifest came from its group or was published here. It is offered with the pieces
+that the store has anywhere in that group: in working copies, the trash or a replica. To *measure* a version
+is to look those pieces up in the index. `_sync_swarm` then makes the swarm and the announcements agree with
+the result. No other class adds or removes a swarm.
 
-When a held version leaves its share's history, serving stops at once. In the background, the files that only this
-version had are marked `WITHDRAWN` in the index, so that they are neither served nor reused for another version. A
-member who publishes the same manifest again therefore gets nothing back.
+When a held version leaves its share's history, serving stops at once. In the background, the files that only
+this version had are marked `WITHDRAWN` in the index, so that they are neither served nor reused for another
+version. A member who publishes the same manifest again therefore gets nothing back.
 """
 
 from __future__ import annotations
@@ -58,18 +58,19 @@ class Offers:
     def __init__(self, context: SharingContext) -> None:
         self._context = context
         self._views = context.agent.views
-        # Takes a group, a share id and a manifest id. Whether this device's replica stores the whole version.
+        # Returns whether this device's replica stores a whole version, given the group, share id and manifest
+        # id. `Replicas` replaces this default.
         self.is_replicated: Callable[[GroupKey, int, str], bool] = lambda group, share_id, manifest_id: False
-        self._held: dict[GroupKey, dict[int, dict[str, OfferedManifest]]] = {}  # By share id and manifest id.
-        self._by_swarm: dict[
-            SwarmKey, list[OfferedManifest]
-        ] = {}  # Several shares can have the same manifest.
+        # The rows by group, share id and manifest id. Only `_add` and `_remove` change this and `_by_swarm`.
+        self._held: dict[GroupKey, dict[int, dict[str, OfferedManifest]]] = {}
+        # The same rows by swarm. A swarm has several rows if several shares have the same manifest.
+        self._by_swarm: dict[SwarmKey, list[OfferedManifest]] = {}
         self._rejections: dict[ShareKey, str] = {}  # Why the trackers have dropped an announcement.
-        self._fetching: set[SwarmKey] = set()
-        self._lacking: set[SwarmKey] = set()
+        self._fetching: set[SwarmKey] = set()  # The swarms whose pieces a running download controls.
+        self._lacking: set[SwarmKey] = set()  # The swarms for which `recheck_pieces` ran recently.
         self._unmeasured: set[tuple[GroupKey, int]] = set()  # The shares that wait for a background pass.
         self._has_unmeasured = asyncio.Event()
-        self._writes: dict[asyncio.Task[None], GroupKey] = {}  # The unfinished results of view changes.
+        self._writes: dict[asyncio.Task[None], GroupKey] = {}  # The pending tasks of `_write_later`.
         self._views.subscribe(self._view_changed)
 
     async def load(self) -> None:
@@ -87,8 +88,8 @@ class Offers:
     def offered_versions(self, group: GroupKey, share_id: int) -> list[t.FileView]:
         """Return the held versions of a share, oldest first.
 
-        They include the versions of a deleted share and those that the trackers lost in a restore, but no withdrawn
-        or pruned version.
+        They include the versions of a deleted share and those that the trackers lost in a restore, but no
+        withdrawn or pruned version.
         """
         versions = (version for held in self._of_share(group, share_id) for version in held.versions)
         return sorted(versions, key=lambda version: version.version_id)
@@ -121,7 +122,10 @@ class Offers:
         await self._wait_for_writes(group)
 
     async def flush(self) -> None:
-        """Wait until the trackers know what this peer offers, unless no tracker responds. Raises `TrimaranError`."""
+        """Wait until the trackers know what this peer offers, unless no tracker responds.
+
+        Raises `TrimaranError`.
+        """
         try:
             await self._context.agent.announcer.flush()
         except TrackerError as error:
@@ -134,12 +138,13 @@ class Offers:
     async def offer(self, group: GroupKey, version: t.FileView, manifest: Manifest) -> None:
         """Record that a manifest came from its group or was published here, and offer the local pieces of it.
 
-        The manifest must be saved in the home. Holding a version again measures it again. Raises OSError if the disk
-        is full.
+        The caller must have saved the manifest in the home. Offering a version again looks up its pieces
+        again. Raises `OSError` if the disk is full.
         """
         view, share_id = self._views.get(group), version.file_id
         if self.is_offered((group, manifest.id)):
-            # The earlier version with this manifest may have been withdrawn, and this one must not take its place.
+            # The earlier version with this manifest may have been withdrawn, and this one must not take its
+            # place.
             await self._views.wait_for_histories(group, [share_id])
         # A withdrawal that was seen earlier must not unlist what the caller lists after this call.
         await self._wait_for_writes(group)
@@ -183,7 +188,7 @@ class Offers:
                 log.warning("not saved: %s/%s: %s", group.name, held.newest.name, error.strerror)
 
     async def withdraw_share(self, group: GroupKey, share_id: int) -> None:
-        """Stop holding a share whose last working copy is gone, except for the versions that the replica stores."""
+        """Stop holding a share whose last working copy is gone, except for its replicated versions."""
         released = [
             held
             for held in self._of_share(group, share_id)
@@ -195,7 +200,8 @@ class Offers:
 
         def write() -> None:
             with self._context.database.transaction():
-                # This peer would not notice any more that a version in the trash is withdrawn.
+                # Once the rows are gone, this peer would not notice the withdrawal of a version in the trash.
+                # So the share's trash must never be served again.
                 self._context.store.index.mark_trash_local(group, share_id)
                 self._save([], released)
 
@@ -226,7 +232,10 @@ class Offers:
         await self._wait_for_writes(group)
 
     def recheck_pieces(self, swarm: Swarm) -> None:
-        """Measure a version again, because a chunk that a peer asked for was not found."""
+        """Measure a version again, because a chunk that a peer asked for was not found.
+
+        Further calls for the same swarm are ignored until `LACK_SECONDS` after the measurement.
+        """
 
         async def measure() -> None:
             try:
@@ -250,6 +259,7 @@ class Offers:
     # --- changes in the group -------------------------------------------------------------------
 
     def _view_changed(self, view: GroupView, share_ids: Collection[int] | None) -> None:
+        """Apply changes in a group to its rows. `share_ids` is None if any share may have changed."""
         shares = self._held.get(view.key, {})
         for share_id in list(shares if share_ids is None else shares.keys() & share_ids):
             for held in self._of_share(view.key, share_id):
@@ -259,7 +269,7 @@ class Offers:
             self._block_requests_until_compared(view.key)
 
     def _block_requests_until_compared(self, group: GroupKey) -> None:
-        """Serve nothing in a group until its histories show which versions were withdrawn while events were missed."""
+        """Serve nothing in a group until the withdrawals in missed events have been applied."""
         done = asyncio.Event()
 
         async def wait() -> None:
@@ -272,6 +282,8 @@ class Offers:
     def _compare_with_history(self, view: GroupView, share_id: int) -> None:
         """Bring the rows and the swarms of a share up to date with the view."""
         rows = self._of_share(view.key, share_id)
+        # An empty history means that the group has no such share. None means that the history is not loaded
+        # yet.
         history = view.history(share_id) if share_id in view.shares else []
         if view.is_listed and history is not None:
             self._update_rows(view, share_id, rows, history)
@@ -281,6 +293,7 @@ class Offers:
     def _update_rows(
         self, view: GroupView, share_id: int, rows: Sequence[OfferedManifest], history: Sequence[t.FileView]
     ) -> None:
+        """Apply a share's history to its rows in memory, and save the changes in the background."""
         by_manifest: dict[str, list[t.FileView]] = {}
         for version in history:
             by_manifest.setdefault(version.manifest_id, []).append(version)
@@ -315,7 +328,11 @@ class Offers:
         unlisted: Sequence[OfferedManifest] = (),
         relisted: Sequence[OfferedManifest] = (),
     ) -> None:
-        """Save rows in the background, and in the same transaction mark the files of `unlisted` and `relisted`."""
+        """Save and delete rows in the background, and mark their files in the same transaction.
+
+        The files of `unlisted` rows become `WITHDRAWN`, unless a listed version of the share also has them.
+        The files of `relisted` rows may be served to the group again.
+        """
         store = self._context.store
         remaining = [
             held.manifest_id for held in self._of_share(group, share_id) if held.state is OfferState.LISTED
@@ -325,9 +342,9 @@ class Offers:
         if head is not None and self._is_own(head):
             remaining.append(head.manifest_id)
         for held in unlisted:
-            while (
-                held.swarm_key in store.fetched
-            ):  # Otherwise the saved manifest would count as received again.
+            # Forget that the manifest came from this group. Otherwise `Fetcher` would trust the saved
+            # manifest if a member published the same id again.
+            while held.swarm_key in store.fetched:
                 store.fetched.remove(held.swarm_key)
 
         def hashes_of(manifest_id: str) -> Iterator[bytes]:
@@ -360,6 +377,10 @@ class Offers:
         return [held for held in self._by_swarm.get(key, ()) if held.state is OfferState.LISTED]
 
     def _share_key(self, held: OfferedManifest) -> ShareKey:
+        """Return the key under which a row is announced.
+
+        It uses the share's current name if that is known.
+        """
         view = self._views.get(held.group)
         head = view.shares.get(held.share_id) if view.is_listed else None
         return ShareKey(held.group.name, (head or held.newest).name, held.manifest_id)
@@ -374,9 +395,11 @@ class Offers:
         return self._is_replicated(held) or held.swarm_key in self._fetching
 
     def _is_current(self, held: OfferedManifest) -> bool:
+        """Return whether this row object is still in use, and has been neither removed nor replaced."""
         return held in self._by_swarm.get(held.swarm_key, ())
 
     def _add(self, held: OfferedManifest) -> None:
+        """Add a row in memory, and start watching its share. The caller saves the row."""
         self._held.setdefault(held.group, {}).setdefault(held.share_id, {})[held.manifest_id] = held
         self._by_swarm.setdefault(held.swarm_key, []).append(held)
         self._views.track(held.group, held.share_id)
@@ -420,6 +443,7 @@ class Offers:
         return task
 
     async def _wait_for_writes(self, group: GroupKey) -> None:
+        """Wait for the background writes of a group that are pending now."""
         if tasks := [task for task, written in self._writes.items() if written == group]:
             await asyncio.wait(tasks)
 
@@ -445,7 +469,11 @@ class Offers:
     # --- measuring ------------------------------------------------------------------------------
 
     async def _measure(self, held: OfferedManifest, *, must_save: bool = False) -> None:
-        """Look up this device's pieces of a version, and offer them. Raises OSError if the disk is full."""
+        """Look up this device's pieces of a version, and offer them. Raises OSError if the disk is full.
+
+        The result applies to all rows with this manifest in the group. Only changed rows are saved, unless
+        `must_save` is set.
+        """
         store, pieces = self._context.store, held.pieces
 
         def look_up() -> tuple[PieceSet, bool]:
@@ -472,6 +500,7 @@ class Offers:
         self._has_unmeasured.set()
 
     async def _keep_measuring(self) -> None:
+        """Measure the shares that `_measure_later` has queued, with pauses that limit the load."""
         pause_seconds = MEASURE_PAUSE_SECONDS
         while True:
             await self._has_unmeasured.wait()
@@ -494,7 +523,11 @@ class Offers:
 
     @asynccontextmanager
     async def fetching(self, group: GroupKey, manifest: Manifest, have: PieceSet) -> AsyncIterator[Swarm]:
-        """Let the only download of a version add its pieces to the swarm, beginning with `have`."""
+        """Let a download control the pieces that a swarm advertises, starting with `have`.
+
+        Measurements do not change the swarm's pieces inside the block. The caller must ensure that only one
+        download of a manifest is inside the block at a time.
+        """
         key = group, manifest.id
         assert key not in self._fetching
         self._fetching.add(key)
@@ -515,7 +548,10 @@ class Offers:
             held.have = to_wire(swarm.have, swarm.pieces)
 
     def leave_if_unused(self, swarm: Swarm, reason: str) -> None:
-        """Leave a swarm that is not offered. While the version is being read, stay connected without pieces."""
+        """Leave a swarm that is not offered.
+
+        While the version is being read, stay connected without pieces.
+        """
         if swarm.names:
             return
         is_fetching = swarm.key in self._fetching
@@ -528,11 +564,16 @@ class Offers:
             self._set_pieces(swarm, 0)
 
     def _is_offered(self, held: OfferedManifest) -> bool:
+        """Return whether a listed row should be announced.
+
+        Unlike `is_offered`, this considers its content.
+        """
         if self._views.get(held.group).lost_reason or self._share_key(held) in self._rejections:
             return False
         if held.is_whole or any(held.have) or held.swarm_key in self._fetching:
             return True
-        # A two-way publish can consist of other members' files alone. Only its publisher has the manifest then.
+        # A version that two-way sync publishes can consist entirely of other members' files. Its publisher
+        # must offer it even without pieces, because no other peer has the manifest.
         head = self._views.get(held.group).shares.get(held.share_id)
         if head is None or head.manifest_id != held.manifest_id:
             return False
@@ -564,6 +605,7 @@ class Offers:
     def _set_pieces(self, swarm: Swarm, have: PieceSet) -> None:
         """Tell the connected peers which pieces this peer has now."""
         new, lost = swarm.add_pieces(have), without(swarm.have, have)
+        # A `have` message can only add pieces, so after a loss the peers must reconnect for a new bitfield.
         if lost:
             swarm.remove_pieces(lost)
             self._context.connections.reopen(swarm)
@@ -576,24 +618,26 @@ def _next_state(
 ) -> OfferState | None:
     """Return the state of a row, or None if its versions were withdrawn or pruned.
 
-    `history` is empty if the group has no such share. `listed` are the versions in it that have the row's manifest.
+    `history` is empty if the group has no such share. `listed` are the versions in it that have the row's
+    manifest.
     """
     if _have_common_version(held.versions, listed):
         return OfferState.LISTED
     newest = held.newest
     if held.era != view.era:
-        # The restored trackers knew the version if they list a later one from the same era, or its child.
-        was_restored = any(
+        # The trackers were restored from a snapshot. If they list a child of this version, or a later version
+        # from the same era, the snapshot included this version, so it was withdrawn or pruned, not lost.
+        was_in_snapshot = any(
             (version.parent_era, version.parent_id) == (newest.era, newest.version_id)
             or (version.era == newest.era and version.version_id > newest.version_id)
             for version in history
         )
-        if was_restored:
+        if was_in_snapshot:
             return None
         return OfferState.REMOVED if held.state is OfferState.REMOVED else OfferState.ORPHANED
     known_revision = max(view.revision, history[-1].modified_revision if history else 0)
     if newest.version_id > known_revision:
-        return held.state  # The view has yet to hear of this version.
+        return held.state  # The view is older than this version, so its absence means nothing.
     return None if history else OfferState.REMOVED
 
 
@@ -603,11 +647,12 @@ def _have_common_version(some: Iterable[t.FileView], others: Iterable[t.FileView
 
 
 def _labels(versions: Iterable[t.FileView]) -> list[tuple[int, str, int]]:
-    """Return what is worth saving about versions. Their swarm counts change all the time."""
+    """Return the fields of versions whose change requires a save. Peer counts change too often for that."""
     return [(version.version_id, version.name, version.version) for version in versions]
 
 
 def _has_expired(held: OfferedManifest) -> bool:
+    """Return whether a row has been unlisted, or has no pieces, and is past its retention period."""
     age_seconds = time.time() - held.changed_at
     if held.state is not OfferState.LISTED:
         return age_seconds > UNLISTED_KEPT_SECONDS

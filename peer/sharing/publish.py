@@ -30,14 +30,19 @@ async def publish_manifest(
 ) -> t.FileView:
     """Save a manifest, publish it as the successor of the version `parent_id`, and return the new version.
 
-    Parent 0 creates the share. If the head has this manifest already, it is returned. Raises `TrimaranError`, with
-    the code `conflict` if the head is another version, and `OSError` if the home's disk is full. `recovered` is a
-    version that was lost in a restore of the trackers, if the manifest includes all of its changes.
+    A `parent_id` of 0 creates the share. If the head already has this manifest, the head is returned.
+    `recovered` is a version that was lost in a restore of the trackers. Pass it only if the manifest includes
+    all of that version's changes. This function does not offer the version to other peers.
+
+    Raises `TrimaranError`, with the code `conflict` if the head is another version, and `OSError` if the
+    home's disk is full.
     """
-    # If this content was withdrawn earlier, a check of the offers that is still running would withdraw it again.
+    # If this content was withdrawn earlier, a check of the offers that is still running would withdraw it
+    # again.
     await context.offers.wait_for_withdrawals(group)
     await asyncio.to_thread(context.store.save_manifest, manifest)
-    # A read on this device may learn of the version before the response arrives, and no other peer has the manifest.
+    # A read on this device may learn of the version before the response arrives, and no other peer has the
+    # manifest.
     context.store.fetched.append((group, manifest.id))
     command = PublishVersion(
         group.name,

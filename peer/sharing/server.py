@@ -1,11 +1,11 @@
 """The HTTP server from which other peers fetch manifests, chunk lists and pieces, and open swarm connections.
 
-Every swarm request is authenticated before the server checks whether it has the content, so peers outside a group
-learn nothing. A piece request then waits for an upload slot. Authorization is checked again after each wait, because
-a token may have been revoked meanwhile.
+Every swarm request is authenticated before the server checks whether it has the content, so peers outside a
+group learn nothing. A piece request then waits for an upload slot. Authorization is checked again after each
+wait, because a token may have been revoked meanwhile.
 
-`Authorizer` verifies tokens, `UploadSlots` grants slots, `Uploads` sends the bytes, and `LimitedServer` limits the
-connections. Everything runs in the event loop, except for disk reads.
+`Authorizer` verifies tokens, `UploadSlots` grants slots, `Uploads` sends the bytes, and `LimitedServer`
+limits the connections. Everything runs in the event loop, except for disk reads.
 """
 
 from __future__ import annotations
@@ -41,13 +41,13 @@ from peer.swarm.pieces import read_lists, read_piece
 from peer.swarm.swarm import Swarm, Swarms
 from state_machine.schema.names import is_key_user
 
-QUEUE_SECONDS_MAX: Final = 8.0
+QUEUE_SECONDS_MAX: Final = 8.0  # A request that gets no upload slot in this time is rejected with 429.
 PREEMPT_SECONDS: Final = 4.0  # After this wait, a user without a slot takes one from a user who has several.
 NAMED_SECONDS: Final = 0.5  # The time that the seed picker assumes between picking a piece and uploading it.
-BODY_SECONDS_MAX: Final = 10.0
+BODY_SECONDS_MAX: Final = 10.0  # The timeout for reading a request body.
 IDLE_SECONDS_MAX: Final = 90.0  # The keep-alive timeout.
-# The most manifests and chunk lists sent at once. They need no upload slot, so a new leecher does not queue behind
-# pieces.
+# The most manifests and chunk lists sent at once. They need no upload slot, so a new leecher does not queue
+# behind pieces.
 MANIFESTS_MAX: Final = 32
 MANIFESTS_PER_USER_MAX: Final = 8
 MANIFESTS_PER_KEY_MAX: Final = 24  # One access key is used by a whole fleet.
@@ -74,8 +74,8 @@ class _HttpError(Exception):
 class PieceServer:
     """Serves this peer's swarms.
 
-    `on_lack` is called when the store is missing a chunk of a version that should be complete. `connect` upgrades a
-    request to a swarm connection.
+    `on_lack` is called when the store is missing a chunk of a version that should be complete. `connect`
+    upgrades a request to a swarm connection.
     """
 
     def __init__(
@@ -147,11 +147,12 @@ class PieceServer:
             self._http.add_relayed(opened, caller)
 
     def close_relayed(self) -> None:
-        """Close each relayed connection after its current response, so that the remote peer reconnects directly."""
+        """Close each relayed connection after its current response, so that the peer reconnects directly."""
         if self._http is not None:
             self._http.close_relayed()
 
     async def stop(self) -> None:
+        """Stop listening, abort all queued and running uploads, and close the connections."""
         if self._http is not None:
             await self._http.stop_listening()
         # Cancel these requests before the uploads end, which would free slots for them.
@@ -182,8 +183,9 @@ class PieceServer:
         )
 
     def _authenticate(self, request: web.BaseRequest) -> Claims:
-        """Return the claims of a request's token, which must belong to the peer in the TLS certificate. Raises
-        `_HttpError`.
+        """Verify a request's token, mark its connection as authenticated, and return the token's claims.
+
+        The token must belong to the peer in the TLS certificate. Raises `_HttpError`.
         """
         assert self._http is not None
         peer_id = self._http.remote_peer_id(request.protocol)
@@ -201,7 +203,10 @@ class PieceServer:
         return claims
 
     def _authorize(self, request: web.BaseRequest, manifest_id: str) -> tuple[Claims, Swarm]:
-        """Return the sender's claims and the swarm. Raises `_HttpError` if the sender may not access the swarm."""
+        """Return the sender's claims and the swarm.
+
+        Raises `_HttpError` if the sender may not access the swarm.
+        """
         claims = self._authenticate(request)
         swarm = self._swarms.offered_to(claims, manifest_id)
         if swarm is None:
@@ -226,6 +231,7 @@ class PieceServer:
             return web.Response(status=503)
 
     async def _route(self, request: web.BaseRequest) -> web.StreamResponse:
+        """Dispatch a request. Only the hello path and `routes_without_token` work without a valid token."""
         match = SWARM_PATH.fullmatch(request.raw_path)
         if match is not None:
             manifest_id, resource, index = match.groups()
@@ -256,6 +262,7 @@ class PieceServer:
             return await self.uploads.send(request, claims, swarm, body, {"Content-Type": "application/zstd"})
 
     async def _send_lists(self, request: web.BaseRequest, manifest_id: str, _: int) -> web.StreamResponse:
+        """Send the chunk lists of the files that the request body names."""
         claims, swarm = self._authorize(request, manifest_id)
         swarm.head_start.count(claims.peer_id, self._loop.time())
         async with self._metadata_slot(claims):
@@ -269,6 +276,7 @@ class PieceServer:
             )
 
     async def _send_piece(self, request: web.BaseRequest, manifest_id: str, index: int) -> web.StreamResponse:
+        """Send a piece, or the requested ranges of it, once an upload slot is free."""
         claims, swarm = self._authorize(request, manifest_id)
         _check_piece(swarm, index)
         asked = await _read_body(request, PieceBody)
@@ -276,9 +284,10 @@ class PieceServer:
             return await self._upload_piece(request, manifest_id, index, asked)
 
     async def _send_next(self, request: web.BaseRequest, manifest_id: str, _: int) -> web.StreamResponse:
-        """Let the seed picker choose one of the pieces that the other peer wants, as in super-seeding, and send it.
+        """Send a piece that the seed picker chooses from those that the peer wants, as in super-seeding.
 
-        If the peer already has part of that piece, the response only names the piece, and the peer requests the rest.
+        If the peer already has part of that piece, the response only names the piece, and the peer requests
+        the rest.
         """
         claims, swarm = self._authorize(request, manifest_id)
         asked = await _read_body(request, NextBody)
@@ -298,6 +307,7 @@ class PieceServer:
     async def _upload_piece(
         self, request: web.BaseRequest, manifest_id: str, index: int, asked: PieceBody
     ) -> web.StreamResponse:
+        """Read a piece from the store and send it. The caller must hold an upload slot."""
         # Access may have been revoked while the request waited for a slot.
         claims, swarm = self._authorize(request, manifest_id)
         self._give_head_start(swarm, claims, index)
@@ -313,6 +323,7 @@ class PieceServer:
             if piece.lacks_chunks and swarm.is_whole:
                 self._on_lack(swarm)
             self._authorize(request, manifest_id)
+            # Now that the size is known, replace the assumed upload time with an estimate.
             seconds = self.uploads.seconds_for(len(piece.body))
             swarm.seed_picker.send_started(claims.peer_id, index, self._loop.time(), seconds)
             headers = {"Trimaran-Piece": str(index)}
@@ -334,7 +345,10 @@ class PieceServer:
     # --- slots ----------------------------------------------------------------------------------
 
     def _give_head_start(self, swarm: Swarm, claims: Claims, part: int) -> None:
-        """Raise `_HttpError` (429) if this seeder has just sent `part` to another peer, which should pass it on."""
+        """Reject a request if this seeder has just sent `part` to another peer, which should pass it on.
+
+        Raises `_HttpError` (429). `part` is a piece index, `MANIFEST` or `LISTS`.
+        """
         if not swarm.is_whole:
             return
         if not swarm.head_start.may_send(claims.peer_id, part, self._loop.time()):
@@ -342,7 +356,10 @@ class PieceServer:
 
     @asynccontextmanager
     async def _metadata_slot(self, claims: Claims) -> AsyncIterator[None]:
-        """Count a manifest or chunk list upload against the concurrency limits. Raises `_HttpError` (429) above them."""
+        """Count a manifest or chunk list upload against the concurrency limits.
+
+        Raises `_HttpError` (429) above them.
+        """
         user = claims.user
         sending = self._manifests_sent[user]
         user_limit = MANIFESTS_PER_KEY_MAX if is_key_user(user) else MANIFESTS_PER_USER_MAX
@@ -358,8 +375,9 @@ class PieceServer:
 
     @asynccontextmanager
     async def _slot(self, request: web.BaseRequest, claims: Claims) -> AsyncIterator[None]:
-        """Wait for an upload slot, and hold it inside the block. Raises `_HttpError` (429) if none is granted in
-        time.
+        """Wait for an upload slot, and hold it inside the block.
+
+        Raises `_HttpError` (429) if the request cannot be queued, or gets no slot within `QUEUE_SECONDS_MAX`.
         """
         ticket = next(self._tickets)
         granted = self.slots.request(claims.peer_id, ticket, self._loop.time(), user=claims.user)

@@ -1,7 +1,7 @@
 """Streams response bodies to other peers under the upload rate limit.
 
-`PieceServer` authorizes the requests and grants the slots. An upload is aborted when its token expires or is revoked,
-or when the receiver stops reading. For the event loop only.
+`PieceServer` authorizes the requests and grants the slots. An upload is aborted when its token expires or is
+revoked, or when the receiver stops reading. Use only from the event loop.
 """
 
 from __future__ import annotations
@@ -23,8 +23,8 @@ from peer.swarm.swarm import Swarm
 
 WRITE_BYTES: Final = 256 << 10  # The size of one write without a rate limit.
 WRITE_SECONDS_MAX: Final = 30.0  # A peer that does not read for this long loses its slot.
-# Under a rate limit, blocks are smaller and more frequent, so that the receiver does not mistake this peer for
-# dead.
+# Under a rate limit, blocks are smaller and more frequent, so that the receiver does not mistake this peer
+# for dead.
 BLOCK_BYTES_MAX: Final = 64 << 10
 BLOCK_BYTES_MIN: Final = 1 << 10
 BLOCK_SECONDS: Final = 0.1
@@ -34,7 +34,7 @@ _LINGER_RESET: Final = struct.pack("ii", 1, 0)
 
 
 class Uploads:
-    """All running uploads. `seconds_left` returns the remaining lifetime of a token."""
+    """Sends and tracks all running uploads. `seconds_left` returns the remaining lifetime of a token."""
 
     def __init__(self, *, seconds_left: Callable[[Claims], float], slots: UploadSlots) -> None:
         self.limiter = RateLimiter()  # Shared by all uploads.
