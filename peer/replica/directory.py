@@ -1,6 +1,8 @@
-"""The on-disk format of a replica. The directory describes itself, and needs neither the home nor the trackers.
+"""The on-disk format of a replica.
 
-    DIR/NAME                                   the newest stored version, as read-only hard links to its objects
+The directory describes itself, and needs neither the home nor the trackers.
+
+    DIR/NAME                                   the newest stored version, as read-only hard links to objects
     DIR/.trimaran/replica                      the group, and the peer that uses the directory
     DIR/.trimaran/shares/ID/index.json         the `ShareRecord`: the share's name and versions
     DIR/.trimaran/shares/ID/manifests/HASH     the manifest of each version
@@ -8,8 +10,9 @@
     DIR/.trimaran/shares/ID/lost+found/HASH    objects that may belong to a version whose manifest is corrupt
     DIR/.trimaran/trash/                       content that has left the history, and local changes
 
-Each share has its own objects, so deleting one share can never damage another. A version is recorded before any of its
-objects arrive, so every object belongs to a recorded version. All functions block, and raise OSError.
+Each share has its own objects, so deleting one share can never damage another. A version is recorded before
+any of its objects arrive, so every object belongs to a recorded version. All functions block, and raise
+OSError.
 """
 
 from __future__ import annotations
@@ -55,22 +58,21 @@ class ShareRecord(Struct, kw_only=True):
 
     share_id: int
     name: str
-    versions: list[
-        StoredVersion
-    ] = []  # Oldest first. The list is replaced, never modified, because threads read it.
+    # The versions, oldest first. Replace this list instead of modifying it, because other threads read it.
+    versions: list[StoredVersion] = []
     plain: PlainFiles = msgspec.field(default_factory=PlainFiles)
-    object_count: int = 0  # Reveals at startup that objects were deleted meanwhile.
+    object_count: int = 0  # The count at the last save. A mismatch at startup reveals outside changes.
     damaged: set[bytes] = set()  # The objects that failed verification. Their intact chunks are still served.
     unevictable: set[bytes] = set()  # Objects that must stay in the trash for its whole retention period.
     withdrawn_revision: int = 0  # The last withdrawal of a version that has been applied here.
-    retired_authors: set[str] = (
-        set()
-    )  # The authors of the withdrawn and pruned versions that were stored here.
-    scrubbed_at: float = 0.0  # When the last scrub finished.
-    scrub_position: bytes = b""  # The last object that the current scrub has verified.
+    # The authors of the withdrawn and pruned versions that were stored here. `Inventory.add_version` uses
+    # them to decide whether objects may be recovered from the trash.
+    retired_authors: set[str] = set()
+    scrubbed_at: float = 0.0  # When the last scrub finished, or 0 if one is needed urgently.
+    scrub_position: bytes = b""  # The last object hash that the current scrub has verified, or b"".
     released_at: float | None = None  # When the trackers granted the release of the share.
     removed_at: float | None = None  # When the replica learned that the share was deleted.
-    removed_era: int = 0
+    removed_era: int = 0  # The era in which the trackers last listed the share as deleted.
     is_orphaned: bool = False  # The trackers list the share neither as current nor as deleted.
 
     def orphaned_versions(self) -> list[StoredVersion]:
@@ -122,7 +124,7 @@ class ShareDirectory:
 
 
 def read_owner(folder: Path) -> Owner | None:
-    """Return the owner of a replica's directory, or None if `folder` is not one or its disk is not mounted."""
+    """Return the owner of a replica's directory, or None if `folder` is not one or is not mounted."""
     try:
         group_key, _, peer_id = (folder / _OWNER).read_text(errors="replace").strip().rpartition(" ")
         return Owner(group_key, peer_id) if (folder / SHARES).is_dir() else None
@@ -131,17 +133,21 @@ def read_owner(folder: Path) -> Owner | None:
 
 
 def is_empty(folder: Path) -> bool:
+    """Return whether a folder is missing or empty. A file system's own `lost+found` is ignored."""
     return not folder.exists() or all(entry.name == "lost+found" for entry in folder.iterdir())
 
 
 def take_ownership(folder: Path, group: GroupKey, peer_id: str) -> None:
-    """Create a replica's directory, or adopt an existing one. Raises TrimaranError if another user owns it."""
+    """Create a replica's directory, or adopt an existing one.
+
+    Raises TrimaranError if another user owns it.
+    """
     folder.mkdir(parents=True, exist_ok=True)
     make_trash(folder)
     previous_owner = read_owner(folder)
     if previous_owner is not None and previous_owner.peer_id != peer_id:
-        # The directory may come from another cluster that used the same ids. Its versions are therefore orphans,
-        # which are never deleted automatically, until these trackers list them.
+        # The directory may come from another cluster that used the same ids. Its versions are therefore
+        # orphans, which are never deleted automatically, until these trackers list them.
         for record in read_records(folder):
             for version in record.versions:
                 version.is_orphaned = True
@@ -151,14 +157,17 @@ def take_ownership(folder: Path, group: GroupKey, peer_id: str) -> None:
 
 
 def read_records(folder: Path) -> list[ShareRecord]:
-    """Return the records of all shares. A share whose index is missing or corrupt is skipped, and keeps its files."""
+    """Return the records of all shares.
+
+    A share whose index is missing or corrupt is skipped, and keeps its files.
+    """
     records = []
     for index_file in (folder / SHARES).glob("*/index.json"):
         try:
             record = msgspec.json.decode(index_file.read_bytes(), type=ShareRecord)
-            record.share_id = int(
-                index_file.parent.name
-            )  # A share gets a new id by a rename of its directory.
+            # The directory name is authoritative, because `ObjectStore.reassign` changes a share's id by
+            # renaming the directory.
+            record.share_id = int(index_file.parent.name)
             records.append(record)
         except (OSError, ValueError) as error:
             log.warning("cannot read %s: %s", index_file, error)

@@ -1,8 +1,11 @@
-"""Downloads versions into a replica, within its quota. The peer's download queue decides in which order they run.
+"""Downloads versions into a replica, within its quota.
 
-The versions of a share have most of their files in common, so downloading all of them at once would fetch those files
-many times. A share therefore has *lanes*, each with one download at a time and its own staging directory. Every author
-has one lane for the current version and one for earlier versions, so that nobody can delay the versions of others.
+The peer's download queue decides in which order they run.
+
+The versions of a share have most of their files in common, so downloading all of them at once would fetch
+those files many times. A share therefore has *lanes*, each with one download at a time and its own staging
+directory. Every author has one lane for the current version and one for earlier versions, so that nobody can
+delay the versions of others.
 """
 
 from __future__ import annotations
@@ -36,9 +39,11 @@ from trimaran.errors import TrimaranError
 
 log = logging.getLogger("trimaran.peer.replica")
 
-JOBS_PER_AUTHOR_MAX: Final = 32  # This bounds the tasks and the claims, also of stalled and queued downloads.
+# The most jobs for one author's versions, including stalled and queued ones. This bounds tasks and claims.
+JOBS_PER_AUTHOR_MAX: Final = 32
 NO_SEEDER_RETRY_FACTOR: Final = 60  # A version that no peer has whole is retried this many times less often.
-# A download waits for another one that fetches the same files, for as long as those files would take at this rate.
+# A download waits for another one that fetches the same files, for as long as those files would take at this
+# rate.
 OVERLAP_BYTES_PER_SECOND: Final = 100_000
 
 
@@ -60,11 +65,11 @@ class Job(Struct, kw_only=True, eq=False):
     """The download of one version."""
 
     version: t.FileView
-    head: t.FileView
+    head: t.FileView  # The newest version of the share when the job was planned.
     first: int  # The first version number that the replica's claim covers.
     staging_path: Path  # This also identifies the lane.
     reserved_bytes: int  # The disk space that the job is expected to take.
-    task: asyncio.Task[None] | None = None
+    task: asyncio.Task[None] | None = None  # None until `ReplicaDownloads.start` is called.
     download: Download | None = None  # None until the queue admits it.
     fetching: dict[bytes, int] = {}  # The size of each file that it fetches, by hash.
     fetching_since: float = 0.0  # Monotonic time.
@@ -84,7 +89,10 @@ class Failure(NamedTuple):
 
 
 class ReplicaDownloads:
-    """For the event loop only. `on_change(name)` asks the replica to reconcile a share."""
+    """Plans and runs the downloads of one replica, and tracks their failures and reserved space.
+
+    `on_change(name)` asks the replica to reconcile a share. Use only from the event loop.
+    """
 
     def __init__(
         self,
@@ -101,9 +109,8 @@ class ReplicaDownloads:
         self.jobs: dict[Path, Job] = {}  # By staging path. A job is here from `plan` on.
         # By share id and manifest id, because any member can list a manifest id under another share.
         self.failures: dict[int, dict[str, Failure]] = {}
-        self.backlog: defaultdict[str, set[str]] = defaultdict(
-            set
-        )  # By author: the shares that wait for a job.
+        # The names of the shares that are waiting because of `JOBS_PER_AUTHOR_MAX`, by author.
+        self.backlog: defaultdict[str, set[str]] = defaultdict(set)
         self.too_large: dict[str, Problem] = {}  # By name: the shares for which the replica is too full.
         self._resumable: set[Path] = set()  # The staging directories of versions that are still wanted.
         self._quota_lock = asyncio.Lock()
@@ -114,7 +121,14 @@ class ReplicaDownloads:
     # --- Planning ---
 
     async def plan(self, head: t.FileView, first: int, missing: list[t.FileView]) -> list[Job]:
-        """Reserve the free lanes of a share for its `missing` versions, newest first. `start` or `cancel` the jobs."""
+        """Create jobs for the `missing` versions of a share, as far as lanes and space allow.
+
+        `missing` must be ordered newest first. If it includes the head, that entry must be the same object as
+        `head`, because lanes are chosen by identity. `first` is the first version number of the replica's
+        claim.
+
+        The returned jobs occupy their lanes already, so the caller must `start` or `cancel` each of them.
+        """
         planned = []
         for version in missing:
             lane = f"{version.shared_by}/{version is head}".encode()
@@ -124,6 +138,7 @@ class ReplicaDownloads:
             self._resumable.add(staging_path)
             if not self._is_due(version):
                 continue
+            # A job keeps its lane, unless it is stalled and this version is newer.
             if (running := self.jobs.get(staging_path)) is not None:
                 running.has_successor |= version.version_id > running.version.version_id
                 if not (running.is_stalled and version.version_id > running.version.version_id):
@@ -156,7 +171,10 @@ class ReplicaDownloads:
         return failure if failure is not None and failure.name == version.name else None
 
     def _is_due(self, version: t.FileView) -> bool:
-        """Whether a version may be available, is not being downloaded, and has not failed recently."""
+        """Whether a version may be available, is not being downloaded, and has not failed recently.
+
+        If the recent failure was for lack of space, this also records the share in `too_large`.
+        """
         if (failure := self.last_failure(version)) is not None and failure.retry_at > time.monotonic():
             if failure.problem.code in ("over-quota", "no-space"):
                 self.too_large[version.name] = OVER_QUOTA
@@ -168,6 +186,7 @@ class ReplicaDownloads:
         )
 
     async def _why_too_large(self, version: t.FileView, needed_bytes: int) -> Problem | None:
+        """Return the limit that a new job would exceed, or None. Space is not checked for 0 bytes."""
         context = self._context
         is_offered = context.offers.is_offered((self._inventory.group, version.manifest_id))
         swarm_count = context.agent.announcer.offered_count + len(self.jobs)
@@ -194,6 +213,7 @@ class ReplicaDownloads:
 
     async def delete_unused_stagings(self) -> None:
         """Delete the staging directories that no version wants. Call this after planning all shares."""
+        # The pattern matches the staging directory of any lane.
         found = await asyncio.to_thread(lambda: set(self._inventory.folder.glob(staging_name("?" * 24))))
         for path in found - self._resumable - self.jobs.keys():
             await asyncio.to_thread(remove_tree, path)
@@ -209,7 +229,10 @@ class ReplicaDownloads:
         return sum(share.object_bytes + share.record.plain.size_bytes for share in shares)
 
     def _available_bytes(self) -> int:
-        """Return the space that is free on the disk and within the quota, or that the trash can give up. Blocks."""
+        """Return the space that is free on the disk and within the quota, or that the trash can give up.
+
+        Blocks.
+        """
         trash, folder = self._context.trash, self._inventory.folder
         free_bytes = free_disk_bytes(shutil.disk_usage(folder), keeps_reserve=True)
         if self._quota_bytes:
@@ -217,6 +240,10 @@ class ReplicaDownloads:
         return free_bytes + _total_bytes(trash.evictable_rows(trash.rows(folder)))
 
     def _reserved_bytes(self) -> int:
+        """Return the space that jobs have reserved.
+
+        Stalled jobs do not count, so they cannot block others.
+        """
         return sum(job.reserved_bytes for job in self.jobs.values() if not job.is_stalled)
 
     async def _reserve(self, job: Job, needed_bytes: int) -> None:
@@ -248,12 +275,14 @@ class ReplicaDownloads:
             self._remove(job)
 
     def _remove(self, job: Job) -> None:
+        """Free a job's lane, and have one share from its author's backlog reconciled again."""
         if self.jobs.get(job.staging_path) is job:
             del self.jobs[job.staging_path]
             if waiting := self.backlog.get(job.version.shared_by):
                 self._on_change(waiting.pop())
 
     async def _run(self, job: Job, response: t.AssignmentsResponse) -> None:
+        """Run a job, record its outcome for the retry backoff, and have its share reconciled again."""
         version = job.version
         try:
             problem = await self._download(job, response)
@@ -268,6 +297,7 @@ class ReplicaDownloads:
             # The version may be withdrawn later, so its staged files are reused only while its job runs.
             self._context.store.stagings.pop(str(job.staging_path), None)
         failures = self.failures.setdefault(version.file_id, {})
+        # Jobs that were postponed because of an overlap may have waited for this one, so end their backoff.
         if problem is not _OVERLAPPING:
             for manifest_id in [key for key, failure in failures.items() if failure.problem is _OVERLAPPING]:
                 del failures[manifest_id]
@@ -302,6 +332,7 @@ class ReplicaDownloads:
                 await asyncio.to_thread(plain_files.overhead_bytes, manifest) - share.record.plain.size_bytes
             )
             await self._reserve(job, sum(map(disk_bytes, sizes.values())) + max(0, growth_bytes))
+            # `fetch_files` returns early if only some files are available. Store those, and ask for the rest.
             while missing:
                 await job.download.fetch_files(list(missing.values()))
                 await inventory.on_disk(self._move_staged, job, share, missing)

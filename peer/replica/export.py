@@ -1,4 +1,4 @@
-"""Recovers versions from a replica's directory alone, without its home and without the trackers. All functions block."""
+"""Recovers versions from a replica's directory, without its home or the trackers. All functions block."""
 
 from __future__ import annotations
 
@@ -46,8 +46,8 @@ def export_version(
 ) -> ReplicaVersion:
     """Copy a version to the new path `output`, and verify every file. Raises TrimaranError and OSError.
 
-    The defaults are the newest share with this name, and its newest whole version. If files are missing or corrupt,
-    everything else is still copied before IntegrityError is raised.
+    The defaults are the newest share with this name, and its newest whole version. If files are missing or
+    corrupt, everything else is still copied before IntegrityError is raised.
     """
     matches = [
         version
@@ -60,6 +60,8 @@ def export_version(
             code="not-found",
             hint=f"To list its versions: {command_line('replica export', folder)}",
         )
+    # Prefer the newest share, then a whole version. `max` returns the first of equal items, so reversing the
+    # list makes the newest version win.
     version = max(reversed(matches), key=lambda match: (match.file_id, match.is_whole))
     directory = ShareDirectory(folder, version.file_id)
     if (manifest := directory.load_manifest(version.manifest_id)) is None:
@@ -83,7 +85,10 @@ def export_version(
 
 
 def _write_version(directory: ShareDirectory, manifest: Manifest, output: Path) -> list[str]:
-    """Write all entries without following symbolic links. Return the paths of the missing and corrupt files."""
+    """Write all entries without following symbolic links.
+
+    Return the paths of the missing and corrupt files.
+    """
     folder_mode, damaged = 0o777 & ~PROCESS_UMASK, []
     if manifest.kind == "folder":
         output.mkdir()

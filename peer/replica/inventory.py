@@ -1,8 +1,10 @@
-"""The inventory of one replica: which versions it stores, which of them it serves, and when they may be deleted.
+"""The inventory of one replica: which versions it stores, which it serves, and when they may be deleted.
 
-Data is deleted only on the trackers' explicit word: they have granted a release, an admin has purged a share, or a
-deleted share's 30 days are over by both their clock and this device's. It is not enough that the trackers do not know
-something, because they may have been restored from an old snapshot. Such data is *orphaned*: it stays, and is reported.
+A share's data is deleted automatically only on positive evidence: the trackers have granted a release, an
+admin has purged the share, or a deleted share's 30-day retention period is over by both the trackers' clock
+and this device's. It is not enough that the trackers do not know a share or version, because they may have
+been restored from an old snapshot. Such data is *orphaned*: it is kept and reported to the user, until it has
+been published and replicated again or the user purges it.
 """
 
 from __future__ import annotations
@@ -33,9 +35,10 @@ T = TypeVar("T")
 
 
 class Inventory:
-    """For the event loop only, except for the methods of `ObjectSource`. Methods that change the disk raise OSError.
+    """Tracks the shares that a replica stores, and applies the trackers' decisions to its directory.
 
-    `on_change(name)` asks the replica to reconcile a share.
+    `on_change(name)` asks the replica to reconcile a share. Methods that change the disk raise `OSError`. Use
+    only from the event loop, except for the methods of `ObjectSource`, which any thread may call.
     """
 
     def __init__(
@@ -51,19 +54,21 @@ class Inventory:
         self.is_reconciling = False  # The last round succeeded, so withdrawals are applied promptly.
         self.suspects: set[str] = set()  # The paths of objects that failed a read.
         self.has_suspects = asyncio.Event()
-        # By share id: since when (monotonic) the trackers have confirmed without a break that others hold the share.
+        # By share id: the monotonic time since which the trackers have continuously confirmed that enough
+        # other replicas store the share.
         self.over_replicated_since: dict[int, float] = {}
-        self.republished: set[int] = (
-            set()
-        )  # Orphaned shares whose versions are all listed under another share id.
-        self._plain_names: dict[
-            str, StoredShare
-        ] = {}  # The owner of each entry of the directory, by folded name.
+        # The ids of the orphaned shares whose versions are all listed and replicated under another share id.
+        self.republished: set[int] = set()
+        # The share that owns each top-level entry of the directory, by case-folded name.
+        self._plain_names: dict[str, StoredShare] = {}
         self._disk_lock = asyncio.Lock()
         self._loop = asyncio.get_running_loop()
 
     async def on_disk(self, work: Callable[..., T], *arguments: object) -> T:
-        """Run a function that changes the directory in a thread, one at a time. It finishes even if cancelled."""
+        """Run `work(*arguments)` in a thread, serialized with all other changes to the directory.
+
+        Once it has started, the work finishes even if the caller is cancelled.
+        """
         async with self._disk_lock:
             return await finish_in_thread(work, *arguments)
 
@@ -92,14 +97,19 @@ class Inventory:
     def locate(
         self, file_hashes: Iterable[bytes], *, for_reading: bool
     ) -> Iterator[tuple[bytes, ContentLocation]]:
+        """Yield the hash and location of each stored object, for the shares that the group lists.
+
+        With `for_reading`, the caller intends to read the objects, so a share with a pending withdrawal is
+        left out. Without it, the caller only wants to know what is stored.
+        """
         heads = self._context.agent.views.get(self.group).shares
         for file_hash in file_hashes:
             for share in self.objects.holders.get(file_hash, ()):
                 head = heads.get(share.id)
                 if head is None or self.shares.get(share.id) is not share:
                     continue
-                # Until a withdrawal is applied, any object of the share may be withdrawn content. That normally takes
-                # a moment, during which the versions still count as held.
+                # Until a withdrawal is applied, any object of the share may be withdrawn content. That
+                # normally takes a moment, during which the versions still count as held.
                 is_settled = head.withdrawn_revision <= share.record.withdrawn_revision
                 if is_settled or (self.is_reconciling and not for_reading):
                     status = FileStatus.CHANGED if file_hash in share.record.damaged else FileStatus.UNCHANGED
@@ -109,6 +119,7 @@ class Inventory:
         return list(self.objects.holders)
 
     def mark_suspect(self, path: str) -> None:
+        """Ask the scrubber to verify a file that failed a read. Paths outside this replica are ignored."""
         if path.startswith(f"{self.folder}/"):
             self.suspects.add(path)
             self._loop.call_soon_threadsafe(self.has_suspects.set)
@@ -118,7 +129,10 @@ class Inventory:
     async def add_version(
         self, listed: t.FileView, manifest: Manifest, head: t.FileView, response: t.AssignmentsResponse
     ) -> StoredShare:
-        """Record a version and its manifest, which must precede its objects. Return its share."""
+        """Record a version and save its manifest, and return its share, which is created if necessary.
+
+        Call this before adding the version's objects, so that every object belongs to a recorded version.
+        """
         if (share := self.shares.get(listed.file_id)) is None:
             record = ShareRecord(
                 share_id=listed.file_id,
@@ -130,13 +144,15 @@ class Inventory:
         await self.on_disk(share.directory.save_manifest, manifest)
         _record_version(share.record, listed, response.era, response.revision)
         await self.on_disk(share.save)
-        # Any member can publish the manifest of a retired version, but only its author has the content anyway.
+        # Any member can publish the manifest of a retired version, and must not get its content back that
+        # way. So the trash is used only if this author wrote all retired versions, and had their content
+        # anyway.
         if share.record.retired_authors <= {listed.shared_by}:
             await self.on_disk(self.objects.recover_from_trash, share, manifest)
         return share
 
     async def complete_version(self, share: StoredShare, listed: t.FileView, manifest: Manifest) -> None:
-        """Show and announce a version whose objects have arrived."""
+        """Mark a downloaded version as whole and offer it. Update the plain files if it is the newest."""
         newer = (version for version in share.record.versions if version.version_id > listed.version_id)
         if not any(version.was_whole and not version.is_orphaned for version in newer):
             # The plain files come first, so that they exist when `share --wait` returns.
@@ -148,9 +164,11 @@ class Inventory:
     def record_reverts(
         self, share: StoredShare, history: Sequence[t.FileView], era: int, revision: int
     ) -> None:
-        """Record the listed versions that repeat the manifest of a stored version that is listed too, or orphaned.
+        """Record the versions in `history` that reuse the manifest of a stored version, as a revert does.
 
-        A withdrawn version gives no such right, because any member can publish its manifest again.
+        The new version inherits the stored content, so the stored version must itself be listed or orphaned.
+        A withdrawn version does not qualify, because any member can publish its manifest again. This changes
+        only the record in memory.
         """
         record = share.record
         listed_ids = {listed.version_id for listed in history}
@@ -171,9 +189,13 @@ class Inventory:
     async def reconcile(
         self, share: StoredShare, assignment: t.AssignmentView, response: t.AssignmentsResponse
     ) -> LocalShareState:
-        """Bring a share into line with the history that the trackers list, and return what the replica has of it."""
+        """Update a stored share to match the history that the trackers list, and return its local state.
+
+        Unlisted versions are either marked as orphaned or retired. The plain files and offers are updated
+        too.
+        """
         record, head = share.record, assignment.versions[-1]
-        saved = msgspec.json.encode(record)
+        record_before = msgspec.json.encode(record)
         record.name, record.is_orphaned, record.removed_at = assignment.name, False, None
         if assignment.first is not None:  # Restored trackers may have lost the release.
             record.released_at = None
@@ -188,7 +210,8 @@ class Inventory:
         for version in filter(is_listed, record.versions):
             if version.is_intermediate is None and version.number != head.version:
                 version.is_intermediate = version.number in assignment.intermediate
-        # An orphan that was published again is redundant. It ends too, but all its objects stay.
+        # An orphaned version whose manifest was published again is redundant, so it is retired too. The
+        # listed version keeps all of its objects.
         listed_manifests = {listed.manifest_id for listed in assignment.versions}
         ended = [
             version
@@ -199,7 +222,7 @@ class Inventory:
         if ended:
             await self._end_versions(share, ended)
         record.withdrawn_revision = head.withdrawn_revision
-        if msgspec.json.encode(record) != saved:
+        if msgspec.json.encode(record) != record_before:
             await self.on_disk(share.save)
         await self._update_plain_files(share)
         await self._offer(share, assignment.versions)
@@ -215,12 +238,14 @@ class Inventory:
         )
 
     async def _end_versions(self, share: StoredShare, ended: Sequence[StoredVersion]) -> None:
+        """Retire versions: move the objects that only they use to the trash, and delete unused manifests."""
         record = share.record
         record.retired_authors.update(version.shared_by for version in ended)
         await self.on_disk(self.objects.retire, share, ended, max(self._clocks()))
         record.versions = [version for version in record.versions if version not in ended]
 
         def delete_manifests() -> None:
+            # Save the record first, so that after a crash it cannot refer to a deleted manifest.
             share.save()
             needed = {version.manifest_id for version in record.versions}
             for manifest_id in {version.manifest_id for version in ended} - needed:
@@ -229,7 +254,7 @@ class Inventory:
         await self.on_disk(delete_manifests)
 
     async def _offer(self, share: StoredShare, history: Sequence[t.FileView]) -> None:
-        """Offer the stored versions that the home does not know, as after a revert or the adoption of a directory."""
+        """Offer the stored versions that the home does not know, as after a revert or adopting a directory."""
         context = self._context
         offered_ids = {held.version_id for held in context.offers.offered_versions(self.group, share.id)}
         for listed in history:
@@ -245,7 +270,10 @@ class Inventory:
     # --- Plain files ---
 
     async def _update_plain_files(self, share: StoredShare) -> None:
-        """Show the newest listed version that has arrived. A damaged version stays as it is until it is repaired."""
+        """Show the newest listed version that has arrived.
+
+        A damaged version stays as it is until it is repaired.
+        """
         record = share.record
         if record.released_at is not None or record.plain.name not in ("", record.name):
             await self._hide(share)
@@ -256,6 +284,11 @@ class Inventory:
                 await self._show(share, manifest)
 
     async def _show(self, share: StoredShare, manifest: Manifest) -> None:
+        """Make a share's plain files match a version.
+
+        This does nothing if the share is released, the version is incomplete, or the share's name is unsafe
+        or is taken by another share or by a file of the user.
+        """
         record = share.record
         if record.released_at is not None or not plain_files.is_safe_name(record.name):
             return
@@ -300,10 +333,12 @@ class Inventory:
             await self._hide(share)
 
     async def delete_when_due(self, share: StoredShare, response: t.AssignmentsResponse) -> None:
-        """Delete a share a day after its release. The trackers have just confirmed that enough others hold it.
+        """Release an over-replicated share, and delete it once two grace periods have passed.
 
-        They must also have confirmed it for a while without a break, because trackers that have just started consider
-        every peer online until its lease expires.
+        Call this only when the trackers have just confirmed that enough other replicas store the share. The
+        release must be `response.silence_seconds` old. The confirmations must also have been continuous for
+        `response.patience_seconds`, because trackers that have just started consider every peer online until
+        its lease expires.
         """
         await self.release(share)
         confirmed_seconds = time.monotonic() - self.over_replicated_since.setdefault(
@@ -321,15 +356,19 @@ class Inventory:
         clocks = self._clocks()
         for share in shares:
             record, removal = share.record, removals.get(share.id)
-            saved = msgspec.json.encode(record)
+            record_before = msgspec.json.encode(record)
             if removal is not None:
                 record.removed_at, record.removed_era = record.removed_at or max(clocks), removed.era
                 # Restored trackers may remember an earlier deletion, after which the share got more versions.
                 for version in record.versions:
                     version.is_orphaned |= version.number > removal.version
             elif record.removed_era != removed.era:
+                # The trackers were restored and do not know the deletion, so the retention period no longer
+                # runs.
                 record.removed_at = None
             record.is_orphaned = removal is None
+            # `removed_at` was taken from the later clock and is compared with the earlier one, so that a
+            # single wrong clock can only delay the deletion.
             is_expired = (
                 record.removed_at is not None
                 and min(clocks) - record.removed_at > REMOVED_RETENTION_MS / 1000
@@ -340,12 +379,12 @@ class Inventory:
             if ((is_expired or is_purged) and not has_orphans) or not record.versions:
                 await self.delete(share)
                 continue
-            if msgspec.json.encode(record) != saved:
+            if msgspec.json.encode(record) != record_before:
                 await self.on_disk(share.save)
             await self._hide(share)
 
     async def release_republished(self, replicated: Set[str], response: t.AssignmentsResponse) -> None:
-        """Treat an orphaned share as over-replicated if all its versions were published again under another share id.
+        """Treat an orphaned share as over-replicated if another share now lists all its versions.
 
         `replicated` are the ids of listed manifests that this replica, or enough others, store whole.
         """
@@ -360,7 +399,11 @@ class Inventory:
                 await self.on_disk(share.save)
 
     async def find_orphans(self, heads: Mapping[int, t.FileView], removed: t.RemovedFilesResponse) -> None:
-        """Mark what restored trackers have lost, while they do not know this replica. This deletes nothing."""
+        """Mark the shares and versions that the trackers lost in a restore. This deletes nothing.
+
+        It is used while the trackers do not accept this replica, when there are no assignments to reconcile
+        with. `heads` has the newest version of each listed share, by share id.
+        """
         removals = {removal.file_id: removal for removal in removed.files}
         for share in list(self.shares.values()):
             earlier = [version for version in share.record.versions if version.era != removed.era]
@@ -398,7 +441,10 @@ class Inventory:
         await self.on_disk(self.objects.delete, share)
 
     def _clocks(self) -> tuple[float, float]:
-        """Return the Unix time of this device and of the trackers. Either clock may be wrong."""
+        """Return the Unix time of this device and of the trackers. Either clock may be wrong.
+
+        If the trackers' time is unknown, this device's time is returned for both.
+        """
         return time.time(), self._context.agent.clock.tracker_time_seconds() or time.time()
 
 

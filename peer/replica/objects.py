@@ -42,7 +42,7 @@ class Trashed(NamedTuple):
 
 
 class StoredShare:
-    """One share of a replica: its record, and the signature that each object had when it was last found intact."""
+    """One share of a replica: its record, and the signature of each object when it was last found intact."""
 
     def __init__(self, replica_folder: Path, record: ShareRecord) -> None:
         self.id = record.share_id
@@ -67,6 +67,7 @@ class StoredShare:
         }
 
     def whole_manifests(self) -> set[str]:
+        """Return the manifest ids of the versions whose objects are all present and intact."""
         return {version.manifest_id for version in self.record.versions if version.is_whole}
 
     def scan(self) -> dict[bytes, Signature]:
@@ -90,7 +91,8 @@ class StoredShare:
 class ObjectStore:
     """Adds, verifies and removes objects. All methods block, and raise OSError.
 
-    Any thread may read `holders`, and call `manifest` and `is_intact`. The caller must serialize the other methods.
+    Any thread may read `holders`, and call `manifest` and `is_intact`. The caller must serialize the other
+    methods.
     """
 
     def __init__(self, folder: Path, group: GroupKey, store: Store, trash: Trash) -> None:
@@ -98,9 +100,9 @@ class ObjectStore:
         self._group = group
         self._store = store
         self._trash = trash
-        self.holders: dict[
-            bytes, tuple[StoredShare, ...]
-        ] = {}  # The shares that have an object, by its hash.
+        # The shares that have each object, by file hash. The values are tuples, so that other threads can
+        # iterate over them safely.
+        self.holders: dict[bytes, tuple[StoredShare, ...]] = {}
 
     def load(self) -> list[StoredShare]:
         """Read the records of all shares, and index their objects."""
@@ -112,7 +114,8 @@ class ObjectStore:
         share = StoredShare(self.folder, record)
         signatures, saved_ns = share.scan(), share.directory.index_file.stat().st_mtime_ns
         large = {file_hash for file_hash, found in signatures.items() if found.size_bytes > SMALL_BYTES_MAX}
-        # A large object cannot be served without its chunk list, which a new home lacks. A scrub recomputes the list.
+        # A large object cannot be served without its chunk list, which a new home lacks. A scrub recomputes
+        # the list.
         if without_list := large - self._store.index.hashes_with_chunk_lists(self._group, large):
             record.damaged |= without_list
             record.scrubbed_at, record.scrub_position = 0.0, b""
@@ -182,7 +185,7 @@ class ObjectStore:
         sync_folder(share.directory.objects)
 
     def recover_from_trash(self, share: StoredShare, manifest: Manifest) -> None:
-        """Take the missing files of a version back from the trash, where earlier versions of the share left them."""
+        """Recover the missing files of a version that earlier versions of the share left in the trash."""
         missing = share.missing_files(manifest)
         rows = {}
         for row in self._store.index.trash(str(self.folder)):
@@ -197,7 +200,10 @@ class ObjectStore:
     # --- Verification ---
 
     def is_intact(self, path: str, file_hash: bytes, on_read: OnRead = lambda count: None) -> bool:
-        """Read a file from the disk, and return whether it has this hash. Saves its chunk list if the home lacks it."""
+        """Read a file from the disk, and return whether it has this hash.
+
+        Saves its chunk list if the home lacks it.
+        """
         try:
             with open_regular_file(path, flags=os.O_NOFOLLOW) as descriptor:
                 drop_cache(descriptor)  # Otherwise this would verify the page cache, and not the disk.
@@ -229,10 +235,13 @@ class ObjectStore:
     # --- Removing objects ---
 
     def retire(self, share: StoredShare, ended: Sequence[StoredVersion], now: float) -> None:
-        """Move the objects that only the `ended` versions have to the trash, where they expire after 30 days.
+        """Move the objects that only the `ended` versions use to the trash, where they expire after 30 days.
 
-        An object may be evicted earlier only if every version that had it was intermediate. Versions can end in any
-        order, so `ShareRecord.unevictable` remembers the objects for which no remaining version shows the contrary.
+        An object may be evicted from the trash earlier only if every version that used it was intermediate.
+        Versions can end in any order, so `ShareRecord.unevictable` remembers the objects that are still in
+        use and once belonged to a retired version that was not intermediate.
+
+        `now` is a Unix time. The caller removes the versions from the record, and saves it.
         """
         record, unevictable = share.record, set(share.record.unevictable)
         leaving: dict[bytes, tuple[str, int]] = {}  # A path and a version number for each hash.
@@ -251,18 +260,21 @@ class ObjectStore:
                 continue
             for entry in manifest.files:
                 leaving.pop(entry.file_hash, None)
+                # This version will protect the object when it ends, so the record need not remember it.
                 if version.is_intermediate is False:
                     unevictable.discard(entry.file_hash)
         files = []
         for file_hash in leaving.keys() & share.objects.keys():
             path, number = leaving[file_hash]
+            # The trash may evict `REPLACED` entries early, but never `DROPPED` ones.
             reason = TrashReason.DROPPED if file_hash in unevictable else TrashReason.REPLACED
             shown_path = f"{_display_name(record)}/{path}".rstrip("/")
             files.append(
                 Trashed(share.directory.object_path(file_hash), shown_path, reason, file_hash, number)
             )
         if has_lost_manifest:
-            # Any of these objects might belong to that version, so they must not expire. They may not be served either.
+            # A remaining version has lost its manifest, and might need any of these objects. They go to
+            # lost+found, where they neither expire nor are served.
             share.directory.lost_and_found.mkdir(exist_ok=True)
             for file in files:
                 Path(file.source).rename(share.directory.lost_and_found / file.content.hex())

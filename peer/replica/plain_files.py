@@ -1,7 +1,8 @@
 """Shows one version of a share as plain, read-only files in the replica's directory.
 
-The files are hard links to the objects, so they take no space and can be rebuilt at any time. A file system without
-hard links, such as exFAT, therefore has no plain files. Unsafe paths are left out. All functions block.
+The files are hard links to the objects, so they take no space and can be rebuilt at any time. A file system
+without hard links, such as exFAT, therefore has no plain files. Unsafe paths are left out. All functions
+block.
 """
 
 from __future__ import annotations
@@ -39,7 +40,10 @@ def overhead_bytes(manifest: Manifest) -> int:
 
 
 def materialize(objects: ObjectStore, share: StoredShare, manifest: Manifest, now: float) -> PlainFiles:
-    """Make the entry `share.record.plain.name` equal to a whole version, and return its new state. Raises OSError."""
+    """Make the entry `share.record.plain.name` equal to a whole version, and return its new state.
+
+    Raises OSError.
+    """
     name = share.record.plain.name
     unsafe = {f"{name}/{path}" for path in iter_unsafe_paths("", manifest.paths())}
     tree = target_entries(manifest, name, Selector(Selection()))
@@ -67,8 +71,8 @@ def remove_outdated(
 ) -> dict[str, int]:
     """Remove the plain files of a share that are not `wanted`. Local changes go to the trash. Raises OSError.
 
-    Return the permission bits of the entries that are up to date, by path. An outdated file stays if another file is
-    wanted at its path, so that it can be replaced atomically.
+    Return the permission bits of the entries that are up to date, by path. An outdated file stays if another
+    file is wanted at its path, so that it can be replaced atomically.
     """
     verified = {signature.inode: signature for signature in share.objects.values()}
     up_to_date, local_changes, directories = {}, [], []
@@ -92,6 +96,7 @@ def remove_outdated(
             # The file has no other name, or it is an object that was edited in place.
             local_changes.append(Trashed(str(full_path), os.fsencode(path).decode(errors="replace")))
         elif not is_file(content):
+            # The file is only an extra hard link, and no other file will replace it.
             full_path.unlink()
     objects.move_to_trash(share, local_changes, now)
     for directory in directories:
@@ -110,7 +115,10 @@ def _walk(folder: Path, path: str) -> Iterator[tuple[str, os.stat_result]]:
 
 
 def _create(root: Tree, share: StoredShare, path: str, content: bytes) -> None:
-    """Create a directory or a symbolic link, or create or replace a hard link to an object. Raises OSError."""
+    """Create a directory or a symbolic link, or create or replace a hard link to an object.
+
+    Raises OSError.
+    """
     entry = root.at(path)
     if content == FOLDER:
         os.mkdir(entry.name, dir_fd=entry.folder)

@@ -1,7 +1,7 @@
 """The replica of one group: a reconciliation loop between the trackers' assignments and the local inventory.
 
-It works in rounds. An ordinary round looks only at the shares that events have named. A periodic full round looks at
-all shares, because no event says that another replica has become stale.
+It works in rounds. An ordinary round looks only at the shares that events have named. A periodic full round
+looks at all shares, because no event says that another replica has become stale.
 """
 
 from __future__ import annotations
@@ -34,13 +34,13 @@ from trimaran.reports import LocalReplica, OrphanedShare, SkippedShare
 log = logging.getLogger("trimaran.peer.replica")
 
 DEBOUNCE_SECONDS: Final = 0.1  # Events within this time are handled in one round.
-PERIODIC_PAUSE_FACTOR: Final = (
-    20  # The pause before a periodic full round, as a multiple of the last one's duration.
-)
-REQUESTED_PAUSE_FACTOR: Final = (
-    4  # The same for a full round that an event requests. Any member can cause one.
-)
+# The minimum pause before a periodic full round, as a multiple of the last full round's duration.
+PERIODIC_PAUSE_FACTOR: Final = 20
+# The same for a full round that an event requests. The pause is needed because any member can cause such
+# events.
+REQUESTED_PAUSE_FACTOR: Final = 4
 RETRY_SECONDS: Final = 3.0  # The pause after a failed round.
+# The failure codes that a new seeder may resolve.
 _NO_SOURCE_CODES: Final = ("no-peers", "missing-pieces", "unfinished")
 
 GROUP_REPLACED: Final = Problem(
@@ -54,21 +54,23 @@ class ReplicaConfig(Struct, kw_only=True):
     group: GroupKey
     folder: str
     quota_bytes: int
-    is_removed: bool = (
-        False  # The user has removed the replica. It still serves its files, but changes nothing.
-    )
+    # Whether the user has removed the replica. It then still serves its files, but no longer changes them.
+    is_removed: bool = False
 
 
 class _Actions(Struct):
-    """What a replica does about one batch of assignments."""
+    """The requests and jobs that planning has collected for one batch of assignments."""
 
     claims: dict[str, int] = {}  # The first version number to claim, by name.
-    releases: list[str] = []
-    jobs: list[Job] = []
+    releases: list[str] = []  # The names of the shares to release.
+    jobs: list[Job] = []  # These are started unless their share's claim is rejected.
 
 
 class Replica:
-    """Reconciles while `run` is running. For the event loop only."""
+    """Keeps one group's replica in line with the trackers' assignments while `run` is running.
+
+    The event methods schedule work for the next round. Use only from the event loop.
+    """
 
     def __init__(self, context: DownloadContext, config: ReplicaConfig) -> None:
         self._context = context
@@ -81,18 +83,20 @@ class Replica:
         self._problem: Problem | None = Problem("starting", "waiting for the trackers")
         self._woken = asyncio.Event()
         self._dirty: set[str] = set()  # The names of the shares for the next round.
-        # The missing versions that may lack a source, by manifest id and share id.
+        # The versions that may lack a source, as share names by manifest id and share id. A new seeder for
+        # one of these manifests ends its backoff and marks its shares dirty.
         self._awaited: dict[str, dict[int, str]] = {}
         self._new_sources: set[str] = set()  # Manifests that have gained a seeder since the last round began.
-        self._has_unknown_sources = False  # The same, but the event did not say which manifests.
+        self._has_unknown_sources = False  # An event reported changed swarms without naming them.
         self._orphaned_manifests: set[str] = set()  # The manifests of the orphaned shares.
-        self._republished_manifests: set[str] = set()  # Those of them that are listed again, and replicated.
+        self._republished_manifests: set[str] = set()  # The subset that is listed again and replicated.
         self._checked_era = 0  # The era in which `Inventory.find_orphans` last ran.
-        self._is_full = False  # As last reported to the trackers.
+        self._is_full = False  # Whether the replica is full, as last reported to the trackers.
         self._full_round_seconds = context.timings.rescan_seconds
-        # These three are monotonic times.
+        # When the next full round is due, on the monotonic clock like the two times below. 0 means at once. A
+        # running full round sets it to infinity, and a request during that round lowers it again.
         self._full_round_at = 0.0
-        self._earliest_full_round_at = 0.0
+        self._earliest_full_round_at = 0.0  # A requested full round waits until this time.
         self._renew_claims_at = 0.0
 
     @property
@@ -103,14 +107,17 @@ class Replica:
     # --- Events ---
 
     def mark_dirty(self, name: str) -> None:
+        """Have the next round reconcile the share with this name."""
         self._dirty.add(name)
         self._woken.set()
 
     def request_full_round(self) -> None:
+        """Schedule a full round for the earliest time that `REQUESTED_PAUSE_FACTOR` allows."""
         self._full_round_at = min(self._full_round_at, self._earliest_full_round_at)
         self._woken.set()
 
     def share_changed(self, view: GroupView, share_id: int) -> None:
+        """Handle an event that has added, changed or removed a share in the group view."""
         if (head := view.shares.get(share_id)) is None:
             self.request_full_round()  # Only a full round asks whether the share is deleted or orphaned.
             return
@@ -121,10 +128,12 @@ class Replica:
         self.mark_dirty(head.name)
 
     def peer_completed(self, manifest_id: str) -> None:
+        """Handle a new seeder for a manifest, so that versions that lacked a source are retried."""
         self._new_sources.add(manifest_id)
         self._woken.set()
 
     def swarms_changed(self) -> None:
+        """Handle an event that says that swarms have changed, but not which ones."""
         if len(self._awaited) > CLAIMS_PER_REQUEST_MAX:
             self.request_full_round()
         elif self._awaited or self.lock.locked():  # A running round may be about to add to `_awaited`.
@@ -151,7 +160,10 @@ class Replica:
             await self.downloads.cancel(list(self.downloads.jobs.values()))
 
     async def run_round(self, *, is_full: bool = False) -> float:
-        """Run one round, and return the seconds until the next one is due. An error is only recorded for the report."""
+        """Run one round, and return the number of seconds until the next one is due.
+
+        `is_full` forces a round over all shares. Errors are not raised, but recorded for `report`.
+        """
         async with self.lock:
             if is_full:
                 self._full_round_at = 0.0
@@ -164,6 +176,7 @@ class Replica:
             except Exception as error:  # This is a bug, which must not silently end the replication.
                 log.exception("replicating %s failed", self._group_name)
                 self._problem = Problem("unexpected", f"unexpected error: {error!r}")
+            # A round that failed may have planned jobs without starting them. Free their lanes.
             await self.downloads.cancel([job for job in self.downloads.jobs.values() if job.task is None])
             self.inventory.is_reconciling = self._problem is None
         if self._problem is not None:
@@ -174,6 +187,7 @@ class Replica:
         return min(seconds, self._context.timings.stall_seconds) if self.downloads.jobs else seconds
 
     def _access_problem(self) -> Problem | None:
+        """Return why this device has lost access to the group, or None if it has not."""
         context = self._context
         if context.agent.credentials.is_former_group(*self.config.group):
             return GROUP_REPLACED
@@ -189,7 +203,10 @@ class Replica:
         return None
 
     async def check_folder(self) -> Problem | None:
-        """Open the directory if it belongs to this replica. Otherwise close it, and return why. Raises OSError."""
+        """Open the directory if it belongs to this replica.
+
+        Otherwise close it, and return why. Raises OSError.
+        """
         inventory, folder = self.inventory, self.inventory.folder
         owner = await asyncio.to_thread(read_owner, folder)
         if owner == Owner(str(self.config.group), self._context.peer_id):
@@ -208,7 +225,10 @@ class Replica:
         return Problem("folder-in-use", f"another replica uses {folder}. To take it back: {add_again}")
 
     async def _reconcile(self) -> Problem | None:
-        """Reconcile the dirty shares, or all shares if a full round is due. Return why that is impossible."""
+        """Reconcile the dirty shares, or all shares if a full round is due.
+
+        Returns None, or the problem if a full round finds that the trackers do not accept this replica.
+        """
         names = self._take_dirty()
         if (started_at := time.monotonic()) >= self._full_round_at:
             self._full_round_at = math.inf  # An event during the round lowers this again.
@@ -250,9 +270,8 @@ class Replica:
             self._is_full = own.full
             return None
         removed = await self._client.list_removed(group)
-        if (
-            removed.era != self._checked_era
-        ):  # This runs once per restore, because it may ask about every share.
+        # Search for orphans only once per era, because the search may send a request for every share.
+        if removed.era != self._checked_era:
             heads = (await self._client.list_files(group)).files
             await self.inventory.find_orphans({head.file_id: head for head in heads}, removed)
             self._checked_era = removed.era
@@ -266,8 +285,10 @@ class Replica:
         return Problem("not-approved", f"waiting for an admin's approval: {approve}")
 
     async def _reconcile_all(self) -> None:
+        """Run a full round: handle deleted and orphaned shares, then all listed shares, smallest first."""
         inventory, downloads = self.inventory, self.downloads
-        # The order matters: a share that is restored between the two requests must not be missing from both lists.
+        # The order matters: a share that is restored between the two requests must not be missing from both
+        # lists.
         removed = await self._client.list_removed(self._group_name)
         heads = (await self._client.list_files(self._group_name)).files
         listed_ids = {head.file_id for head in heads}
@@ -291,7 +312,10 @@ class Replica:
         await downloads.delete_unused_stagings()
 
     async def _report_removed(self, removed: t.RemovedFilesResponse) -> None:
-        """Correct the trackers' record of which deleted shares are here. The disk may be new, or may have been away."""
+        """Correct the trackers' record of which deleted shares this replica stores.
+
+        The record can be wrong if the disk was replaced, or was disconnected for a while.
+        """
         peer_id, corrections = self._context.peer_id, []
         for removal in removed.files:
             share = self.inventory.shares.get(removal.file_id)
@@ -303,7 +327,11 @@ class Replica:
             await self._client.change_claims(self._group_name, peer_id, removed=batch, is_full=self._is_full)
 
     async def _reconcile_shares(self, names: list[str]) -> t.AssignmentsResponse:
-        """Return the last response. A request is sent even without names, because its response sets the timeouts."""
+        """Fetch the assignments of the named shares in batches, act on them, and return the last response.
+
+        One request is sent even if `names` is empty, because the response also carries the cluster's
+        timeouts.
+        """
         while True:
             batch = names[:CLAIMS_PER_REQUEST_MAX]
             response = await self._client.list_assignments(self._group_name, self._context.peer_id, batch)
@@ -317,6 +345,7 @@ class Replica:
             for assignment in response.assignments:
                 await self._plan(assignment, response, actions)
             await self._execute(actions, response)
+            # The tracker may have answered only a prefix of the batch.
             names = names[response.answered :]
             if not names:
                 return response
@@ -342,6 +371,7 @@ class Replica:
                 and version.manifest_id in self._orphaned_manifests - self._republished_manifests
             ):
                 self._republished_manifests.add(version.manifest_id)
+                # Only a full round releases republished orphans. Infinity means that one is running now.
                 if self._full_round_at != math.inf:
                     self.request_full_round()
             failure = downloads.last_failure(version)
@@ -394,7 +424,7 @@ class Replica:
         return response
 
     async def _send_status(self) -> None:
-        """Report whether this replica is full, and renew the claims of its downloads while any of them progresses."""
+        """Report whether this replica is full, and renew the claims of its jobs while any makes progress."""
         if self._is_full != bool(self.downloads.too_large):
             self._is_full = not self._is_full
             await self._send_claims({}, [])
@@ -409,6 +439,7 @@ class Replica:
     # --- Status ---
 
     async def report(self) -> LocalReplica:
+        """Return the status of this replica, including the problem of the last round if it failed."""
         inventory, downloads = self.inventory, self.downloads
         used_bytes = await asyncio.to_thread(downloads.used_bytes)
         records = sorted(

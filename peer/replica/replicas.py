@@ -53,17 +53,17 @@ def saved_replica_reports(database: StateDatabase, user: str) -> list[LocalRepli
 
 
 class Replicas:
-    """The replicas serve after `load`, and reconcile between `start` and `stop`. For the event loop only.
+    """Manages the replicas on this device, and implements the commands that change them.
 
-    Commands raise TrimaranError and OSError.
+    The replicas serve content after `load`, and reconcile between `start` and `stop`. Commands raise
+    `TrimaranError` and `OSError`. Use only from the event loop.
     """
 
     def __init__(self, context: DownloadContext) -> None:
         self._context = context
-        self._all: dict[
-            GroupKey, Replica
-        ] = {}  # This includes removed replicas, which still serve their files.
-        self._tasks: dict[str, asyncio.Task[None]] = {}  # By group name.
+        # All replicas, including removed ones, which still serve their files.
+        self._all: dict[GroupKey, Replica] = {}
+        self._tasks: dict[str, asyncio.Task[None]] = {}  # The reconciliation loops, by group name.
         context.offers.is_replicated = self._is_replicated
         context.agent.views.subscribe(self._view_changed)
 
@@ -83,9 +83,11 @@ class Replicas:
                 log.warning("cannot open the replica in %s: %s", config.folder, error.strerror)
 
     def start(self) -> None:
+        """Start the reconciliation loop of each replica that has none yet. This may be called repeatedly."""
         for group, replica in self._all.items():
             if group.name not in self._tasks:
-                # The saved offers are wrong if the directory has changed or disappeared since the daemon last ran.
+                # The saved offers are wrong if the directory has changed or disappeared since the daemon last
+                # ran.
                 held_ids = self._context.agent.views.get(group).tracked
                 self._context.run_in_background(replica.inventory.announce(held_ids))
         for name, replica in self.by_group.items():
@@ -106,6 +108,7 @@ class Replicas:
         return {version.manifest_id for share in shares for version in share.record.versions}
 
     def _is_replicated(self, group: GroupKey, share_id: int, manifest_id: str) -> bool:
+        """Return whether a replica that has not been removed stores every file of a version."""
         replica = self._all.get(group)
         if replica is None or replica.config.is_removed:
             return False
@@ -143,8 +146,8 @@ class Replicas:
     async def check_folder(self, group: GroupKey, folder: Path, replica_peer_ids: Container[str]) -> None:
         """Raise TrimaranError unless `folder` can become this device's replica of a group.
 
-        The directory of another home is adopted only if its peer is not among `replica_peer_ids`, the group's replicas.
-        Otherwise the trackers would count one directory twice.
+        The directory of another home is adopted only if its peer is not among `replica_peer_ids`, the group's
+        replicas. Otherwise the trackers would count one directory twice.
         """
         reject_group_folder(group.name, folder)
         await asyncio.to_thread(reject_homes, self._context.home.folder, folder / METADATA_FOLDER)
@@ -177,7 +180,10 @@ class Replicas:
             )
 
     async def add(self, group: GroupKey, folder: Path, quota_bytes: int) -> LocalReplica:
-        """Start a replica in a directory that `check_folder` has accepted. The trackers know the replica already."""
+        """Start a replica in a directory that `check_folder` has accepted.
+
+        The trackers know the replica already.
+        """
         context, previous = self._context, self._all.get(group)
         await cancel_and_wait(self._tasks.pop(group.name, None))
         if (namesake := self.by_group.get(group.name)) is not None and namesake is not previous:
@@ -210,6 +216,7 @@ class Replicas:
         await replica.inventory.announce(replica.inventory.shares)
 
     async def _save(self) -> None:
+        """Save the configurations of all replicas in the home, including those of removed replicas."""
         body = msgspec.msgpack.encode([replica.config for replica in self._all.values()])
         name = _SETTING_PREFIX + self._context.records_owner
         await asyncio.to_thread(self._context.database.put_setting, name, body)
@@ -239,6 +246,10 @@ class Replicas:
     # --- Orphans ---
 
     def _find_orphan(self, group: str, name: str) -> StoredShare:
+        """Return a share with this name that has orphaned versions.
+
+        Raises `NotFoundError` if there is none.
+        """
         for share in self._shares_named(group, name):
             if share.record.orphaned_versions():
                 return share
@@ -249,8 +260,12 @@ class Replicas:
         )
 
     async def publish_orphans(self, group: str, name: str) -> t.FileView:
-        """Publish the whole orphaned versions of a share again, oldest first, and return the last."""
-        context, share, shared = self._context, self._find_orphan(group, name), f"{group}/{name}"
+        """Publish the complete orphaned versions of a share again, oldest first, and return the last one.
+
+        Incomplete versions are skipped. Raises `ConflictError` if the share is listed as deleted or another
+        share has its name, and `IntegrityError` if no version is complete.
+        """
+        context, share, label = self._context, self._find_orphan(group, name), f"{group}/{name}"
         replica = self.by_group[group]
         inventory, published = replica.inventory, None
         async with replica.lock:
@@ -258,15 +273,15 @@ class Replicas:
                 head = await context.agent.views.refresh(inventory.group, name)
             if head is not None and head.file_id != share.id:
                 raise ConflictError(
-                    f"Another share has the name {shared} now. Nothing was restored.",
+                    f"Another share has the name {label} now. Nothing was restored.",
                     code="conflict",
-                    hint=f"Rename that share first: {command_line('mv', shared, 'NEW-NAME')}",
+                    hint=f"Rename that share first: {command_line('mv', label, 'NEW-NAME')}",
                 )
             if head is None and not share.record.is_orphaned:
                 raise ConflictError(
-                    f"The trackers list {shared} as deleted. Nothing was restored.",
+                    f"The trackers list {label} as deleted. Nothing was restored.",
                     code="conflict",
-                    hint=f"First restore the versions that they know: {command_line('restore', shared)}",
+                    hint=f"First restore the versions that they know: {command_line('restore', label)}",
                 )
             for version in share.record.orphaned_versions():
                 manifest = await asyncio.to_thread(inventory.objects.manifest, share, version.manifest_id)
@@ -284,10 +299,10 @@ class Replicas:
                     share = await inventory.reassign(share, head.file_id)
         if published is None:
             raise IntegrityError(
-                f"This replica has only parts of the orphaned versions of {shared}. Nothing was restored.",
+                f"This replica has only parts of the orphaned versions of {label}. Nothing was restored.",
                 code="integrity",
                 hint=f"Save what is left with `{command_line('replica export', inventory.folder, name)}`, "
-                f"then run: {command_line('rm', shared, purge=True, orphaned=True)}",
+                f"then run: {command_line('rm', label, purge=True, orphaned=True)}",
             )
         await replica.run_round(is_full=True)
         await context.offers.flush()

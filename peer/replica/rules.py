@@ -1,6 +1,6 @@
 """The rules by which a replica claims, downloads, releases and deletes a share.
 
-They do no I/O, so that a simulation can run them for a year.
+They do no I/O, so that a test can run them through a simulated year.
 """
 
 from __future__ import annotations
@@ -26,10 +26,11 @@ class StoredVersion(Struct, kw_only=True):
     era: int
     revision: int
     is_whole: bool = False  # All its objects are present and intact.
-    was_whole: bool = False
+    was_whole: bool = False  # It has been whole at some time, even if it is damaged now.
     is_orphaned: bool = False  # The trackers have lost it, as after a restore from a snapshot.
     is_purged: bool = False  # It was orphaned, and the user has purged it.
-    # Whether the version was short-lived, so that it may leave the trash early. None until it has a successor.
+    # Whether the version was short-lived, so that it may leave the trash early. None until it has a
+    # successor.
     is_intermediate: bool | None = None
 
     def is_same(self, listed: t.FileView) -> bool:
@@ -65,7 +66,8 @@ def next_replica_action(
     assignment: t.AssignmentView, held: LocalShareState
 ) -> StoreVersions | EvictionStep | None:
     """Return what a replica should do about a share, or None if there is nothing to do."""
-    # The trackers know only what this replica has announced, and nothing about the intact parts of a damaged version.
+    # Decide from the local state whether this copy is needed. The trackers know only what this replica has
+    # announced, and nothing about the intact parts of a damaged version.
     own_numbers = {
         version.version
         for version in assignment.versions
@@ -76,6 +78,7 @@ def next_replica_action(
         if assignment.first is not None:
             return EvictionStep.RELEASE
         return EvictionStep.DELETE if held.exists else None
+    # Store the history from the oldest version that is either claimed already or under-replicated.
     candidates = [number for number in (assignment.first, assignment.under_replicated) if number is not None]
     if assignment.first is None and not held.is_released:
         # The trackers have lost the claim, because they were restored or the share was deleted for a while.
@@ -94,7 +97,11 @@ def next_replica_action(
 
 
 def is_orphaned(version: StoredVersion, head: t.FileView, response: t.AssignmentsResponse) -> bool:
-    """Whether an unlisted version may have been lost by the trackers. Otherwise it was withdrawn or pruned."""
+    """Whether an unlisted version may have been lost by the trackers. Otherwise it was withdrawn or pruned.
+
+    The trackers may have lost a version if they are in another era, or if their state or the share's head is
+    older than the version. A version stays orphaned until it is listed again or the user purges it.
+    """
     return not version.is_purged and (
         version.is_orphaned
         or version.era != response.era

@@ -1,7 +1,8 @@
-"""Finds damaged objects. They stop counting at once, and the replica then repairs them from other peers.
+"""Detects damaged objects in a replica, so that the replica can repair them from other peers.
 
-A quick check verifies the objects whose size, modification time or inode has changed, and those that failed a read.
-A monthly scrub verifies all of them, which also finds bit rot.
+A version with a damaged object no longer counts as whole. A quick check verifies the objects whose size,
+modification time or inode has changed, and those that failed a read. A monthly scrub verifies all objects,
+which also finds bit rot.
 """
 
 from __future__ import annotations
@@ -25,15 +26,18 @@ log = logging.getLogger("trimaran.peer.replica")
 
 SCRUB_INTERVAL_SECONDS: Final = 30 * 86_400.0
 SCRUB_PAUSE_FACTOR: Final = 4  # The monthly scrub pauses this many times as long as it reads.
-CHECK_PAUSE_FACTOR: Final = 50  # The same for the quick check.
+CHECK_PAUSE_FACTOR: Final = 50  # The quick check pauses for this multiple of its scan's CPU time.
 BATCH_SECONDS: Final = 60.0  # Verification saves its results and its position about this often.
 
-# For each verified object: its signature before the read or None if it is gone, and whether it is intact.
+# By file hash: the object's signature before it was read (None if it is gone), and whether it is intact.
 _Results = dict[bytes, tuple[Signature | None, bool]]
 
 
 class Scrubber:
-    """For the event loop only. `on_change(name)` asks the replica to reconcile a share."""
+    """Verifies the objects of one replica, and records the results in its inventory.
+
+    `on_change(name)` asks the replica to reconcile a share. Use only from the event loop.
+    """
 
     def __init__(
         self, context: SharingContext, inventory: Inventory, on_change: Callable[[str], None]
@@ -52,7 +56,10 @@ class Scrubber:
             await asyncio.sleep(CHECK_PAUSE_FACTOR * scan_seconds)
 
     async def check(self) -> float:
-        """Verify the objects that look different or failed a read. Return the CPU time of the search, in seconds."""
+        """Verify the objects that look different or failed a read.
+
+        Return the CPU time of the search, in seconds.
+        """
         inventory, scan_seconds = self._inventory, 0.0
         suspects, inventory.suspects = inventory.suspects, set()
 
@@ -85,18 +92,22 @@ class Scrubber:
         """Scrub each share once a month, until cancelled."""
         while True:
             for share in sorted(self._inventory.shares.values(), key=lambda share: share.record.scrubbed_at):
+                # With `abs`, a time far in the future, which a wrong clock may have saved, also triggers a
+                # scrub.
                 if abs(time.time() - share.record.scrubbed_at) > SCRUB_INTERVAL_SECONDS:
                     try:
-                        # A share that was never scrubbed here does not count yet, so it is read at full speed.
+                        # A `scrubbed_at` of 0 means that chunk lists are missing. The affected objects count
+                        # as damaged until they are scrubbed, so the share is read at full speed.
                         await self.scrub(share, is_throttled=share.record.scrubbed_at > 0)
                     except OSError as error:
                         log.warning("cannot scrub %s: %s", share.directory.path, error.strerror)
             await asyncio.sleep(self._context.timings.rescan_seconds)
 
     async def scrub(self, share: StoredShare, *, is_throttled: bool) -> bool:
-        """Verify all objects and manifests of a share, and return whether they are intact. Raises OSError.
+        """Verify the objects and repair the manifests of a share. Return False if an object is damaged.
 
-        A throttled scrub leaves the disk to others most of the time, and resumes where it was interrupted.
+        A throttled scrub leaves the disk idle most of the time, and resumes where an earlier scrub was
+        interrupted. An unthrottled scrub starts from the beginning. Raises `OSError`.
         """
         inventory, record = self._inventory, share.record
         position = record.scrub_position if is_throttled else b""
@@ -117,7 +128,10 @@ class Scrubber:
     async def _verify_batch(
         self, share: StoredShare, remaining: Iterator[bytes], *, is_throttled: bool
     ) -> _Results:
-        """Verify the next objects and record the results. Return them; they are empty when nothing is left."""
+        """Verify objects from `remaining` for about `BATCH_SECONDS`, and record and return the results.
+
+        The result is empty if no object was left, or if the share has left the inventory.
+        """
         inventory = self._inventory
         if (first := next(remaining, None)) is None:
             return {}
@@ -167,9 +181,8 @@ class Scrubber:
                 damaged.add(file_hash)
         if has_changed:
             objects.update_completeness(share)
-            share.record.plain.manifest_id = (
-                ""  # A repaired object has a new inode, and must be linked again.
-            )
+            # A repaired object has a new inode, so the plain files must be linked again.
+            share.record.plain.manifest_id = ""
             share.save()
         return has_changed
 
