@@ -197,7 +197,7 @@ class Reading:
             self._check_patience(time.monotonic() - progressed_at)
 
     async def _want(self, run: _Run, chunks: ChunkList, absent: list[Chunk], window_end: int) -> None:
-        """Mark the `absent` chunks of the current block as wanted, and all missing ones up to `window_end`."""
+        """Mark the `absent` chunks of a block as wanted, and all missing ones up to `window_end`."""
         entry, file_start = self.manifest.files[run.number], self.manifest.starts[run.number]
         piece_bytes = self.manifest.piece_bytes
         if window_end - run.position > 2 * piece_bytes and window_end < entry.size_bytes:

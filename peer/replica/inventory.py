@@ -254,7 +254,7 @@ class Inventory:
         await self.on_disk(delete_manifests)
 
     async def _offer(self, share: StoredShare, history: Sequence[t.FileView]) -> None:
-        """Offer the stored versions that the home does not know, as after a revert or adopting a directory."""
+        """Offer the stored versions that are not offered yet, as after a revert or adopting a directory."""
         context = self._context
         offered_ids = {held.version_id for held in context.offers.offered_versions(self.group, share.id)}
         for listed in history:
