@@ -1,7 +1,11 @@
 """The persistent records of the sync engine: synced folders, working copies, and the requests made for them.
 
-The per-file index is stored separately. Records are saved as MessagePack by field name, so a new field needs a
-default, and renaming a field changes the home's format.
+The per-file index is stored separately. Records are saved as MessagePack by field name, so a new field needs
+a default, and renaming a field changes the home's format.
+
+A share is a named, versioned file or folder in a group, and its head is its newest version. A working copy is
+one share at one local path. A synced folder is either the working copy of a single share, or a group folder,
+which contains a working copy for each share of its group.
 """
 
 from __future__ import annotations
@@ -17,10 +21,10 @@ from trimaran.reports import SyncMode
 
 
 class GroupKey(NamedTuple):
-    """Identifies a group. The id distinguishes it from deleted groups of the same name, and is 0 for send links."""
+    """Identifies a group, even if a deleted group had the same name."""
 
-    name: str
-    id: int
+    name: str  # The name that users see.
+    id: int  # The id that the trackers assigned. It is 0 for send links, which have no group.
 
     def __str__(self) -> str:
         return f"{self.name}/{self.id}"
@@ -29,17 +33,19 @@ class GroupKey(NamedTuple):
 class ShareKey(NamedTuple):
     """Identifies a version of a share at the trackers."""
 
-    group: str
-    name: str
-    manifest_id: str
+    group: str  # The group's name.
+    name: str  # The share's name.
+    manifest_id: str  # Identifies the manifest, which lists the version's files.
 
 
 class Selection(Struct, frozen=True):
     """The wanted files of a folder, as `.gitignore` patterns. Without patterns, all files are wanted."""
 
-    only: tuple[str, ...] = ()
-    exclude: tuple[str, ...] = ()
-    has_name: bool = False  # The patterns match paths that start with the share's name, as in sync.
+    only: tuple[str, ...] = ()  # If this is not empty, only the matching paths are wanted.
+    exclude: tuple[str, ...] = ()  # The matching paths are not wanted.
+    # Whether patterns are matched against paths that start with the share's name, as in a group folder.
+    # Otherwise they are matched against paths inside the share.
+    has_name: bool = False
 
     @property
     def has_patterns(self) -> bool:
@@ -49,152 +55,209 @@ class Selection(Struct, frozen=True):
 class PathIssue(Struct, frozen=True):
     """Why one path is not received or not published. The other paths of its share are not affected.
 
-    `code` is "unsafe-path", "name-clash", "unwritable", "keeps-changing", "not-shareable", "secrets" or "unreadable".
+    `code` is "unsafe-path", "name-clash", "unwritable", "keeps-changing", "not-shareable", "secrets" or
+    "unreadable".
     """
 
-    code: str
-    message: str
+    code: str  # A stable identifier that code may branch on.
+    message: str  # The explanation for the user.
 
 
 class FolderConfig(Struct, frozen=True, kw_only=True):
-    """A synced folder, as `sync add` configured it. Patterns use `.gitignore` syntax, and a limit of 0 is unlimited."""
+    """A synced folder, as `sync add` configured it.
 
-    group: GroupKey
-    path: str
+    Patterns use `.gitignore` syntax, and a limit of 0 is unlimited.
+    """
+
+    group: GroupKey  # The group that the folder syncs with.
+    path: str  # The absolute local path. It can be a file if `name` is set.
+    # "two-way" publishes and receives, and "send-only" only publishes. "receive-only" and "mirror" only
+    # receive: the former keeps local changes, and the latter moves them to the trash.
     mode: SyncMode
-    # The share whose working copy is `path`. If it is empty, `path` contains a working copy of every share.
-    name: str = ""
+    name: str = ""  # The share whose working copy is `path`, or "" for a group folder.
     # Identifies the file system of a single share's directory, so that an unmounted disk is recognized.
     file_system: str = ""
-    include: tuple[str, ...] = ()
-    exclude: tuple[str, ...] = ()
+    include: tuple[str, ...] = ()  # If this is not empty, only the matching paths are synced.
+    exclude: tuple[str, ...] = ()  # The matching paths are neither received nor published.
     max_size_bytes: int = 0  # Larger shares are skipped.
     quota_bytes: int = 0  # The quota for the group's files in the folder, including their trash.
-    since_revision: int = 0  # Versions that were published up to this revision are skipped.
-    command: str = ""  # The hook: a shell command that runs after each version.
-    check: str = ""  # A shell command that must accept each version before a mirror switches to it.
-    allow_secrets: tuple[str, ...] = ()  # Paths that may be published although they look like secrets.
-    allow_unsafe: tuple[str, ...] = ()  # Unsafe paths, such as `.vscode`, that may be received.
+    # Versions that were published up to this revision of the trackers' state are skipped. It is 0 unless the
+    # folder was added with `--from-now`.
+    since_revision: int = 0
+    command: str = ""  # The hook: a shell command that runs after each version is complete, or "".
+    check: str = ""  # A shell command that must accept each version before a mirror switches to it, or "".
+    # Patterns of paths that may be published although they look like secrets.
+    allow_secrets: tuple[str, ...] = ()
+    # Patterns of paths that may be received although they can make other programs run code, such as
+    # `.vscode`.
+    allow_unsafe: tuple[str, ...] = ()
+    # Publish a version even if it loses most of the share's files or bytes.
     allow_mass_deletion: bool = False
-    dereference: bool = False
-    busy_timeout_seconds: float = 60.0  # A path that keeps changing for this long stops blocking hooks.
+    dereference: bool = False  # Publish the targets of symlinks that lead out of the share.
+    # A path that keeps changing for this long stops blocking hooks, and may be published without having
+    # settled.
+    busy_timeout_seconds: float = 60.0
 
     @property
     def publishes(self) -> bool:
+        """Whether local changes are published automatically."""
         return self.mode in ("two-way", "send-only")
 
     @property
     def receives(self) -> bool:
+        """Whether new versions are downloaded automatically."""
         return self.mode != "send-only"
 
     @property
     def selection(self) -> Selection:
+        """The folder's patterns. Without any, this equals `Selection()` for both kinds of folder."""
         if not self.include and not self.exclude:
             return Selection()
         return Selection(self.include, self.exclude, has_name=not self.name)
 
 
 class GetRequest(Struct, frozen=True, kw_only=True, tag=True):
-    """An unfinished `get`."""
+    """An unfinished `get`.
 
-    version: t.FileView  # Unless it is pinned, a newer head takes its place.
-    is_pinned: bool = False
-    replace: bool = False
-    selection: Selection = Selection()
+    It is saved with its working copy, so that the download resumes after a restart.
+    """
+
+    # The version that was requested. Unless `is_pinned` is set, a newer head is downloaded instead.
+    version: t.FileView
+    is_pinned: bool = False  # The user asked for `version` by its number.
+    replace: bool = False  # Local files that differ may be overwritten, and go to the trash.
+    selection: Selection = Selection()  # The files to download.
     umask: int | None = None  # The umask of the command, or None for the daemon's.
-    # Unless this is None, overwriting a local change or creating an unsafe path needs this consent token.
+    # None if no confirmation is required. Otherwise, overwriting a local change or creating an unsafe path
+    # requires the token of the prompt that the user confirmed in the web UI. "" means that nothing is
+    # confirmed yet.
     consent: str | None = None
 
 
 class ShareRequest(Struct, frozen=True, kw_only=True, tag=True):
-    """An unfinished `share`. The group gets what is on disk when the request runs."""
+    """An unfinished `share`. The group gets what is on disk when the request runs.
 
-    replace: bool = False
-    force: bool = False
-    allow_mass_deletion: bool = False
-    message: str = ""
-    exclude: tuple[str, ...] = ()
-    allow_secrets: tuple[str, ...] = ()
-    dereference: bool | None = None  # None keeps the saved choice.
+    A request is queued if no tracker was reachable. Only queued requests survive a restart of the daemon.
+    """
+
+    replace: bool = False  # Publish a new version if the share exists with other content.
+    force: bool = False  # With `replace`, publish even if that undoes changes which this working copy lacks.
+    allow_mass_deletion: bool = False  # Publish even if most of the head's files or bytes would be lost.
+    message: str = ""  # The user's description of the version.
+    exclude: tuple[str, ...] = ()  # Patterns to add to `Choices.exclude`.
+    allow_secrets: tuple[str, ...] = ()  # Patterns to add to `Choices.allow_secrets`.
+    dereference: bool | None = None  # Overrides `Choices.dereference`. None keeps the saved value.
     is_spooled: bool = False  # The file holds the input of `share -`, and is renamed once it is published.
-    # Set for a request that was queued without a tracker: the head that the user meant to replace, or 0 for none.
+    # None unless the request is queued. Then it is the id of the head that this device knew at the time, or 0
+    # if it knew none. `replace` and `force` do not apply to any other head.
     seen_version_id: int | None = None
-    size_bytes: int = 0  # Of a queued request.
-    # Why a queued request was rejected. It stays listed until it is replaced.
+    size_bytes: int = 0  # The size of the files when the request was queued, for display.
+    # Why a queued request was rejected, or None. A rejected request does not run again, but stays listed
+    # until it is replaced or the name is unshared.
     error: ErrorDocument | None = None
 
     @property
     def is_queued(self) -> bool:
+        """Whether the request was saved to wait for a tracker. This stays true after a rejection."""
         return self.seen_version_id is not None
 
 
 class Choices(Struct, frozen=True, kw_only=True):
     """The options of `share` that the later versions from a working copy inherit."""
 
-    exclude: tuple[str, ...] = ()
+    exclude: tuple[str, ...] = ()  # Patterns of paths that are not published.
+    # Patterns of paths that may be published although they look like secrets.
     allow_secrets: tuple[str, ...] = ()
-    dereference: bool = False
+    dereference: bool = False  # Publish the targets of symlinks that lead out of the share.
 
 
 class PendingPublish(Struct, frozen=True, kw_only=True):
-    """A version that was sent to the trackers, whose response is not recorded yet.
+    """A write-ahead record of a version that is being published, and whose outcome is not recorded yet.
 
-    It is saved before it is sent. Otherwise a lost response would make this device conflict with its own version.
+    It is saved before the request is sent. Otherwise a lost response would make this device conflict with its
+    own version.
     """
 
-    parent_id: int  # 0 for the first version of a share.
-    manifest_id: str
+    parent_id: int  # The `version_id` of the head to replace, or 0 to create the share.
+    manifest_id: str  # The new version's manifest, which is saved in the home before this record.
     # The manifest that the local changes were applied to. Empty if the version is the whole working copy.
     parent_manifest_id: str = ""
-    message: str = ""
-    is_automatic: bool = False
-    recovered: t.FileView | None = None  # The working copy's `lost_base`, if the version includes all of it.
+    message: str = ""  # The user's description of the version.
+    is_automatic: bool = False  # A synced folder is publishing the version, as opposed to `share`.
+    # The working copy's `lost_base` if this version republishes all of its changes, and otherwise None.
+    recovered: t.FileView | None = None
 
 
 class WorkingCopy(Struct, kw_only=True, eq=False):
-    """One share at one local path. Its rows in the index are the base of each path for three-way merges."""
+    """The saved state of one share at one local path. Instances are mutable, and are compared by identity.
 
-    id: int
-    user: str  # From `record_owner_name`. Never compare this with a user name from the trackers.
-    group: GroupKey
-    name: str  # The share's last known name.
-    path: str
-    share_id: int = 0  # The trackers' `file_id`. 0 until the working copy is first published.
-    era: int = 0  # The latest era in which the trackers listed the share.
-    # The share was deleted in that era, as opposed to lost in a restore of the trackers.
+    The index has a row for each of its paths, which records what the path held when it was last downloaded or
+    published. The rows are the base of three-way merges. A change to `base` that also changes the rows must
+    be saved in the same transaction, or the next merge could mistake the difference for local changes.
+    """
+
+    id: int  # A random id that identifies the record in this home.
+    # The owner of the record, from `record_owner_name`. All access keys have the same owner name, so never
+    # compare this with a user name from the trackers.
+    user: str
+    group: GroupKey  # The group that the share belongs to.
+    name: str  # The share's last known name. It can differ from the name on disk, `top`.
+    path: str  # The absolute path of the file or folder.
+    share_id: int = 0  # The trackers' `file_id`, or 0 while the working copy is not bound to a share.
+    # The latest era of the group in which the trackers listed the share. The era changes when the trackers
+    # are restored from a snapshot, which may lose recent shares and versions.
+    era: int = 0
+    # The share was deleted from the group, as opposed to lost in a restore of the trackers.
     is_removed: bool = False
-    base: t.FileView | None = None  # The newest version that has been merged, completely or in part.
-    # The former base that was lost in a restore of the trackers. All of its changes are on disk, to be published again.
+    # The version that was last merged or published here, or None if there is none. Some of its files may have
+    # yet to arrive (see `is_complete`).
+    base: t.FileView | None = None
+    # A former base that was lost in a restore of the trackers, or None. All of its changes are on disk, to be
+    # published again.
     lost_base: t.FileView | None = None
     is_complete: bool = False  # Every selected path, except those in `issues`, has its row from `base`.
     selection: Selection = Selection()  # The part of `base` that was downloaded.
     issues: dict[str, PathIssue] = {}  # The paths that the last update skipped.
-    # The `name` of the single-share folder that it belongs to. Other working copies can have the same path.
+    # The `FolderConfig.name` of the single-share folder that it belongs to, or "". The path alone is not
+    # enough, because several working copies can have the same path.
     synced_as: str = ""
-    is_restricted: bool = False  # If the trackers have lost its share, it is created again with one editor.
+    # If the trackers have lost the share and this device creates it again, only the owner may edit it, even
+    # in a two-way folder.
+    is_restricted: bool = False
     is_source: bool = False  # The user shared the files from this path.
-    # It was shared under another name, so it is not part of a synced group folder.
+    # The name on disk is independent of the share's name, for example after `share --name`. Such a working
+    # copy is never part of a group folder.
     has_own_name: bool = False
-    # The user renamed it in a two-way folder, and the share has yet to follow.
+    # The user renamed it in a two-way folder, and the share has not been renamed to match yet.
     is_renamed_locally: bool = False
     is_pinned: bool = False  # The user asked for `base` by number, and wants no newer version here.
-    is_paused: bool = False
+    is_paused: bool = False  # Its download was paused or interrupted, and does not resume automatically.
     deleted_at: float | None = None  # The Unix time at which it was found deleted. None while it exists.
-    is_dismissed: bool = False  # The user cancelled its first automatic download.
-    choices: Choices | None = None  # None until it is shared by hand.
+    # The user cancelled its first automatic download, so its synced folder skips it.
+    is_dismissed: bool = False
+    choices: Choices | None = None  # The saved options of `share`. None until it is shared with that command.
+    # The unfinished command, if any. It takes priority over automatic syncing.
     request: GetRequest | ShareRequest | None = None
+    # The version whose publication has an unknown outcome, if any. It is resolved before any other step.
     pending: PendingPublish | None = None
-    # The name of the hidden staging folder next to the working copy. It is saved before the folder is created.
+    # The name of the hidden folder next to the working copy in which a download collects its files, or "". It
+    # is saved before the folder is created, so that a crash cannot leak the folder.
     staging: str = ""
     # Identifies the staging folder's file system, so that an unmounted disk is not mistaken for a deletion.
     file_system: str = ""
     done_bytes: int = 0  # The progress of an unfinished download when it last stopped.
-    hook_mark: str = ""  # Identifies the command and the content for which the hook last succeeded.
-    hook_output: frozenset[str] = frozenset()  # The paths that the hook created or changed.
+    # Identifies the command and the version of the hook's last run if that run succeeded, and is otherwise
+    # "".
+    hook_mark: str = ""
+    # The paths that the hook created or changed, relative to `folder`. They do not count as local changes.
+    hook_output: frozenset[str] = frozenset()
 
     @property
     def folder(self) -> Path:
-        """The parent folder. The paths of the working copy's files are relative to it, so they start with `top`."""
+        """The parent folder.
+
+        The paths of the working copy's files are relative to it, so they start with `top`.
+        """
         return Path(self.path).parent
 
     @property
@@ -204,7 +267,10 @@ class WorkingCopy(Struct, kw_only=True, eq=False):
 
     @property
     def output(self) -> Path:
-        """The output path with which `get` updates this working copy."""
+        """The `--output` with which `get` updates this working copy.
+
+        That is normally the parent folder. A path that was shared under another name is its own output.
+        """
         return (
             Path(self.path)
             if self.top != self.name and (self.has_own_name or self.is_source)

@@ -1,11 +1,12 @@
 """Compares a working copy on disk with its rows, and tracks which of the differences have settled.
 
-The *rows* are a working copy's entries in the index: what each path held when it was last downloaded or published.
-Their paths start with the working copy's own name (`top`). A change has *settled* when the file has looked the same
-for `Timings.settle_seconds`, and is *busy* until then. Only settled changes are published.
+The *rows* are a working copy's entries in the index: what each path held when it was last downloaded or
+published. Their paths start with the working copy's own name (`top`). A change has *settled* when the file
+has looked the same for `Timings.settle_seconds`, and is *busy* until then. Only settled changes are
+published.
 
-Size, time and inode only decide whether a file is hashed again. Nothing relies on the result for integrity, because
-the store verifies every byte that it reads.
+Size, time and inode only decide whether a file is hashed again. Nothing relies on the result for integrity,
+because the store verifies every byte that it reads.
 """
 
 from __future__ import annotations
@@ -40,7 +41,8 @@ from trimaran.errors import TrimaranError
 
 T = TypeVar("T")
 
-# What is at a changed path: a file or link, `FOLDER_ROW`, or None. Modes that do not publish always use None.
+# What is now at a changed path: a file or link, `FOLDER_ROW` for a directory, or None if it was deleted.
+# Modes that do not publish use None for every change.
 Change: TypeAlias = ScannedFile | Row | None
 
 
@@ -57,14 +59,15 @@ class Observation(Struct):
 
     presence: Presence = Presence.PRESENT
     modified: dict[str, Row] = {}  # The rows whose files are changed or gone.
-    changes: dict[str, Change] = {}  # Only in synced folders.
+    changes: dict[str, Change] = {}  # The paths to publish or revert. It is empty outside synced folders.
     added: dict[str, None] = {}  # The untracked paths of a receive-only folder.
-    conflicts: dict[str, None] = {}  # The conflict copies.
-    issues: dict[str, PathIssue] = {}
-    ignored: dict[str, None] = {}
+    conflicts: dict[str, None] = {}  # The conflict copies. Dictionaries with None values serve as sets here.
+    issues: dict[str, PathIssue] = {}  # The paths that cannot be published, and why.
+    ignored: dict[str, None] = {}  # The paths that an ignore pattern excludes.
     warnings: list[str] = []
     row_updates: dict[str, Row] = {}  # New statuses and signatures for the index.
-    # Files that have their row's size but other content, so that they are not hashed again while they look the same.
+    # Files that have their row's size but other content, so that they are not hashed again while they look
+    # the same.
     hashed: dict[str, Signature] = {}
     has_unread: bool = False  # Some file must be hashed, and the scan was not allowed to.
 
@@ -80,7 +83,10 @@ class Observation(Struct):
 
 @dataclass
 class Comparison:
-    """One scan of a working copy. `run` blocks, changes nothing, and raises `OSError` if no file can be opened."""
+    """One scan of a working copy.
+
+    `run` blocks, changes nothing, and raises `OSError` if no file can be opened.
+    """
 
     copy: WorkingCopy
     folder: FolderConfig | None
@@ -92,6 +98,7 @@ class Comparison:
     on_read: OnRead | None = None  # Without it, nothing is hashed.
 
     def run(self) -> Observation:
+        """Compare the disk with the rows. The caller saves the result's `row_updates`."""
         copy, folder, index = self.copy, self.folder, self.store.index
         rows = index.rows(copy) if self.only is None else index.rows_below(copy, self.only)
         found = Observation()
@@ -119,7 +126,10 @@ class Comparison:
         return found
 
     def _check_file(self, path: str, row: Row, found: Observation) -> Row:
-        """Return a file's row with its current status."""
+        """Return a file's row with its current status.
+
+        The file is hashed only if its metadata is inconclusive. The result is also recorded in `found`.
+        """
         location = f"{self.copy.path.rpartition('/')[0]}/{path}"
         signature, status = row.signature, FileStatus.MISSING
         with suppress(OSError):
@@ -127,10 +137,13 @@ class Comparison:
         if status is FileStatus.MISSING or signature.size_bytes != row.signature.size_bytes:
             pass  # Hashing cannot change that.
         elif signature == row.signature and row.status is not FileStatus.MISSING and path not in self.suspect:
+            # The file looks as it did when its row was written, so the recorded status still holds.
             status = row.status
         elif self.hashed.get(path) == signature and path not in self.suspect:
+            # An earlier scan hashed the file in this state, and found it changed.
             found.hashed[path] = signature
         elif self.on_read is None:
+            # Hashing is not allowed, so the row stays as it is until a later scan.
             found.has_unread, status, signature = True, row.status, row.signature
         elif self._has_content(location, row, self.on_read):
             status = FileStatus.UNCHANGED
@@ -147,6 +160,7 @@ class Comparison:
         return row
 
     def _has_content(self, location: str, row: Row, on_read: OnRead) -> bool:
+        """Hash a file, and return whether it matches its row. An unreadable file does not match."""
         try:
             with open_regular_file(location) as file:
                 return self.store.has_content(
@@ -158,9 +172,12 @@ class Comparison:
             return False
 
     def _find_publishable(self, folder: FolderConfig, rows: Mapping[str, Row], found: Observation) -> None:
+        """Record in `found` the changes to publish, and the paths that cannot be published."""
         copy, selector = self.copy, Selector(folder.selection)
         options = scan_options(self.store, choices_of(self.database, copy), folder)
-        # A member could send a harmless file with a secret's name, so an edit of a received file is checked.
+        # Known files skip the ignore patterns and most checks for secrets. They are the files published from
+        # here (nonzero `ctime_ns`), and received files that are unchanged (status 0). An edited received file
+        # is checked, because a member could send a harmless file with a secret's name.
         known = {
             path for path, row in rows.items() if is_file(row.content) and (row.ctime_ns or not row.status)
         }
@@ -178,8 +195,9 @@ class Comparison:
             _check_single_file(scanned, options)
         _ignore_unstored_modes(scanned, rows)
         skipped = {*scanned.ignored, *scanned.issues}
-        # A directory that the group has deleted stays on disk if it contains a file such as .DS_Store. It must not come
-        # back on every device, so a new directory with ignored entries is published only together with a file.
+        # A directory that the group has deleted stays on disk if it contains a file such as .DS_Store. It
+        # must not come back on every device, so a new directory with ignored entries is published only
+        # together with a file.
         leftovers = set(with_ancestors(scanned.ignored)) - rows.keys() - {copy.top}
         for path, change in _differences(scanned, rows).items():
             is_folder = change is FOLDER_ROW or (change is None and rows[path].content == FOLDER)
@@ -195,7 +213,7 @@ class Comparison:
         found.ignored, found.warnings = dict.fromkeys(scanned.ignored), scanned.warnings
 
     def _find_deviations(self, folder: FolderConfig, rows: Mapping[str, Row], found: Observation) -> None:
-        """Find what differs from the rows in a folder that only receives, apart from the output of its hook."""
+        """Find what differs from the rows in a folder that only receives, except its hook's output."""
         copy, selector = self.copy, Selector(folder.selection)
         with Tree(copy.folder) as tree:
             for path, row in rows.items():
@@ -210,10 +228,14 @@ class Comparison:
 
 
 def scan_options(store: Store, choices: Choices, folder: FolderConfig | None) -> ScanOptions:
-    """Combine the options that `share` has saved for a working copy with those of its synced folder. Blocks."""
+    """Combine the options that `share` has saved for a working copy with those of its synced folder.
+
+    Blocks.
+    """
     exclude, allow_secrets, dereference = choices.exclude, choices.allow_secrets, choices.dereference
     if folder is not None:
-        # In a group folder, patterns with a slash start at the folder and not at the share. The selector applies them.
+        # In a group folder, patterns with a slash start at the folder and not at the share. The selector
+        # applies them.
         exclude += tuple(
             pattern for pattern in folder.exclude if folder.name or "/" not in pattern.rstrip("/")
         )
@@ -262,6 +284,10 @@ def _ignore_unstored_modes(scanned: Scan, rows: Mapping[str, Row]) -> None:
 
 
 def _differences(scanned: Scan, rows: Mapping[str, Row]) -> dict[str, Change]:
+    """Return the paths at which a scan differs from the rows, by metadata alone.
+
+    Deleted paths map to None.
+    """
     changes: dict[str, Change] = dict.fromkeys(rows.keys() - scanned.files.keys() - set(scanned.folders))
     for path in scanned.folders:
         if path not in rows or rows[path].content != FOLDER:
@@ -278,6 +304,7 @@ def _differences(scanned: Scan, rows: Mapping[str, Row]) -> dict[str, Change]:
 
 
 def _matches_row(tree: Tree, path: str, row: Row, *, checks_mode: bool) -> bool:
+    """Return whether a path is as its row describes. For a file, `row.status` must already be up to date."""
     try:
         status = tree.at(path).status()
     except OSError:
@@ -301,8 +328,9 @@ class _Timing(Struct):
 class LocalState:
     """What the scans have found out about one working copy."""
 
+    # The latest result, including changes that have not settled.
     observation: Observation = field(default_factory=Observation)
-    disk: DiskState = field(default_factory=DiskState)
+    disk: DiskState = field(default_factory=DiskState)  # The summary that the planner sees.
     # Paths that stayed busy past the timeout, such as logs. They no longer mark versions as busy.
     chronic: set[str] = field(default_factory=set)
     # The hashes of changes that are not published yet.
@@ -311,12 +339,18 @@ class LocalState:
 
     @classmethod
     def for_new_copy(cls) -> LocalState:
+        """Return the state of a working copy that has no files yet, and so needs no first scan."""
         return cls(disk=DiskState(presence=Presence.PRESENT))
 
     def record(
         self, found: Observation, now: float, settle_seconds: float, busy_timeout_seconds: float
     ) -> None:
-        """Take a complete observation, and decide which of its changes have settled."""
+        """Store a complete observation, and split its changes into `disk.changes` and `disk.busy`.
+
+        A change is ready if it has looked the same for `settle_seconds`, or has kept changing for
+        `busy_timeout_seconds`. Ready changes may still be delayed to keep related changes in one version.
+        `now` is monotonic.
+        """
         before, self.observation = self.observation, replace(found, row_updates={}, has_unread=False)
         timings = {path: self._timings.get(path) or _Timing(now, now) for path in found.changes}
         for path, change in found.changes.items():
@@ -329,7 +363,8 @@ class LocalState:
         }
         self.chronic = (self.chronic - quiet) | overdue
         ready = quiet | overdue
-        # Changes that belong together, such as the two halves of a rename, settle at slightly different times.
+        # Changes that belong together, such as the two halves of a rename, settle at slightly different
+        # times.
         if len(ready) < len(timings) and all(
             now - timings[path].since < 2 * settle_seconds for path in ready
         ):
@@ -350,7 +385,11 @@ class LocalState:
         )
 
     def next_check_at(self, now: float, settle_seconds: float) -> float:
-        """Return when the busy paths should be scanned again: when all may have settled, or the first is overdue."""
+        """Return the monotonic time at which to scan the busy paths again. `disk.busy` must not be empty.
+
+        That is when all of them may have settled, or earlier if `record` stops delaying one of them for the
+        others.
+        """
         timings = [self._timings[path] for path in self.disk.busy]
         all_settled_at = max(timing.stable_since for timing in timings) + settle_seconds
         deadlines = (timing.since + 2 * settle_seconds for timing in timings)

@@ -1,7 +1,8 @@
 """Runs the `--check` command of a mirror, between the download of a version and the switch to it.
 
-The command gets a disposable copy of the version. The copy shares no inode with the live files or with the staged ones,
-so nothing that the command does to it is deployed or served. The result is not saved: after a crash, it runs again.
+The command gets a disposable copy of the version. The copy shares no inode with the live files or with the
+staged ones, so nothing that the command does to it is deployed or served. The result is not saved: after a
+crash, it runs again.
 """
 
 from __future__ import annotations
@@ -26,7 +27,8 @@ from peer.sync.context import SyncContext
 from trimaran.errors import ConflictError
 from trimaran.reports import State
 
-# After these errors, the same version is not tried again until the daemon restarts or the folder is added again.
+# After these errors, the same version is not tried again until the daemon restarts or the folder is added
+# again.
 FINAL_CODES: Final = ("check-failed", "cannot-switch")
 _COPY_BATCH_BYTES: Final = 4 << 20
 
@@ -38,8 +40,12 @@ async def check_version(
     download: Download,
     wanted: Mapping[str, TargetEntry],
 ) -> None:
-    """Run a folder's check on a completely staged version. Raises `TrimaranError` if it fails, and `OSError`."""
-    # The name is unique, because a check that has outlived its daemon may still write to the path that it was given.
+    """Run a folder's check on a temporary copy of a completely staged version, whose entries are `wanted`.
+
+    Raises `TrimaranError` if the check fails, and `OSError` if the copy cannot be made.
+    """
+    # The name is unique, because a check that has outlived its daemon may still write to the path that it was
+    # given.
     scratch = download.staging_path / f"check-{secrets.token_hex(4)}"
     require_space = partial(require_disk_space, context, copy.group, copy.folder, is_automatic=True)
 

@@ -1,7 +1,8 @@
-"""The options of `share` that later versions inherit, so that an excluded file is not published by an oversight.
+"""Saves the options of `share` for later versions, so that an excluded file is not published by mistake.
 
-A working copy keeps its own options. Permission to share secrets or to follow links ends with it. The exclusions are
-also saved under the share's name and its path, so that they apply when the files are moved, renamed or shared anew.
+A working copy keeps its own options. Permission to share secrets or to follow links ends with it. The
+exclusions are also saved under the share's name and its path, so that they apply when the files are moved,
+renamed or shared anew.
 """
 
 from __future__ import annotations
@@ -30,6 +31,7 @@ def save_exclusions(database: StateDatabase, copy: WorkingCopy, name: str) -> No
 
 
 def _load(database: StateDatabase, copy: WorkingCopy, key: str) -> tuple[str, ...]:
+    """Return the exclusions that are saved under `key`, which is a share's name or a local path."""
     body = database.setting(_setting_name(copy, key))
     return msgspec.msgpack.decode(body, type=tuple[str, ...]) if body else ()
 
@@ -39,7 +41,11 @@ def _setting_name(copy: WorkingCopy, key: str) -> str:
 
 
 def with_options(earlier: Choices, given: ShareRequest) -> tuple[Choices, list[str]]:
-    """Apply the options of a command. Also return the inherited choices, formatted as options of `share`."""
+    """Merge the options of a `share` command into the saved ones, and return the result.
+
+    Also return the saved options that still apply although the command did not repeat them, formatted as
+    command-line flags to show to the user.
+    """
     kept = [f"--exclude={pattern}" for pattern in earlier.exclude if pattern not in given.exclude]
     kept += [
         f"--allow-secret={pattern}" for pattern in earlier.allow_secrets if pattern not in given.allow_secrets

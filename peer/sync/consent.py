@@ -1,7 +1,7 @@
-"""The confirmation that a download from the web UI needs before it overwrites local changes or creates unsafe paths.
+"""Asks for confirmation before a download from the web UI overwrites local changes or creates unsafe paths.
 
-The consent token is a hash of exactly what was shown to the user. It is checked for every plan, so it covers neither a
-later version nor a file that the user has changed since.
+The consent token is a hash of exactly what was shown to the user. It is checked for every plan, so it covers
+neither a later version nor a file that the user has changed since.
 """
 
 from __future__ import annotations
@@ -28,8 +28,8 @@ def require_consent(
 ) -> None:
     """Raise `ConsentError` unless a plan is harmless, or `given` is the token for it.
 
-    `paths` are all paths inside the share that the working copy has or gets. `is_foreign` means that the target is
-    the user's own, and merely has the share's name.
+    `paths` are all paths inside the share that the working copy has or gets. `is_foreign` means that the
+    target is the user's own, and merely has the share's name.
     """
     own = sorted(
         step.path.partition("/")[2] or step.path

@@ -1,8 +1,9 @@
 """The registry of this device's synced folders and working copies, with the run-time state of each.
 
-A *working copy* is one share at one local path. `WorkingCopy` is its saved record, and `LiveCopy` adds what exists
-only in the running daemon. A working copy belongs to a synced folder by its path alone (see `synced_folder`). It is
-*dirty* if the reconciler must ask the planner about it again. Share id 0 means that it has not been published yet.
+A *working copy* is one share at one local path. `WorkingCopy` is its saved record, and `LiveCopy` adds what
+exists only in the running daemon. A working copy belongs to a synced folder by its path alone (see
+`synced_folder`). It is *dirty* if the reconciler must ask the planner about it again. Share id 0 means that
+it has not been published yet.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ from trimaran.reports import OnProgress
 
 log = logging.getLogger("trimaran.peer.sync")
 
-# The fields of a working copy that say what its rows mean. Only its running step writes them.
+# The fields of a working copy that must stay consistent with its index rows. `changing_base` rolls them back.
 _BASE_FIELDS: Final = (
     "share_id",
     "name",
@@ -54,30 +55,30 @@ class LiveCopy:
     """A working copy in the running daemon. Nothing here outlasts a restart, except `copy`."""
 
     copy: WorkingCopy
-    # A share of a synced group has a working copy before anything is downloaded. That one is only in memory.
+    # Whether `copy` is in the database. A synced folder creates a working copy in memory for each share, and
+    # saves it only when there is something to remember, such as a download that has begun.
     is_saved: bool = False
-    lock: asyncio.Lock = field(
-        default_factory=asyncio.Lock
-    )  # Held while the files or their rows are compared or changed.
-    local: LocalState = field(default_factory=LocalState)
-    has_tried_adoption: bool = False
+    # Held while the files or their index rows are compared or changed. It is not reentrant.
+    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+    local: LocalState = field(default_factory=LocalState)  # The results of the latest scans.
+    has_tried_adoption: bool = False  # Set when the `Adopt` step need not run again.
 
     step: Step | None = None  # The step that `task` runs.
     task: asyncio.Task[None] | None = None
-    started_at: float = 0.0
-    download: Download | None = None
+    started_at: float = 0.0  # The monotonic time at which `step` started.
+    download: Download | None = None  # The download of the running step, if it has one.
     claimed_bytes: int = 0  # The part of the folder's quota that the running download will use.
-    failures: dict[type, Failure] = field(default_factory=dict)
+    failures: dict[type, Failure] = field(default_factory=dict)  # The latest failure of each type of step.
     interruptions: int = 0  # How often in a row a download was cut off for another step.
     busy_head: tuple[int, float] = (0, 0.0)  # The id of the latest busy head, and when it was first seen.
-    has_open_staging: bool = False
+    has_open_staging: bool = False  # The staging folder may be open, so `close_staging` has to flush it.
     timer: asyncio.TimerHandle | None = None  # Runs the planner again.
-    holds: int = 0  # No step starts while a command is changing the working copy.
+    holds: int = 0  # The number of active `suspended` blocks. No step starts unless it is 0.
 
     # The result of `copy.request`, or its `TrimaranError`. It is cancelled if the request is withdrawn.
     outcome: asyncio.Future[Any] | None = None
     listeners: list[OnProgress] = field(default_factory=list)  # One for each command that waits.
-    bytes_per_second_max: int = 0
+    bytes_per_second_max: int = 0  # The download rate limit of the latest `get`, or 0 for none.
 
     @property
     def has_unfinished_download(self) -> bool:
@@ -90,35 +91,43 @@ class LiveCopy:
         return isinstance(request, ShareRequest) and request.is_queued and request.error is None
 
     def expect_outcome(self) -> asyncio.Future[Any]:
+        """Return the future that all commands waiting for the request share, creating it if necessary."""
         if self.outcome is None or self.outcome.done():
             self.outcome = asyncio.get_running_loop().create_future()
         return self.outcome
 
     def finish_request(self, outcome: object) -> None:
-        """Wake the commands that wait for the request."""
+        """Wake the waiting commands with a result or a `TrimaranError`.
+
+        This does not clear `copy.request`.
+        """
         future, self.outcome = self.outcome, None
         if future is not None and not future.done():
             future.set_result(outcome)
 
 
 class WorkingCopies:
-    """For the event loop only. Methods that save raise `OSError` if the disk is full."""
+    """Holds the working copies and synced folders, with lookups by id, share, name and path.
+
+    After changing the path, the name or the share id of a working copy, call `reindex`. Methods must be
+    called on the event loop. Methods that save raise `OSError` if the disk is full.
+    """
 
     def __init__(self, context: DownloadContext) -> None:
         self._context = context
         self.records: dict[int, WorkingCopy] = {}  # By id. The store's threads read this.
         self.by_id: dict[int, LiveCopy] = {}
         self.folders: dict[tuple[GroupKey, str], FolderConfig] = {}  # By group and path.
-        self.running: set[LiveCopy] = set()
-        self.dirty: dict[LiveCopy, None] = {}  # An ordered set of those that the planner must look at.
+        self.running: set[LiveCopy] = set()  # The working copies that have a running step.
+        self.dirty: dict[LiveCopy, None] = {}  # An ordered set of the working copies to plan again.
         self.has_dirty = asyncio.Event()
-        self.backing_off: set[LiveCopy] = set()  # Those that wait to retry a step.
+        self.backing_off: set[LiveCopy] = set()  # The working copies that are waiting to retry a step.
         # Called with the group, the path and the share id that a working copy has given up.
         self.on_vacated: Callable[[GroupKey, str, int], None] = lambda group, path, share_id: None
-        self._by_key: dict[
-            tuple[object, object], list[LiveCopy]
-        ] = {}  # By group and share id, and by both names.
+        # Each working copy is listed under two keys: (`GroupKey`, share id) and (group name, share name).
+        self._by_key: dict[tuple[object, object], list[LiveCopy]] = {}
         self._paths: list[tuple[str, int]] = []  # Sorted pairs of a path with a trailing slash, and an id.
+        # The path and the keys under which each id is listed, so that `reindex` can remove the old entries.
         self._indexed: dict[int, tuple[str, list[tuple[object, object]]]] = {}
 
     def __iter__(self) -> Iterator[LiveCopy]:
@@ -133,7 +142,7 @@ class WorkingCopies:
         return list(self._by_key.get((group, share_id), ()))
 
     def by_name(self, group: str, name: str) -> list[LiveCopy]:
-        """Return the working copies that users know as GROUP/NAME, including those of deleted shares and groups."""
+        """Return the working copies named GROUP/NAME, including those of deleted shares and groups."""
         found = list(self._by_key.get((group, name), ()))
         view = self._context.agent.views.by_name(group)
         if view is not None and (head := view.by_name(name)) is not None:
@@ -155,6 +164,7 @@ class WorkingCopies:
         return [self.by_id[copy_id] for _, copy_id in self._paths[first:end]]
 
     def at(self, path: str) -> list[LiveCopy]:
+        """Return the working copies of any group at exactly this path. There can be several."""
         key = path.rstrip("/") + "/"
         first, end = bisect_left(self._paths, (key,)), bisect_left(self._paths, (key, math.inf))
         return [self.by_id[copy_id] for _, copy_id in self._paths[first:end]]
@@ -166,14 +176,20 @@ class WorkingCopies:
         ]
 
     def current_version(self, live: LiveCopy) -> t.FileView | None:
+        """Return the head of a working copy's share, or None if the group view does not list the share."""
         return self._context.agent.views.get(live.copy.group).shares.get(live.copy.share_id)
 
     def current_name(self, live: LiveCopy) -> str:
+        """Return the share's name in the group view, or else its saved name, which lags behind a rename."""
         head = self.current_version(live)
         return head.name if head is not None else live.copy.name
 
     def synced_folder(self, copy: WorkingCopy) -> FolderConfig | None:
-        """Return the synced folder that a working copy belongs to."""
+        """Return the synced folder that a working copy belongs to, as the user configured it, or None.
+
+        That is a single-share folder at the same path, or else a group folder that is its parent. Use
+        `effective_folder` to decide how local changes are treated.
+        """
         own = self.folders.get((copy.group, copy.path))
         if own is not None and own.name and own.name == copy.synced_as:
             return own
@@ -181,7 +197,11 @@ class WorkingCopies:
         return parent if parent is not None and not parent.name and not copy.has_own_name else None
 
     def effective_folder(self, live: LiveCopy) -> FolderConfig | None:
-        """Like `synced_folder`, but a mirror does not revert the user's own shares, or a folder that contains one."""
+        """Return the synced folder, with the mode that actually applies to this working copy.
+
+        A mirror acts as receive-only for a path that the user shared, or that contains another working copy,
+        so that it never reverts the user's own files.
+        """
         folder = self.synced_folder(live.copy)
         if (
             folder is not None
@@ -207,12 +227,17 @@ class WorkingCopies:
         return live
 
     def add(self, live: LiveCopy) -> None:
+        """Register a working copy in memory, and mark it as dirty. This does not save it."""
         self.by_id[live.copy.id], self.records[live.copy.id] = live, live.copy
         self._context.agent.join_group(live.copy.group.name)
         self.reindex(live)
 
     def reindex(self, live: LiveCopy) -> None:
-        """Update the lookups after the path, the name or the share of a working copy has changed."""
+        """Update the lookups after the path, the name or the share of a working copy has changed.
+
+        This also marks it as dirty. A working copy that is no longer in `by_id` is only removed from the
+        lookups.
+        """
         copy = live.copy
         if (previous := self._indexed.pop(copy.id, None)) is not None:
             del self._paths[bisect_left(self._paths, (previous[0], copy.id))]
@@ -253,7 +278,11 @@ class WorkingCopies:
 
     @asynccontextmanager
     async def suspended(self, live: LiveCopy, *, cancels: bool = True) -> AsyncIterator[None]:
-        """Start no step of a working copy until the block ends. With `cancels`, first cancel the one that runs."""
+        """Keep the reconciler from starting a step of a working copy until the block ends.
+
+        With `cancels`, the running step is first cancelled and awaited, so a step must not use that on its
+        own working copy.
+        """
         live.holds += 1
         try:
             if cancels and (task := live.task) is not None:
@@ -287,6 +316,8 @@ class WorkingCopies:
                 self.mark_dirty(live)
 
     async def save(self, live: LiveCopy) -> None:
+        """Write a working copy's record to the database, even if the caller is cancelled meanwhile."""
+
         def put() -> None:
             with self._context.database.transaction():
                 if live in self:  # It may have been forgotten meanwhile.
@@ -303,7 +334,11 @@ class WorkingCopies:
             log.warning("not saved: %s/%s: %s", live.copy.group.name, live.copy.name, error.strerror)
 
     async def save_or_forget(self, live: LiveCopy) -> None:
-        """Save a working copy, or forget it if it has no files and nothing is going to arrive."""
+        """Save a working copy, or forget it if it has no files and nothing is going to arrive.
+
+        A working copy in a synced folder is never forgotten here. It stays unsaved if it has nothing to
+        remember.
+        """
         copy = live.copy
         has_rows = await asyncio.to_thread(self._context.store.index.has_rows, copy)
         is_in_use = has_rows or copy.request or copy.pending or copy.staging
@@ -313,7 +348,11 @@ class WorkingCopies:
             await self.forget(live)
 
     async def vacate(self, occupants: list[LiveCopy]) -> LiveCopy | None:
-        """Forget the downloaded working copies whose files are gone. Stop at the first other one, and return it."""
+        """Free a path by forgetting the downloaded working copies whose files are gone.
+
+        Return None if all `occupants` were forgotten. Otherwise stop at the first one that must stay, and
+        return it.
+        """
         for live in occupants:
             copy = live.copy
             if copy.is_source or copy.staging or await asyncio.to_thread(os.path.lexists, copy.path):
@@ -322,7 +361,10 @@ class WorkingCopies:
         return None
 
     async def forget(self, live: LiveCopy) -> None:
-        """Delete the record of a working copy. Its files stay on disk, and are no longer served."""
+        """Delete the record of a working copy. Its files stay on disk, and are no longer served.
+
+        The caller must not hold `live.lock`.
+        """
         context, copy = self._context, live.copy
         async with live.lock:
             if live not in self:

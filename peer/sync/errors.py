@@ -49,12 +49,14 @@ def unsafe_path_message(copy: WorkingCopy) -> str:
 
 
 def nothing_selected(group: str, name: str) -> TrimaranError:
+    """Return the error for patterns that match no file of a share."""
     shared = f"{group}/{name}".lstrip("/")
     hint = f"To list its files: {command_line('ls', shared)}"
     return NotFoundError(f"{shared} has no such file.", code="not-selected", hint=hint)
 
 
 def target_exists(copy: WorkingCopy, paths: list[str]) -> TrimaranError:
+    """Return the error for a download that would overwrite local files, naming the index `paths` if any."""
     inner = sorted(filter(None, (path.partition("/")[2] for path in paths)))
     named = f" ({format_names(inner)})" if inner else ""
     return ConflictError(
@@ -88,7 +90,11 @@ def not_all_written(copy: WorkingCopy) -> TrimaranError:
 def translate_disk_error(
     copy: WorkingCopy, error: OSError, needed_bytes: int, *, has_begun: bool
 ) -> TrimaranError:
-    """Translate an error of the disk during a download."""
+    """Return the error to show for a disk error during a download.
+
+    `needed_bytes` is the amount left to download. `has_begun` says whether pieces have been requested, in
+    which case the download can be resumed.
+    """
     if is_disk_full(error):
         return no_space(copy.folder, needed_bytes)
     if error.errno == errno.EFBIG:
@@ -111,6 +117,7 @@ def translate_disk_error(
 
 
 def no_download(group: str, name: str, *, is_complete: bool) -> TrimaranError:
+    """Return the error for pausing, resuming or cancelling a download that does not exist."""
     if is_complete:
         hint = f"To stop sharing it and keep the file: {command_line('unshare', f'{group}/{name}')}"
         return ConflictError(f"{group}/{name} is complete.", code="complete", hint=hint)
@@ -130,6 +137,7 @@ def paused(copy: WorkingCopy) -> TrimaranError:
 
 
 def gave_up(copy: WorkingCopy, reason: str) -> TrimaranError:
+    """Return the error for a `get` that has waited too long for a peer."""
     if not copy.staging:
         hint = "Try again when a peer that has it is reachable. Nothing was written."
         return UnfinishedError(
@@ -177,6 +185,7 @@ def stale_copy(copy: WorkingCopy, head: t.FileView) -> TrimaranError:
 
 
 def mass_deletion(copy: WorkingCopy, loss: str) -> TrimaranError:
+    """Return the error for a version that would lose most of a share. `loss` describes what is lost."""
     again = command_line("share", copy.path, group=copy.group.name, replace=True, allow_mass_deletion=True)
     if not copy.is_whole and copy.base is not None:
         again = "add the synced folder again with --allow-mass-deletion"
@@ -244,6 +253,7 @@ def group_replaced(copy: WorkingCopy) -> TrimaranError:
 
 
 def withdrawn_before_restore(copy: WorkingCopy) -> TrimaranError:
+    """Return the error for a lost version that is not republished because it has withdrawn files."""
     again = command_line("share", copy.path, group=copy.group.name, force=True)
     message = (
         f"the trackers have lost this version, and it has withdrawn files; to publish it anyway: {again}"
@@ -252,12 +262,14 @@ def withdrawn_before_restore(copy: WorkingCopy) -> TrimaranError:
 
 
 def name_in_use(copy: WorkingCopy) -> TrimaranError:
+    """Return the transient error for a rename whose target another working copy is about to vacate."""
     return UnfinishedError(
         f"not renamed from {copy.top} yet: another share has to give up the name", code="name-in-use"
     )
 
 
 def not_renamed(copy: WorkingCopy, error: OSError | TrimaranError) -> TrimaranError:
+    """Wrap the error that kept a working copy from taking its share's new name."""
     if isinstance(error, TrimaranError):
         if error.code == "name-in-use":
             return error
@@ -290,6 +302,7 @@ def synced_elsewhere(folder: FolderConfig, other: FolderConfig) -> TrimaranError
 
 
 def lost_share(copy: WorkingCopy) -> TrimaranError:
+    """Return the error for a share that the trackers have lost, and that this device may not recreate."""
     message = f"the trackers have lost {label(copy)}; its owner must publish it again from a complete copy"
     return ConflictError(message, code="ahead")
 

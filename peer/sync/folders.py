@@ -1,7 +1,8 @@
 """Adds and removes synced folders, and keeps a working copy for each share that belongs in one.
 
-A folder that syncs one share is itself the working copy. A *group folder* contains a working copy for each share of
-its group, named after the share. It has a metadata folder, whose absence means that its disk is unmounted.
+A folder that syncs one share is itself the working copy. A *group folder* contains a working copy for each
+share of its group, named after the share. It has a metadata folder, whose absence means that its disk is
+unmounted.
 """
 
 from __future__ import annotations
@@ -45,7 +46,10 @@ _TEMPORARY_NAMES: Final = (".*", "*.tmp", "*.part", "*.crdownload", "lost+found"
 
 
 class Folders:
-    """For the event loop only. Methods raise `TrimaranError`, and `OSError` if a disk fails."""
+    """Manages the synced folders, and creates working copies for new shares and for new local entries.
+
+    Methods must be called on the event loop. They raise `TrimaranError`, and `OSError` if a disk fails.
+    """
 
     def __init__(self, context: SyncContext) -> None:
         self._context = context
@@ -53,9 +57,9 @@ class Folders:
         self.unavailable: dict[FolderConfig, str] = {}  # The group folders that cannot be read, and why.
         # The entries at the top of each two-way group folder that cannot become shares, by name.
         self.rejected: dict[FolderConfig, dict[str, PathIssue]] = {}
-        self._vanished_at: dict[
-            FolderConfig, dict[LiveCopy, float]
-        ] = {}  # When each path was first found missing.
+        # The monotonic time at which each working copy of a two-way folder was first found missing. These
+        # working copies are the candidates when a new entry may be the result of a rename.
+        self._vanished_at: dict[FolderConfig, dict[LiveCopy, float]] = {}
         self.changed = asyncio.Event()  # Set when a folder is added or removed.
         self._copies.on_vacated = self._fill_vacancy
         context.agent.views.subscribe(self._view_changed)
@@ -91,6 +95,7 @@ class Folders:
             # A two-way folder would publish the files of the other one, perhaps to another group.
             if overlaps and "two-way" in (folder.mode, other.mode) and not _replaces(folder, other):
                 raise errors.already_synced(path, other)
+            # A share must not be synced two-way at two paths of one device.
             is_both_ways = folder.mode == other.mode == "two-way" and other.group.name == folder.group.name
             if is_both_ways and folder.name and not _replaces(folder, other):
                 members = [
@@ -102,7 +107,10 @@ class Folders:
                     raise errors.synced_elsewhere(folder, other)
 
     async def add(self, folder: FolderConfig) -> FolderConfig:
-        """Start syncing a checked folder, and return it as saved. It replaces the earlier one for its path or group."""
+        """Start syncing a checked folder, and return it as saved.
+
+        It replaces the earlier one for its path or group.
+        """
         context, copies = self._context, self._copies
         async with context.lock("folders"):
             names = {head.name for head in context.agent.views.get(folder.group).shares.values()}
@@ -112,6 +120,8 @@ class Folders:
             await asyncio.to_thread(
                 _prepare_directory, folder, names, {copy.path for copy in own if copy.base}
             )
+            # `previous` is the same folder with its old options. A change between a group folder and a single
+            # share counts as a new folder instead.
             previous = copies.folders.get((folder.group, folder.path))
             if previous is not None and bool(previous.name) != bool(folder.name):
                 previous = None
@@ -135,14 +145,22 @@ class Folders:
         return folder
 
     async def _review_records(self, folder: FolderConfig, *, is_new: bool) -> None:
-        """Decide which existing working copies a folder takes over. It must not inherit an unrelated merge base."""
+        """Decide which existing working copies a folder takes over.
+
+        It must not inherit an unrelated merge base.
+        """
         copies = self._copies
+        # A single-share folder reviews the working copies at its path. A group folder reviews its direct
+        # children, but only when it is new.
         for live in copies.at(folder.path) if folder.name else copies.within(folder.path) if is_new else ():
             copy = live.copy
             if copy.group != folder.group or not (folder.name or str(copy.folder) == folder.path):
                 continue
             is_wanted = not folder.name or copies.current_name(live) == folder.name
             copy.synced_as = folder.name if is_wanted else ""
+            # A record is obsolete in three cases: its share was deleted and this folder would publish it
+            # anew, it is a download of another share, or none of its files is left and this folder can
+            # download them again.
             is_obsolete = copy.is_removed and folder.publishes and bool(folder.name)
             is_obsolete |= not is_wanted and not copy.is_source
             if not is_obsolete and is_wanted and folder.receives and copy.base is not None:
@@ -156,6 +174,11 @@ class Folders:
     async def _apply_new_options(
         self, live: LiveCopy, folder: FolderConfig, previous: FolderConfig | None
     ) -> None:
+        """Make a working copy start afresh under a folder's new options.
+
+        This cancels its step, clears its failures, unpins it, and retries its skipped paths. Nothing is done
+        while it runs a hook whose command is unchanged.
+        """
         if previous is not None and previous.command == folder.command and isinstance(live.step, RunHook):
             return
         async with self._copies.suspended(live):
@@ -168,12 +191,19 @@ class Folders:
                 await self._copies.save(live)
 
     async def remove(self, folder: FolderConfig) -> None:
-        """Stop syncing a folder. Complete files stay and are still served, and unfinished downloads are deleted."""
+        """Stop syncing a folder.
+
+        Complete files stay and are still served, and unfinished downloads are deleted.
+        """
         async with self._context.lock("folders"):
             if self._copies.folders.get((folder.group, folder.path)) == folder:
                 await self._remove(folder)
 
     async def _remove(self, folder: FolderConfig) -> None:
+        """Remove a folder, leaving alone its working copies that have a request.
+
+        The caller must hold the "folders" lock.
+        """
         context, copies = self._context, self._copies
         members = copies.in_folder(folder)
         await asyncio.to_thread(context.database.delete_folder, context.records_owner, folder)
@@ -196,6 +226,7 @@ class Folders:
             await asyncio.to_thread(_mirror_marker(folder).unlink)
 
     def _activate(self, folder: FolderConfig) -> None:
+        """Register a saved folder in memory, and create its missing working copies."""
         self._copies.folders[folder.group, folder.path] = folder
         self._context.agent.join_group(folder.group.name)
         view = self._context.agent.views.get(folder.group)
@@ -205,6 +236,10 @@ class Folders:
     # --- working copies for the group's shares --------------------------------------------------
 
     def _view_changed(self, view: GroupView, share_ids: Collection[int] | None) -> None:
+        """Create working copies for the shares that have changed.
+
+        None means that any share may have changed.
+        """
         for folder in self._copies.folders.values():
             if folder.group == view.key:
                 heads = view.shares.values() if share_ids is None else map(view.shares.get, share_ids)
@@ -264,6 +299,7 @@ class Folders:
             except OSError as error:
                 self.unavailable[folder] = error.strerror or "unknown error"
                 return
+            # The disk is back, so the failures that its absence caused no longer apply.
             if self.unavailable.pop(folder, None) is not None:
                 for live in copies.in_folder(folder):
                     live.failures.clear()
@@ -274,6 +310,7 @@ class Folders:
                 return
             members = copies.in_folder(folder)
             vanished = [live for live in members if live.copy.top not in names and not live.copy.is_removed]
+            # Forget the new entries that disappeared before they were ever published.
             for live in vanished:
                 if (
                     not live.is_saved
@@ -290,11 +327,12 @@ class Folders:
                     await self._add_local_entry(folder, name)
 
     async def _add_local_entry(self, folder: FolderConfig, name: str) -> None:
-        """Create a working copy for a new file or directory, unless it is an existing one under a new name."""
+        """Create a working copy for a new file or directory, unless it is a renamed working copy."""
         context, copies, path = self._context, self._copies, Path(folder.path, name)
         vanished = self._vanished_at[folder]
 
         def is_taken() -> bool:
+            """Whether the path has a working copy or the folder is gone. An `await` can change either."""
             is_current = copies.folders.get((folder.group, folder.path)) == folder
             return not is_current or any(live.copy.group == folder.group for live in copies.at(str(path)))
 
@@ -329,11 +367,15 @@ class Folders:
 
 
 def _replaces(new: FolderConfig, old: FolderConfig) -> bool:
-    """Whether adding one folder ends another. A group has one group folder, and a path syncs one thing per group."""
+    """Whether adding one folder ends another.
+
+    A group has one group folder, and a path syncs one thing per group.
+    """
     return new.group.name == old.group.name and (new.path == old.path or not (new.name or old.name))
 
 
 def _mirror_marker(folder: FolderConfig) -> Path:
+    """Return the path of the file that marks a directory as a mirror, whose contents may be replaced."""
     path = Path(folder.path)
     if folder.name:
         return path.parent / METADATA_FOLDER / f"mirror-of-{folder.group.name}-in-{path.name[:100]}"
@@ -343,7 +385,12 @@ def _mirror_marker(folder: FolderConfig) -> Path:
 def _prepare_directory(
     folder: FolderConfig, share_names: Collection[str], copy_paths: Collection[str]
 ) -> None:
-    """Create a folder's directory. A mirror must not start in a directory of the user, which it would trash. Blocks."""
+    """Create a folder's directory and metadata, and create or delete its mirror marker. Blocks.
+
+    A mirror moves unknown files to the trash, so a new mirror is rejected if its directory contains the
+    user's files. Existing working copies (`copy_paths`) are allowed, and so are `share_names` in a group
+    folder.
+    """
     path, marker = Path(folder.path), _mirror_marker(folder)
     if folder.mode != "mirror":
         with suppress(OSError):
@@ -362,7 +409,10 @@ def _prepare_directory(
 
 
 def _list_top_level(folder: FolderConfig) -> set[str]:
-    """Return the names in a group folder, if it publishes. Blocks. Raises `OSError` if the folder is unavailable."""
+    """Return the names in a group folder, if it publishes.
+
+    Blocks. Raises `OSError` if the folder is unavailable.
+    """
     Path(folder.path, METADATA_FOLDER).stat()
     return {entry.name for entry in os.scandir(folder.path)} if folder.publishes else set()
 

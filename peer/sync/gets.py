@@ -1,7 +1,7 @@
 """The commands that control downloads: `get`, `transfer pause`, `resume` and `cancel`.
 
-A command only changes a working copy's `request` or flags, and waits. The reconciler does the work, so a download
-continues when its command ends, and resumes after a restart of the daemon.
+A command only changes a working copy's `request` or flags, and waits. The reconciler does the work, so a
+download continues when its command ends, and resumes after a restart of the daemon.
 """
 
 from __future__ import annotations
@@ -41,17 +41,23 @@ PROGRESS_SECONDS_MAX: Final = 0.5
 
 
 class Gets:
-    """For the event loop only. Methods raise `TrimaranError`, and `OSError` if the home's disk is full."""
+    """Implements the download commands by setting requests on working copies and waiting for their outcome.
+
+    Methods must be called on the event loop. They raise `TrimaranError`, and `OSError` if the home's disk is
+    full.
+    """
 
     def __init__(self, context: SyncContext) -> None:
         self._context = context
         self._copies = context.copies
-        self.is_stopping = (
-            False  # While the daemon stops, an interrupted command does not pause its download.
-        )
+        # Set while the daemon shuts down, so that the commands that it cancels do not pause their downloads.
+        self.is_stopping = False
 
     def target(self, group: str, name: str, folder: Path) -> Path:
-        """Return the path of a download into a folder. A path that was shared under another name is its own target."""
+        """Return the path of a download into a folder.
+
+        A path that was shared under another name is its own target.
+        """
         errors.require_file_name(name)
         target = Path(os.path.realpath(folder.expanduser()), name)
         path_as_utf8(target)
@@ -79,9 +85,12 @@ class Gets:
         consent: str | None = None,
         gives_up: bool = True,
     ) -> DownloadResult:
-        """Bring the working copy in a folder to the version `number`, or to the head. If cancelled, the download pauses.
+        """Bring the working copy in a folder to the version `number`, or to the head.
 
-        `GetRequest` explains `consent`. With `gives_up`, the call fails after `Timings.give_up_seconds` without a peer.
+        If cancelled, the download pauses.
+
+        `GetRequest` explains `consent`. With `gives_up`, the call fails after `Timings.give_up_seconds`
+        without a peer.
         """
         target, started_at = self.target(group, name, folder), time.monotonic()
         selection = Selection(tuple(options.only))
@@ -106,9 +115,11 @@ class Gets:
             await asyncio.sleep(PROGRESS_SECONDS)
 
         live.bytes_per_second_max = options.down_bytes_per_second
-        own = live.copy.request
+        # Join the running download if it does everything that this command asks for. Otherwise replace its
+        # request.
+        current_request = live.copy.request
         is_running = isinstance(live.step, Get) and live.step.version_id == version.version_id
-        if not (isinstance(own, GetRequest) and is_running and _serves(own, request)):
+        if not (isinstance(current_request, GetRequest) and is_running and _serves(current_request, request)):
             # A download that was started with --replace is not resumed with that permission by a plain `get`.
             live.copy.request = request
         self._set_paused(live, is_paused=False)
@@ -117,6 +128,7 @@ class Gets:
         try:
             result = await self._wait(live, outcome, on_progress, gives_up=gives_up)
         except asyncio.CancelledError:
+            # Only the last command that waits for a download pauses it.
             if len(live.listeners) == 1 and not self.is_stopping and not outcome.done():
                 await finish_even_if_cancelled(self._interrupt(live))
             raise
@@ -142,15 +154,21 @@ class Gets:
             raise errors.no_download(group, name, is_complete=True)
 
     async def resume(self, group: str, name: str) -> None:
+        """Resume the paused or failed downloads of a share, without waiting for them."""
         for live in self._require_unfinished(group, name):
             self._set_paused(live, is_paused=False)
             live.expect_outcome()  # This lets it run even before the reconciler is resumed.
             await self._copies.save_if_possible(live)
 
     async def stop_download(self, live: LiveCopy, *, discards: bool) -> bool:
-        """Pause a download, or with `discards` delete what it has fetched. Return False if it was complete first."""
+        """Pause a download, or with `discards` delete what it has fetched.
+
+        Return False if it was complete first.
+        """
         copy, step, base = live.copy, live.step, live.copy.base
         async with self._copies.suspended(live):
+            # An automatic update that was still queued leaves no trace once it is cancelled, but counts as
+            # unfinished.
             was_cut_off = isinstance(step, Update) and (copy.base is base or not copy.is_complete)
             if not (live.has_unfinished_download or was_cut_off):
                 return False
@@ -187,6 +205,10 @@ class Gets:
     async def _find_version(
         self, group: str, name: str, target: Path, number: int | None
     ) -> tuple[t.FileView, GroupKey]:
+        """Look up the version `number` of a share, or its head for None.
+
+        Return it with the key of its group.
+        """
         context = self._context
         try:
             version = await context.downloads.find_version(group, name, number)
@@ -206,7 +228,10 @@ class Gets:
         return version, key
 
     async def _working_copy(self, group: GroupKey, version: t.FileView, target: Path) -> LiveCopy:
-        """Return the working copy of a share at a path. One that has the share's former name is renamed first."""
+        """Return the working copy of a share at a path.
+
+        One that has the share's former name is renamed first.
+        """
         context, copies = self._context, self._copies
         if context.is_in_replica(target):
             raise errors.in_replica(target)
@@ -229,6 +254,7 @@ class Gets:
             if live.copy.share_id == version.file_id:
                 return live
         for live in at_target():
+            # Reuse a working copy whose share no longer exists, if the new share has the same name.
             if (
                 copies.current_version(live) is None
                 and live.copy.name == version.name
@@ -251,8 +277,13 @@ class Gets:
     async def _wait(
         self, live: LiveCopy, outcome: asyncio.Future[Any], on_progress: OnProgress, *, gives_up: bool
     ) -> UpdateResult:
+        """Report progress until `outcome` is done, and then return its result or raise its error.
+
+        With `gives_up`, fail the request after `Timings.give_up_seconds` without a peer or any progress. Time
+        spent queued, verifying, behind another download or without a tracker restarts that timeout.
+        """
         context = self._context
-        started_at = moved_at = time.monotonic()
+        started_at = last_progress_at = time.monotonic()
         done_bytes = None
         while not outcome.done():
             age_seconds = time.monotonic() - started_at
@@ -270,13 +301,17 @@ class Gets:
                 or is_behind_other
                 or context.agent.trackers_unreachable
             ):
-                moved_at, done_bytes = time.monotonic(), progress.done_bytes
-            elif gives_up and time.monotonic() - moved_at > context.timings.give_up_seconds:
+                last_progress_at, done_bytes = time.monotonic(), progress.done_bytes
+            elif gives_up and time.monotonic() - last_progress_at > context.timings.give_up_seconds:
                 await self._give_up(live, progress)
         result: UpdateResult = result_of_request(live, outcome)
         return result
 
     def _progress(self, live: LiveCopy) -> Progress | None:
+        """Return the progress of the running download, or the reason why it waits.
+
+        None if there is neither.
+        """
         if live.download is not None:
             progress = replace(live.download.progress(), swarm=swarm_snapshot(live.download.driver))
             if (
@@ -295,6 +330,11 @@ class Gets:
         return None
 
     async def _give_up(self, live: LiveCopy, progress: Progress) -> None:
+        """Fail the waiting commands because no peer is sending.
+
+        If the download has a staging folder, its request is kept but not retried automatically. Otherwise the
+        request is dropped.
+        """
         copy, reason = live.copy, progress.message or NO_PEER_ONLINE
         step = live.step or (failure.step if (failure := live.failures.get(Get)) else None)
         async with self._copies.suspended(live):
@@ -326,17 +366,20 @@ def _serves(running: GetRequest, new: GetRequest) -> bool:
     """Whether a running request does everything that a new one asks for."""
     if _selected(running) != _selected(new):
         return False
+    # The new request needs no permission to overwrite. An empty `consent` means that the user has confirmed
+    # nothing yet.
     if not new.replace or (new.consent == "" and not running.replace):
         return True
     return running.replace and running.consent in (None, new.consent)
 
 
 def _selected(request: GetRequest) -> tuple[Selection, int]:
+    """Return what a request downloads: its selection, and its pinned version id or 0 for the head."""
     return request.selection, request.version.version_id if request.is_pinned else 0
 
 
 def _must_wait(live: LiveCopy, new: GetRequest) -> bool:
-    """Whether a new request must wait, because another command waits for something else from the working copy."""
+    """Whether a new request must wait, because another command is waiting for a different result."""
     own = live.copy.request
     if isinstance(own, GetRequest):
         return bool(live.listeners) and live.outcome is not None and _selected(own) != _selected(new)
@@ -358,7 +401,10 @@ def _waiting(version: t.FileView, code: str, reason: str) -> Progress:
 def _result_of(
     live: LiveCopy, result: UpdateResult, progress: Progress, options: DownloadOptions, seconds: float
 ) -> DownloadResult:
-    """Describe a finished download. If one file of a folder was selected, the path names that file. Blocks."""
+    """Describe a finished download.
+
+    If one file of a folder was selected, the path names that file. Blocks.
+    """
     copy, download, manifest = live.copy, result.download, result.download.manifest
     assert manifest is not None
     path, is_file = Path(copy.path), manifest.kind == "file"

@@ -1,8 +1,9 @@
-"""The reconcile loop: asks the planner about every working copy whose situation may have changed, and runs its step.
+"""The reconcile loop: plans every working copy whose situation may have changed, and runs its next step.
 
-A working copy runs at most one step at a time, and only that step changes its files and its index rows. Everything
-else, such as an event from the trackers, a scan or a command, changes a fact and marks the working copy as dirty. A
-step that fails is recorded as a `Failure`, and the planner skips it until its backoff has passed.
+A working copy runs at most one step at a time, and only that step changes its files and its index rows.
+Everything else, such as an event from the trackers, a scan or a command, changes a fact and marks the working
+copy as dirty. A step that fails is recorded as a `Failure`, and the planner skips it until its backoff has
+passed.
 """
 
 from __future__ import annotations
@@ -37,10 +38,10 @@ log = logging.getLogger("trimaran.peer.sync")
 
 HOOK_RETRY_SECONDS_MAX: Final = 600.0
 COPIES_PER_TURN: Final = 200  # Other tasks get a turn after this many working copies were planned.
-RETRIES_PER_SECOND: Final = (
-    50  # The average rate at which changes of swarms restart downloads that lacked a peer.
-)
+# Limits the average rate at which swarm changes restart the downloads that are waiting for a peer.
+RETRIES_PER_SECOND: Final = 50
 
+# The function that executes each type of step. Every member of `Step` needs an entry.
 _STEP_FUNCTIONS: Final[dict[type, Callable[[SyncContext, LiveCopy, s.Situation, Any], Awaitable[None]]]] = {
     s.Get: update.get,
     s.Update: update.update,
@@ -62,7 +63,10 @@ _compile_patterns: Final = lru_cache(maxsize=256)(Patterns)
 
 
 class Reconciler:
-    """For the event loop only."""
+    """Plans and runs the steps of all working copies, and retries failed steps with backoff.
+
+    Call `load`, `start` and `resume` in that order. All methods must be called on the event loop.
+    """
 
     def __init__(self, context: SyncContext) -> None:
         self._context = context
@@ -92,11 +96,13 @@ class Reconciler:
         self._context.run_in_background(self._retry_when_peers_appear())
 
     def resume(self) -> None:
+        """Allow the downloads and hooks that no command is waiting for."""
         self._is_resumed = True
         for live in self._copies:
             self._copies.mark_dirty(live)
 
     async def stop(self) -> None:
+        """Cancel the loop and all running steps, and save the progress of unfinished downloads."""
         await cancel_and_wait(self._loop_task)
         queued = [live for live in self._copies.running if isinstance(live.step, s.Get) and not live.is_saved]
         await cancel_and_wait(*(live.task for live in self._copies.running))
@@ -112,6 +118,10 @@ class Reconciler:
     # --- queries --------------------------------------------------------------------------------
 
     def situation(self, live: LiveCopy) -> s.Situation:
+        """Collect the planner's input for a working copy.
+
+        As a side effect, this records in `live.busy_head` when a busy head was first seen.
+        """
         copy, folder = live.copy, self._copies.effective_folder(live)
         view = self._context.agent.views.get(copy.group)
         head = view.shares.get(copy.share_id)
@@ -157,6 +167,12 @@ class Reconciler:
         return compute_sync_status(self.situation(live), live.step, transfer)
 
     def _is_elsewhere(self, live: LiveCopy, folder: FolderConfig, head: t.FileView) -> bool:
+        """Return whether a group folder should skip a share because this device has it at another path.
+
+        A publishing folder defers to a folder that syncs that single share. A folder that only receives
+        defers to the path from which the user published the head. A working copy that has a base is never
+        skipped.
+        """
         if live.copy.base is not None:
             return False
         for other in self._copies.by_name(head.group, head.name):
@@ -177,6 +193,7 @@ class Reconciler:
     # --- events ---------------------------------------------------------------------------------
 
     def _view_changed(self, view: GroupView, share_ids: Collection[int] | None) -> None:
+        """Mark the affected working copies as dirty. `share_ids` is None if any share may have changed."""
         if share_ids is None:
             affected = [live for live in self._copies if live.copy.group == view.key]
             self.retry_waiting(affected)
@@ -189,18 +206,22 @@ class Reconciler:
             self._copies.mark_dirty(live)
 
     def swarms_changed(self, group: str) -> None:
+        """Schedule a retry of a group's waiting steps, because a peer may have become available."""
         self._groups_with_new_peers.add(group)
         self._has_new_peers.set()
 
     def note_no_peers(self, live: LiveCopy) -> None:
-        """Report a download as waiting before its first attempt has failed, because the trackers know no peer."""
+        """Show a download as waiting before its first attempt fails, because the trackers know no peer."""
         step = live.step or next_step(self.situation(live))
         if isinstance(step, s.Update):
             status = s.Status(SyncState.WAITING, "no-peers", NO_PEER_ONLINE)
             live.failures.setdefault(s.Update, s.Failure(step, status, retry_at=0.0))
 
     def retry_waiting(self, copies: Collection[LiveCopy] | None = None) -> int:
-        """Shorten the backoff of the steps that wait for a peer or a tracker. Return how many there are."""
+        """Shorten the backoff of the steps that wait for a peer or a tracker. Return how many there are.
+
+        `copies` defaults to all working copies that are backing off.
+        """
         count = 0
         for live in list(self._copies.backing_off) if copies is None else copies:
             for step_type, failure in list(live.failures.items()):
@@ -210,7 +231,10 @@ class Reconciler:
         return count
 
     async def _retry_when_peers_appear(self) -> None:
-        """Retry downloads after swarms have changed. The rate is limited, because any member can change a swarm."""
+        """Retry downloads after swarms have changed.
+
+        The rate is limited, because any member can change a swarm.
+        """
         while True:
             await self._has_new_peers.wait()
             self._has_new_peers.clear()
@@ -237,10 +261,12 @@ class Reconciler:
                     await asyncio.sleep(0)
 
     def _reconcile(self, live: LiveCopy) -> None:
+        """Plan one working copy, and start its next step, interrupt an obsolete one, or leave it idle."""
         if live.timer is not None:
             live.timer.cancel()
         self._context.rollout.mark_dirty(live.copy.group)
         self._copies.backing_off.discard(live)
+        # `WorkingCopies.suspended` marks the working copy as dirty again when it releases its hold.
         if live not in self._copies or live.holds:
             return
         situation = self.situation(live)
@@ -250,6 +276,7 @@ class Reconciler:
         elif isinstance(wanted, s.Status):
             self._rest(live, wanted, situation.now)
         elif (
+            # Before `resume`, a download or a hook starts only if a command has asked for a result.
             self._is_resumed
             or live.outcome is not None
             or not isinstance(wanted, s.Get | s.Update | s.RunHook)
@@ -260,7 +287,10 @@ class Reconciler:
             self._copies.running.add(live)
 
     def _rest(self, live: LiveCopy, status: s.Status, now: float) -> None:
-        """Handle a working copy that has no step to take now."""
+        """Handle a working copy that has no step to take now.
+
+        Set a timer for its next retry. If there is none and its `get` is blocked, fail the waiting commands.
+        """
         retry_times = [
             failure.retry_at for failure in live.failures.values() if now < failure.retry_at < math.inf
         ]
@@ -284,15 +314,21 @@ class Reconciler:
             views.track(copy.group, head.file_id)
 
     def _wake_after(self, live: LiveCopy, seconds: float) -> None:
+        """Plan a working copy again after a delay, plus a millisecond so that its backoff has expired."""
         live.timer = asyncio.get_running_loop().call_later(seconds + 0.001, self._copies.mark_dirty, live)
 
     def _interrupt_if_obsolete(self, live: LiveCopy, wanted: s.Step | s.Status) -> None:
-        """Cancel a download that the planner no longer wants. Other steps are short, or must not be cut off."""
+        """Cancel a download that the planner no longer wants. Other steps are short, or must not be cut off.
+
+        `wanted` is the planner's current choice. If that is only another version, a publish or a hook, an
+        active download first gets some time to finish.
+        """
         step, download, timings = live.step, live.download, self._context.timings
         if not isinstance(step, s.Get | s.Update) or live.task is None or live.task.cancelling():
             return
         if isinstance(step, s.Get) and live.copy.request is None:
             return  # It is about to finish.
+        # These states are temporary, so they are no reason to abandon the download.
         if isinstance(wanted, s.Status) and wanted.state in (SyncState.WAITING, SyncState.SYNCING):
             return
         is_same_kind = type(wanted) is type(step) and getattr(wanted, "request", None) is getattr(
@@ -306,7 +342,8 @@ class Reconciler:
             if isinstance(step, s.Get):
                 is_due = download.activity.idle_seconds > timings.superseded_seconds
             else:
-                # The patience doubles each time, so that a steady stream of versions cannot starve the download.
+                # The patience doubles each time, so that a steady stream of versions cannot starve the
+                # download.
                 patience_seconds = timings.superseded_seconds * 2 ** min(live.interruptions, 10)
                 is_due = download.is_stalled or time.monotonic() - live.started_at > patience_seconds
             if not is_due or state is State.VERIFYING:
@@ -316,6 +353,7 @@ class Reconciler:
         live.task.cancel()
 
     async def _run_step(self, live: LiveCopy, step: s.Step) -> None:
+        """Execute a step if the planner still wants it, and record its success or failure."""
         copy, situation = live.copy, self.situation(live)
         if live not in self._copies or next_step(situation) != step:
             return  # The situation has changed while the task was waiting to start.
@@ -327,10 +365,12 @@ class Reconciler:
         else:
             self._step_succeeded(live, step)
         finally:
+            # The working copy has left a path, a share or its folder, which may now need a new working copy.
             if before != (copy.path, copy.share_id, copy.has_own_name):
                 self._copies.on_vacated(copy.group, *before[:2])
 
     def _step_ended(self, live: LiveCopy) -> None:
+        """Mark a working copy as idle, and plan all working copies of its name again."""
         self._copies.running.discard(live)
         live.task = live.step = None
         for affected in (live, *self._copies.by_name(live.copy.group.name, live.copy.name)):
@@ -344,6 +384,7 @@ class Reconciler:
             self._back_off(live, step, None, previous)
 
     async def _step_failed(self, live: LiveCopy, step: s.Step, cause: Exception) -> None:
+        """Record the failure of a step. If the error is final, pass it to the waiting commands."""
         copy = live.copy
         error = self._as_trimaran_error(live, cause)
         status, previous = _status_after(error), live.failures.get(type(step))
@@ -351,14 +392,15 @@ class Reconciler:
         if status.state is SyncState.BLOCKED and is_new and not live.listeners:
             log.warning("%s: %s", errors.label(copy), error.message)
         self._back_off(live, step, status, previous)
+        # If another request has replaced this step's request, the outcome belongs to the new request.
         if isinstance(step, s.Get | s.Share) and (copy.request is step.request or not _is_open(copy.request)):
+            # The request will be retried, so its commands keep waiting.
             if live.failures[type(step)].retry_at < math.inf and copy.request is step.request:
                 return
             if isinstance(step, s.Share) and not step.request.is_queued:
                 copy.request = None
-            live.finish_request(
-                error.with_traceback(None)
-            )  # The frames of a traceback can hold a large plan.
+            # Drop the traceback, because its frames can keep a large plan in memory.
+            live.finish_request(error.with_traceback(None))
 
     def _as_trimaran_error(self, live: LiveCopy, cause: Exception) -> TrimaranError:
         if isinstance(cause, TrimaranError):
@@ -373,6 +415,12 @@ class Reconciler:
     def _back_off(
         self, live: LiveCopy, step: s.Step, status: s.Status | None, previous: s.Failure | None
     ) -> None:
+        """Record a `Failure` that says when a step may run again.
+
+        `status` is None if the step succeeded but had no effect. `previous` is the last failure of this type
+        of step. With an infinite delay, the step runs again only if the planner returns a different one, or
+        the failure is cleared.
+        """
         timings = self._context.timings
         count = previous.count + 1 if previous is not None and previous.step == step else 1
         is_transient = status is None or status.state is SyncState.WAITING
@@ -391,8 +439,10 @@ class Reconciler:
         elif status is not None and (
             status.state is SyncState.SKIPPED or status.code in ("bad-manifest", *FINAL_CODES)
         ):
+            # Retrying the same version would give the same result.
             seconds = math.inf
         elif not is_transient and not isinstance(step, s.Move):
+            # The user has to fix something, so there is no point in retrying quickly.
             seconds = timings.rescan_seconds
         live.failures[type(step)] = s.Failure(step, status, time.monotonic() + seconds, count)
 
@@ -414,6 +464,10 @@ def _exclusion(folder: FolderConfig, head: t.FileView) -> str:
 
 
 def _status_after(error: TrimaranError) -> s.Status:
+    """Classify a step's error: WAITING if it should pass by itself, and BLOCKED if the user has to act.
+
+    A version in which the patterns select nothing is SKIPPED.
+    """
     if error.code == "not-selected":
         return s.Status(SyncState.SKIPPED, "not-included", "the patterns leave it out")
     is_transient = (

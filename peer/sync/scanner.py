@@ -1,11 +1,13 @@
-"""Schedules the scans of working copies: of changed paths after file system events, and of everything periodically.
+"""Schedules the scans of working copies: partial scans after file system events, and periodic full scans.
 
-A scan compares the disk with the working copy's index rows (see `changes`). It holds the working copy's lock, so it
-never sees a half-applied update. It stores the result in `LiveCopy.local`, and then wakes the reconciler.
+A scan compares the disk with the working copy's index rows (see `changes`). It holds the working copy's lock,
+so it never sees a half-applied update. It stores the result in `LiveCopy.local`, and then wakes the
+reconciler.
 
-A *working copy* is one share (a versioned file or folder of a group) at one local path. Scanned paths are relative
-to its parent folder, so they start with its own name, `top`, and scanning `top` scans everything. A working copy may
-belong to a synced folder, which `publishes` local changes in the two-way and send-only modes.
+A *working copy* is one share (a versioned file or folder of a group) at one local path. Scanned paths are
+relative to its parent folder, so they start with its own name, `top`, and scanning `top` scans everything. A
+working copy may belong to a synced folder, which `publishes` local changes in the two-way and send-only
+modes.
 """
 
 from __future__ import annotations
@@ -43,9 +45,8 @@ class _ScheduledScan:
     due_at: float = math.inf  # Monotonic time, or infinity if nothing is scheduled.
     paths: set[str] = field(default_factory=set)
     suspect: set[str] = field(default_factory=set)  # Files to hash even if their size and time are unchanged.
-    changed: asyncio.Event = field(
-        default_factory=asyncio.Event
-    )  # Wakes the task, because `due_at` may be earlier.
+    # Wakes the task, because `due_at` may be earlier.
+    changed: asyncio.Event = field(default_factory=asyncio.Event)
 
 
 class Scanner:
@@ -108,7 +109,7 @@ class Scanner:
         *,
         may_hash: bool = True,
     ) -> None:
-        """Scan a working copy now: these subtrees and the paths known to have changed, or everything for None.
+        """Scan the subtrees `paths` and the known changes now, or the whole working copy for None.
 
         Without `may_hash`, the scan reads only metadata, and schedules a second scan if files need hashing.
         The caller must not hold `live.lock`. Raises `OSError`.
@@ -144,18 +145,18 @@ class Scanner:
             return
         if found.has_unread:
             self.schedule(live, [copy.top])
-        if (
-            found.row_updates
-        ):  # Files have changed, so the pieces that this peer can upload may have changed too.
+        # Files have changed, so the pieces that this peer can upload may have changed too.
+        if found.row_updates:
             await context.offers.refresh(copy.group, copy.share_id)
 
     async def _is_path_reused(self, live: LiveCopy) -> bool:
-        """Whether something else has taken the path of a two-way working copy that the user deleted a while ago.
+        """Whether other files have taken the path of a two-way working copy that was deleted a while ago.
 
-        With the old rows, it would replace the share. A build that recreates its output does so within the timeout.
+        With the old rows, it would replace the share. A build that recreates its output does so within the
+        timeout.
         """
         copy, folder = live.copy, self._copies.synced_folder(live.copy)
-        # `live.task` is a running sync step. `deleted_at` is infinite unless the last scan found the path deleted.
+        # A running step (`live.task`) may itself be recreating the path.
         if folder is None or folder.mode != "two-way" or live.task is not None:
             return False
         if copy.deleted_at is None or time.time() - copy.deleted_at < folder.busy_timeout_seconds:
@@ -183,8 +184,8 @@ class Scanner:
     def _record(self, live: LiveCopy, found: Observation) -> None:
         """Store a complete observation, and wake the reconciler.
 
-        Changes are published only after they have been stable for `settle_seconds`. Until then their paths are
-        *busy*, and another scan is scheduled to check them. A folder that does not publish need not wait.
+        Changes are published only after they have been stable for `settle_seconds`. Until then their paths
+        are *busy*, and another scan is scheduled to check them. A folder that does not publish need not wait.
         """
         folder, now, local = self._copies.synced_folder(live.copy), time.monotonic(), live.local
         if folder is not None and folder.publishes:
@@ -197,8 +198,12 @@ class Scanner:
         self._copies.mark_dirty(live)
 
     async def scan_all(self, copies: Iterable[LiveCopy] | None = None) -> None:
-        """Scan working copies completely, by default all. Files that must be hashed are left to the background."""
-        # A share that has not arrived yet has nothing to compare. Share id 0 is a local one that is not published.
+        """Scan working copies completely, by default all.
+
+        Files that must be hashed are left to the background.
+        """
+        # A share that has not arrived yet has nothing to compare. Share id 0 is a local one that is not
+        # published.
         wanted = [live for live in copies or self._copies if live.is_saved or not live.copy.share_id]
         for start in range(0, len(wanted), COPIES_PER_JOB):
             batch = wanted[start : start + COPIES_PER_JOB]

@@ -1,8 +1,9 @@
 """The commands `share` and `unshare`.
 
-`share` attaches a `ShareRequest` to a working copy, and waits for the reconciler to run it. If no tracker responds,
-the request is *queued*: it is saved, and the command returns. The group then gets what is at the path when a tracker
-is back. A queued request that is rejected stays listed with its error, until the name is shared or unshared.
+`share` attaches a `ShareRequest` to a working copy, and waits for the reconciler to run it. If no tracker
+responds, the request is *queued*: it is saved, and the command returns. The group then gets what is at the
+path when a tracker is back. A queued request that is rejected stays listed with its error, until the name is
+shared or unshared.
 """
 
 from __future__ import annotations
@@ -31,14 +32,21 @@ from trimaran.reports import OnProgress, ShareResult
 
 
 class Shares:
-    """For the event loop only. Methods raise `TrimaranError`, and `OSError` if the home's disk is full."""
+    """Implements `share` and `unshare`. Commands for the same group and name run one at a time.
+
+    Methods must be called on the event loop. They raise `TrimaranError`, and `OSError` if the home's disk is
+    full.
+    """
 
     def __init__(self, context: SyncContext) -> None:
         self._context = context
         self._copies = context.copies
 
     async def name_for(self, group: str, path: Path, name: str | None = None) -> tuple[Path, str]:
-        """Return the real path, and the name under which it is shared. A working copy keeps its share's name."""
+        """Return the real path, and the name under which it is shared.
+
+        A working copy keeps its share's name.
+        """
         real = Path(path_as_utf8(Path(await asyncio.to_thread(os.path.realpath, path.expanduser()))))
         # macOS writes accented letters as two code points, and the trackers store names in composed form.
         own_name = unicodedata.normalize("NFC", real.name)
@@ -61,7 +69,12 @@ class Shares:
         *,
         is_offline: bool = False,
     ) -> ShareResult:
-        """Publish a path, or queue the request if no tracker responds and the group is known."""
+        """Publish a path, or queue the request if no tracker responds and the group is known.
+
+        With `name` None, `name_for` chooses the name. `is_offline` says that the caller has already found the
+        trackers unreachable, so a request for a known group is queued at once. The result of a queued request
+        has `is_waiting` set.
+        """
         agent = self._context.agent
         if not is_offline or agent.credentials.group_id(group) is None:
             try:
@@ -87,12 +100,18 @@ class Shares:
         return replace(result, kept=kept, warnings=(*result.warnings, *warnings))
 
     def queued_outcome(self, group: str, name: str) -> asyncio.Future[Any] | None:
-        """Return the future result or error of a queued request. It is cancelled if the request is dropped."""
+        """Return the future result or error of a queued request.
+
+        It is cancelled if the request is dropped.
+        """
         queued = [live for live in self._copies.by_name(group, name) if live.has_queued_share]
         return queued[-1].expect_outcome() if queued else None
 
     async def unshare(self, group: str, name: str) -> int | None:
-        """Stop serving every working copy of a share. The files stay. Return the trackers' revision, if it changed."""
+        """Stop serving every working copy of a share.
+
+        The files stay. Return the trackers' revision, if it changed.
+        """
         context, copies = self._context, self._copies
         async with context.lock(("request", group, name)):
             had_request = any(
@@ -124,6 +143,10 @@ class Shares:
         return context.agent.announcer.revision
 
     def _working_copy(self, group: GroupKey, name: str, path: Path) -> LiveCopy:
+        """Find or create the working copy to publish from.
+
+        A path that is in a replica, or has an unfinished download, is rejected.
+        """
         copies = self._copies
         if self._context.is_in_replica(path):
             raise errors.in_replica(path)
@@ -136,6 +159,7 @@ class Shares:
             live = copies.create(group, name, path)
             live.copy.has_own_name = path.name != name
             return live
+        # Prefer a working copy whose share has not been deleted.
         live = min(found, key=lambda live: live.copy.is_removed)
         if live.copy.staging or isinstance(live.copy.request, GetRequest):
             raise errors.being_downloaded(live.copy)
@@ -144,6 +168,10 @@ class Shares:
     async def _publish_or_queue(
         self, live: LiveCopy, request: ShareRequest, on_progress: OnProgress, *, is_offline: bool
     ) -> ShareResult:
+        """Publish now if a tracker is reachable.
+
+        Otherwise check the files, and save the request as queued.
+        """
         head = self._context.agent.views.get(live.copy.group).by_name(live.copy.name)
         if not is_offline:
             with suppress(UnavailableError):
@@ -162,6 +190,10 @@ class Shares:
         return replace(result, warnings=tuple(warnings), is_waiting=True, saved_at=saved_at)
 
     async def _publish(self, live: LiveCopy, request: ShareRequest, on_progress: OnProgress) -> ShareResult:
+        """Hand a request to the reconciler, and wait for its result.
+
+        If the step fails, the request that this one replaced, such as a queued one, is put back.
+        """
         earlier = live.copy.request
         await self._set_request(live, request)
         outcome = live.expect_outcome()
@@ -188,7 +220,10 @@ class Shares:
         return result
 
     async def _set_request(self, live: LiveCopy, request: ShareRequest | None) -> None:
-        """Replace the request of a working copy. A running publish is stopped, because its options may be outdated."""
+        """Replace the request of a working copy.
+
+        A running publish is stopped, because its options may be outdated.
+        """
         async with self._copies.suspended(live, cancels=isinstance(live.step, Share | Publish)):
             live.copy.request = request
         if live.outcome is not None:
@@ -197,6 +232,7 @@ class Shares:
         self._copies.retry_soon(live, Resend)
 
     async def _forget_if_unused(self, live: LiveCopy) -> None:
+        """Drop the working copy of a failed first `share`, unless something else still needs it."""
         if (
             live.copy.request is None
             and live.copy.pending is None
@@ -220,7 +256,10 @@ class Shares:
         return warnings
 
     async def _trash(self, live: LiveCopy) -> str:
-        """Move a spooled file that will not be shared to the trash, if nothing else uses it. Say where it is."""
+        """Move a spooled file that will not be shared to the trash, if nothing else uses it.
+
+        Say where it is.
+        """
         if live.copy.base is None and not self._copies.others_within(live):
             with suppress(OSError, TrimaranError):
                 if (row := await move_to_trash(self._context, live.copy)) is not None:

@@ -1,7 +1,8 @@
-"""Preserves the bytes that a synced folder publishes, because the user may overwrite them before any peer has them.
+"""Preserves the bytes that a synced folder publishes, in case they are overwritten before a peer has them.
 
-A snapshot is a hidden entry in a trash inside the daemon's home. The store serves it like any other trashed file, and
-it expires like one. Snapshots are a best effort: large files get none, and the oldest are deleted to bound their size.
+A snapshot is a hidden entry in a trash inside the daemon's home. The store serves it like any other trashed
+file, and it expires like one. Snapshots are a best effort: large files get none, and the oldest are deleted
+to bound their size.
 """
 
 from __future__ import annotations
@@ -30,7 +31,10 @@ FREE_BYTES_MIN: Final = 512 << 20  # No snapshot is taken if the home's disk has
 def take_snapshots(
     context: SharingContext, copy: WorkingCopy, rows: Mapping[str, Row], unsettled: Container[str]
 ) -> set[str]:
-    """Snapshot the small and the `unsettled` files among `rows`, and return the paths that have one. Blocks."""
+    """Snapshot the small and the `unsettled` files among `rows`, and return the paths that have one.
+
+    Blocks.
+    """
     wanted = [
         (path, row)
         for path, row in rows.items()

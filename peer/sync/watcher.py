@@ -1,7 +1,7 @@
 """Turns file system events in the folders that publish into scans of the changed paths.
 
-Events are only hints. The periodic scan finds what they miss, for example on a network disk. Folders that only
-receive are not watched, because a program that keeps writing there would keep the daemon scanning.
+Events are only hints. The periodic scan finds what they miss, for example on a network disk. Folders that
+only receive are not watched, because a program that keeps writing there would keep the daemon scanning.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ POLL_PAUSE_FACTOR: Final = 50  # Without events, scans pause this many times as 
 
 
 class Watcher:
-    """For the event loop only."""
+    """Watches the folders that publish, and polls them if notifications fail. It runs on the event loop."""
 
     def __init__(self, context: SyncContext, folders: Folders) -> None:
         self._context = context
@@ -48,6 +48,8 @@ class Watcher:
                 found = await asyncio.to_thread(_find_roots, publishing) if publishing else {}
                 if found != roots:
                     await cancel_and_wait(*tasks)
+                    # `awatch` is either recursive or not for all of its paths, so each kind gets its own
+                    # task.
                     tasks = [
                         asyncio.create_task(self._watch(found, is_recursive=flag)) for flag in (True, False)
                     ]
@@ -59,6 +61,7 @@ class Watcher:
             await cancel_and_wait(*tasks)
 
     async def _watch(self, roots: dict[FolderConfig, tuple[str, bool, int]], *, is_recursive: bool) -> None:
+        """Watch the `roots` (see `_find_roots`) whose recursion flag is `is_recursive`, until cancelled."""
         paths = {folder: path for folder, (path, flag, _) in roots.items() if flag == is_recursive}
         if not paths:
             return
@@ -74,6 +77,7 @@ class Watcher:
                 await self._dispatch(paths, {path for _, path in events})
         except (OSError, RuntimeError) as error:  # There are too many directories, or a name is not UTF-8.
             log.warning("file system notifications are unavailable, so watched folders are polled: %s", error)
+        # Notifications have failed, so fall back to polling.
         while True:
             started_at = time.monotonic()
             await self._scan(paths)
@@ -82,8 +86,11 @@ class Watcher:
             )
 
     async def _dispatch(self, folders: Iterable[FolderConfig], paths: set[str]) -> None:
+        """Schedule scans for the changed absolute `paths`, in the working copies that contain them."""
         copies = self._context.copies
         for folder in folders:
+            # The scanner takes paths relative to a working copy's parent, so the first component (`top`)
+            # names the working copy.
             parent = (folder.path.rpartition("/")[0] if folder.name else folder.path.rstrip("/")) + "/"
             by_top: dict[str, set[str]] = {}
             for path in paths:
@@ -97,6 +104,8 @@ class Watcher:
                 members = [
                     live for live in copies.at(parent + top) if copies.synced_folder(live.copy) is not None
                 ]
+                # An entry without a working copy may be a new or renamed share. An unsaved one may have
+                # disappeared.
                 needs_top_level |= not members or (top in changed and not members[0].is_saved)
                 for live in members:
                     self._context.scanner.schedule(live, changed)
@@ -104,6 +113,7 @@ class Watcher:
                 await self._folders.scan_top_level(folder)
 
     async def _scan(self, folders: Iterable[FolderConfig]) -> None:
+        """Scan these folders completely."""
         for folder in folders:
             await self._folders.scan_top_level(folder)
             if members := self._context.copies.in_folder(folder):
@@ -111,7 +121,10 @@ class Watcher:
 
 
 def _find_roots(folders: Iterable[FolderConfig]) -> dict[FolderConfig, tuple[str, bool, int]]:
-    """Return the directory to watch for each folder, whether to watch it recursively, and its inode. Blocks."""
+    """Return the directory to watch for each folder, whether to watch it recursively, and its inode.
+
+    Blocks.
+    """
     roots = {}
     for folder in folders:
         path = Path(folder.path)

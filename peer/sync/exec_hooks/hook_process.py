@@ -1,7 +1,7 @@
 """The process of one run of a hook: its environment, its start and its outcome. All functions block.
 
-A hook runs under `supervisor.py`, so that it outlives the daemon. Each synced folder has a state file in the daemon's
-home. The supervisor holds a lock on that file while the hook runs, and writes the outcome into it.
+A hook runs under `supervisor.py`, so that it outlives the daemon. Each synced folder has a state file in the
+daemon's home. The supervisor holds a lock on that file while the hook runs, and writes the outcome into it.
 """
 
 from __future__ import annotations
@@ -35,12 +35,13 @@ _SERVICE_VARIABLES: Final = ("CREDENTIALS_DIRECTORY", "NOTIFY_SOCKET")  # system
 class Run(Struct, frozen=True):
     """The content of a state file: what the supervisor has recorded about the latest run."""
 
-    mark: str = ""
-    pid: int = 0  # Of the supervisor, which leads the process group.
-    started_at: float = 0.0
+    mark: str = ""  # Identifies the command and the version. It is "" for a check.
+    pid: int = 0  # The supervisor's process id, which is also the id of the process group. 0 if unknown.
+    started_at: float = 0.0  # Unix time.
+    # Negative for a signal. None if the command is running, or no exit was recorded.
     exit_code: int | None = None
-    is_overdue: bool = False
-    last_line: str = ""
+    is_overdue: bool = False  # The command was killed because it exceeded `COMMAND_SECONDS_MAX`.
+    last_line: str = ""  # The last line of the command's output.
 
     @property
     def failure(self) -> str:
@@ -60,7 +61,7 @@ class Run(Struct, frozen=True):
 
 
 def check_command(command: str, folder: Path) -> None:
-    """Raise TrimaranError for a command that cannot run, or whose program the members of the group could replace."""
+    """Reject a command that cannot run, or whose program the members of the group could replace."""
     if "\0" in command or len(command) > COMMAND_CHARS_MAX:
         raise usage_error("The command is too long or contains a null byte.", "Put it in a script.")
     with suppress(ValueError):  # The shell will report the syntax error.
@@ -77,20 +78,31 @@ def _is_inside(path: str, folder: Path) -> bool:
 
 
 def _environment(variables: Mapping[str, str], folder: Path) -> dict[str, str]:
-    """Omit Trimaran's variables, which may hold secrets, and the entries of PATH that members can write to."""
-    own = {
+    """Return the environment for a command: the daemon's own, plus `variables`.
+
+    Trimaran's variables and `_SERVICE_VARIABLES` are removed, because they may hold or locate secrets. So are
+    the entries of PATH that are relative or inside `folder`, where members could plant a program.
+    """
+    inherited = {
         name: value
         for name, value in os.environ.items()
         if not name.startswith("TRIMARAN_") and name not in _SERVICE_VARIABLES
     }
-    places = [each for each in os.get_exec_path() if each.startswith("/") and not _is_inside(each, folder)]
-    return {**own, "PATH": os.pathsep.join(places) or os.defpath, **variables}
+    safe_path = [
+        directory
+        for directory in os.get_exec_path()
+        if directory.startswith("/") and not _is_inside(directory, folder)
+    ]
+    return {**inherited, "PATH": os.pathsep.join(safe_path) or os.defpath, **variables}
 
 
 def start(
     file: Path, mark: str, command: str, variables: Mapping[str, str], folder: Path
 ) -> subprocess.Popen[bytes]:
-    """Start a run. The previous one must have ended. Raises OSError."""
+    """Start a run. The previous one must have ended. Raises OSError.
+
+    The supervisor inherits the lock on `file`, so the file stays locked after this function closes it.
+    """
     file.parent.mkdir(mode=0o700, exist_ok=True)
     lock = os.open(file, os.O_RDWR | os.O_CREAT, 0o600)
     try:
@@ -131,6 +143,7 @@ def _has_lost_its_supervisor(run: Run) -> bool:
 
 
 def _exists(pid: int) -> bool:
+    """Return whether a process exists and can be signalled. A negative `pid` names a process group."""
     try:
         os.kill(pid, 0)
     except OSError:
@@ -139,10 +152,15 @@ def _exists(pid: int) -> bool:
 
 
 def end(file: Path, grace_seconds: float = 5.0) -> None:
-    """Terminate the current run and its children, if there is one."""
+    """Terminate the current run and its children, if there is one.
+
+    The process group gets SIGTERM once, and SIGKILL if it is still running after `grace_seconds`.
+    """
     deadline, pid = time.monotonic() + grace_seconds, 0
     while True:
         run, is_running = read_state(file)
+        # `pid` is 0 until a signal has been sent. A different pid after that belongs to a new run, which is
+        # spared.
         if not is_running or pid not in (0, run.pid):
             return
         is_late = time.monotonic() > deadline

@@ -1,4 +1,4 @@
-"""Runs the hooks of synced folders (`sync add --exec`) and their checks (`--check`), one at a time for each folder.
+"""Runs the hooks (`sync add --exec`) and checks (`--check`) of synced folders, one at a time per folder.
 
 A hook outlives the daemon, because half a deployment is worse than a whole one. The next daemon waits for it.
 """
@@ -23,21 +23,30 @@ _POLL_SECONDS_MAX: Final = 0.5
 
 
 class Hooks:
-    """For the event loop only."""
+    """Starts hooks and checks as supervised processes, and waits for them.
+
+    It must be used on the event loop.
+    """
 
     def __init__(self, context: SharingContext) -> None:
         self._context = context
+        # The working copies whose hook is executing, as opposed to waiting for its turn.
         self.running: set[WorkingCopy] = set()
-        self._inherited: dict[
-            Path, hook_process.Run
-        ] = {}  # The last run of an earlier daemon, by state file.
+        # The run that each state file recorded when this daemon first used it, which is an earlier daemon's
+        # last run.
+        self._inherited: dict[Path, hook_process.Run] = {}
 
     async def run(self, folder: FolderConfig, copy: WorkingCopy, mark: str) -> str:
-        """Run a folder's hook for the base version of a working copy. Return why it failed, or "" if it did not."""
+        """Run a folder's hook for a working copy's base version. Return why it failed, or "" on success.
+
+        `mark` identifies the command and the version. Cancelling the call does not stop the hook.
+        """
         assert copy.base is not None
         file = self._state_file(folder)
         async with self._context.lock(file):
             inherited = self._inherited.setdefault(file, await _wait_for_end(file))
+            # The hook succeeded for this mark, but the earlier daemon stopped before saving that. Use the
+            # result once.
             if (inherited.mark, inherited.exit_code) == (mark, 0):
                 self._inherited[file] = hook_process.Run()
                 return ""
@@ -69,6 +78,7 @@ class Hooks:
         version: t.FileView,
         path: str,
     ) -> str:
+        """Run `command` with the state file `file` until it ends. Return why it failed, or "" on success."""
         variables = {
             "TRIMARAN_EVENT_GROUP": copy.group.name,
             "TRIMARAN_EVENT_NAME": copy.name,
@@ -91,11 +101,13 @@ class Hooks:
         await asyncio.to_thread(hook_process.end, self._state_file(folder))
 
     def _state_file(self, folder: FolderConfig) -> Path:
+        """Return the file in which the supervisor records the latest run of a folder's hook."""
         name = hashlib.sha256(f"{folder.group}/{folder.path}".encode()).hexdigest()[:32]
         return self._context.home.folder / "commands" / name
 
 
 async def _wait_for_end(file: Path) -> hook_process.Run:
+    """Poll a state file until no run is active, and return the last run. Polling slows down over time."""
     started_at = time.monotonic()
     while True:
         run, is_running = await asyncio.to_thread(hook_process.read_state, file)

@@ -1,8 +1,8 @@
 """The process that runs a hook once. `hook_process.py` starts it as the leader of a process group.
 
-It survives a killed daemon. It holds the lock on a state file until the command ends, and then writes the outcome into
-that file, so the next daemon knows whether a hook is still running and how it ended. It keeps only the end of the
-command's output, and kills a command that takes too long.
+It survives a killed daemon. It holds the lock on a state file until the command ends, and then writes the
+outcome into that file, so the next daemon knows whether a hook is still running and how it ended. It keeps
+only the end of the command's output, and kills a command that takes too long.
 
 It imports only the standard library, because it starts for every version.
 """
@@ -18,8 +18,8 @@ import sys
 import time
 
 TAIL_BYTES = 4096
-GRACE_SECONDS = 5.0  # between SIGTERM and SIGKILL
-_LOOK_SECONDS = 0.02
+GRACE_SECONDS = 5.0  # The time between SIGTERM and SIGKILL.
+_LOOK_SECONDS = 0.02  # The interval at which the command is polled.
 
 
 class _Output:
@@ -31,8 +31,12 @@ class _Output:
         self.is_open = True
 
     def read(self, seconds: float) -> None:
+        """Wait up to `seconds` for output, and keep its tail.
+
+        `is_open` becomes false at the end of the file.
+        """
         if select.select([self._pipe] if self.is_open else [], [], [], seconds)[0]:
-            part = os.read(self._pipe, 1 << 20)  # all that a pipe can hold
+            part = os.read(self._pipe, 1 << 20)  # This is enough to empty the pipe.
             self._tail, self.is_open = (self._tail + part)[-TAIL_BYTES:], bool(part)
 
     def last_line(self) -> str:
@@ -41,7 +45,10 @@ class _Output:
 
 
 def _wait(process: subprocess.Popen[bytes], output: _Output, seconds: float) -> bool:
-    """Return whether the command has ended. Its children may keep the pipe open, so that tells nothing."""
+    """Collect output for up to `seconds`, and return whether the command has ended.
+
+    The process is polled, because its children may keep the pipe open after it has exited.
+    """
     deadline = time.monotonic() + seconds
     while process.poll() is None and time.monotonic() < deadline:
         output.read(_LOOK_SECONDS)
@@ -50,11 +57,18 @@ def _wait(process: subprocess.Popen[bytes], output: _Output, seconds: float) -> 
 
 
 def supervise(lock: int, mark: str, seconds_max: float, command: str) -> None:
+    """Run `command` in a shell for at most `seconds_max`, and record the outcome under `mark`.
+
+    `lock` is the file descriptor of the state file, which the daemon has already locked.
+    """
+
     def note(**outcome: object) -> None:
         record = {"mark": mark, "pid": os.getpid(), "started_at": started_at, **outcome}
-        os.pwrite(lock, json.dumps(record).encode(), 0)  # each is longer than the one before
+        # The second record is longer than the first, so the file needs no truncation.
+        os.pwrite(lock, json.dumps(record).encode(), 0)
 
-    # Scripts signal their own group, too. A handler, unlike SIG_IGN, is not inherited.
+    # Survive a SIGTERM to the process group, whoever sends it, in order to record the outcome. Unlike
+    # SIG_IGN, a handler is not inherited by the command.
     signal.signal(signal.SIGTERM, lambda *_: None)
     started_at, output = time.time(), _Output()
     note()
@@ -70,7 +84,8 @@ def supervise(lock: int, mark: str, seconds_max: float, command: str) -> None:
     note(exit_code=process.returncode, last_line=output.last_line())
     os.close(lock)
     output.read(0)
-    # A service that the command has started would die at its next write, if nobody read.
+    # A background service that the command has started would get SIGPIPE if the pipe were closed, so a child
+    # process keeps draining it.
     if output.is_open and os.fork() == 0:
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
         while output.is_open:

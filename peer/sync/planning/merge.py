@@ -1,7 +1,8 @@
 """Builds the next version of a share from its head and the local changes. This module does no I/O.
 
-Publishing is a rebase: the changes that were made against a working copy's index rows are applied to the head. The
-rows are the merge base, and they advance per path. `peer.storage.plan` handles the opposite direction.
+Publishing is a rebase: the changes that were made against a working copy's index rows are applied to the
+head. The rows are the merge base, and they advance per path. `peer.storage.plan` handles the opposite
+direction.
 
 All paths start with the name of the working copy, as in the index.
 """
@@ -23,8 +24,8 @@ Tree: TypeAlias = Mapping[str, TargetEntry]
 # New index rows by path. None deletes a row.
 RowUpdates: TypeAlias = dict[str, Row | None]
 
-# Smaller losses are ordinary editing, unless almost nothing is left. Shortening the only note in a folder must not
-# stop sync.
+# Smaller losses are ordinary editing, unless almost nothing is left. Shortening the only note in a folder
+# must not stop sync.
 MASS_DELETION_FILES_MIN: Final = 5
 MASS_DELETION_BYTES_MIN: Final = 64 << 10
 
@@ -34,13 +35,15 @@ def apply_changes(
 ) -> tuple[dict[str, TargetEntry], RowUpdates]:
     """Return the tree of the next version, and the row updates to save once that version is published.
 
-    `changes` has the new row of each locally changed file, link or directory, or None for a deletion. A change is
-    accepted only if the path's row agrees with the head, because otherwise the change would undo something that this
-    device has not seen. It must also leave the tree valid. A change that is not accepted has no row update. All other
-    entries of the head pass through unchanged, including those that this device excludes.
+    `changes` has the new row of each locally changed file, link or directory, or None for a deletion. A
+    change is accepted only if the path's row agrees with the head, because otherwise the change would undo
+    something that this device has not seen. It must also leave the tree valid. A change that is not accepted
+    has no row update. All other entries of the head pass through unchanged, including those that this device
+    excludes.
 
-    A directory stays in the tree if it has entries that this device lacks, but then loses its row (see `leaves_gaps`).
-    The tree equals the head if the changes touch only modification times. An empty head builds a first version.
+    A directory stays in the tree if it has entries that this device lacks, but then loses its row (see
+    `leaves_gaps`). The tree equals the head if the changes touch only modification times. An empty head
+    builds a first version.
     """
     accepted = {
         path: change
@@ -65,14 +68,17 @@ def apply_changes(
 
 
 def leaves_gaps(tree: Tree, updates: RowUpdates) -> bool:
-    """Whether the result of `apply_changes` has a directory that is missing locally, so that an update must follow."""
+    """Whether the result of `apply_changes` has a directory that is missing locally and needs an update."""
     return any(row is None and path in tree for path, row in updates.items())
 
 
 def _remove_entries(
     tree: dict[str, TargetEntry], rows: Mapping[str, Row], changes: Mapping[str, Row | None]
 ) -> RowUpdates:
-    """Remove the deleted entries and the replaced directories from `tree`. Return the deletions of their rows."""
+    """Remove the deleted entries and the replaced directories from `tree`.
+
+    Return the deletions of their rows.
+    """
     removed = [
         path
         for path, change in changes.items()
@@ -88,7 +94,8 @@ def _remove_entries(
         if path in tree and not entry_counts[path]:
             del tree[path]
             entry_counts[_parent(path)] -= 1
-        # A directory that stays in the tree keeps its row while it has rows below it, so that it is deleted with them.
+        # A directory that stays in the tree keeps its row while it has rows below it, so that it is deleted
+        # with them.
         if path in rows and (path not in tree or not row_counts[path]):
             updates[path] = None
             row_counts[_parent(path)] -= 1
@@ -143,9 +150,9 @@ def next_busy(
 ) -> tuple[BusyPath, ...]:
     """Return the busy paths of the next version, sorted as in a manifest.
 
-    `inherited` are those of the head. `own` replaces the entries of `device`: it maps each path inside the share that
-    is still being written to the Unix time in milliseconds since which it has been. Entries expire after `timeout_ms`,
-    so that neither a log file nor an offline device blocks hooks forever.
+    `inherited` are those of the head. `own` replaces the entries of `device`: it maps each path inside the
+    share that is still being written to the Unix time in milliseconds since which it has been. Entries expire
+    after `timeout_ms`, so that neither a log file nor an offline device blocks hooks forever.
     """
     entries = [entry for entry in inherited if entry.device != device]
     entries += [BusyPath(path, device, since_ms) for path, since_ms in own.items()]
@@ -158,10 +165,12 @@ def next_busy(
 def rebase(rows: Mapping[str, Row], old: Tree | None, new: Tree) -> RowUpdates:
     """Return the row updates that make `new` the merge base, without looking at the disk.
 
-    `old` is the current base. Only the paths at which the two trees differ are rebased, and only if their rows come from
-    `old`. Any other such row is deleted, because the file's relation to `new` is unknown, so a merge keeps both.
+    `old` is the current base. Only the paths at which the two trees differ are rebased, and only if their
+    rows come from `old`. Any other such row is deleted, because the file's relation to `new` is unknown, so a
+    merge keeps both.
 
-    Without `old`, every path is rebased, and a path of `new` that is not on disk then counts as a local deletion.
+    Without `old`, every path is rebased, and a path of `new` that is not on disk then counts as a local
+    deletion.
 
     An updated row matches no file's signature, so the next scan hashes the file.
     """
@@ -178,6 +187,7 @@ def rebase(rows: Mapping[str, Row], old: Tree | None, new: Tree) -> RowUpdates:
 
 
 def _unverified_row(item: TargetEntry | None) -> Row | None:
+    """Return a row for an entry. Except for a directory, its signature matches nothing on disk."""
     if item is None:
         return None
     if item.content == FOLDER:
@@ -186,10 +196,10 @@ def _unverified_row(item: TargetEntry | None) -> Row | None:
 
 
 def mass_deletion(before: Tree, after: Tree) -> str:
-    """Describe the loss if a new version has less than 40 % of the files or bytes of its parent, or return "".
+    """Describe the loss if a version keeps less than 40 % of its parent's files or bytes, or return "".
 
-    The totals are compared, so renaming files or rotating checkpoints loses nothing. The limit is below one half, because
-    the deletion of the older of two checkpoints may be published on its own.
+    The totals are compared, so renaming files or rotating checkpoints loses nothing. The limit is below one
+    half, because the deletion of the older of two checkpoints may be published on its own.
     """
     files_before, bytes_before = _totals(before)
     files_after, bytes_after = _totals(after)
@@ -203,7 +213,10 @@ def mass_deletion(before: Tree, after: Tree) -> str:
 
 
 def without_losses(rows: Mapping[str, Row], changes: Mapping[str, Row | None]) -> dict[str, Row | None]:
-    """Return the changes that neither delete a path nor halve a file. A mass deletion does not hold these back."""
+    """Return the changes that neither delete a path nor halve a file.
+
+    A mass deletion does not hold these back.
+    """
     return {
         path: change
         for path, change in changes.items()
@@ -219,5 +232,6 @@ def _totals(tree: Tree) -> tuple[int, int]:
 
 
 def _is_mostly_gone(before: int, after: int, loss_min: int) -> bool:
+    """Return whether less than 5 % remains, or less than 40 % remains and at least `loss_min` is lost."""
     is_almost_empty = 20 * after < before
     return is_almost_empty or (5 * after < 2 * before and before - after >= loss_min)

@@ -1,7 +1,11 @@
-"""The planner: a pure function from a working copy's situation to its next step, or to the reason why it has none.
+"""The planner: a pure function from a working copy's situation to its next step, or else its status.
 
-The planner sees states, never events, so a device that was offline decides like one that saw every change. Decisions
-about single paths are made by the three-way merge, within a step.
+The planner sees states, never events, so a device that was offline decides like one that saw every change.
+Decisions about single paths are made by the three-way merge, within a step.
+
+A working copy's base is the version that it was last merged with, and the head is the share's newest version.
+A group's era changes when the trackers are restored from a snapshot. A restore can lose versions and reuse
+their ids, so a version is identified by its era and its id together.
 """
 
 from __future__ import annotations
@@ -38,7 +42,8 @@ from trimaran.formatting import format_names
 from trimaran.hints import command_line
 from trimaran.reports import SyncState
 
-# The steps that apply, most urgent first, optionally followed by the status that remains when all of them back off.
+# The steps that apply, most urgent first. `next_step` takes the first step that is not backing off, so the
+# code after a `yield` runs only if that step is backing off. A `Status` ends the search.
 Candidates: TypeAlias = Iterator[Step | Status]
 
 UP_TO_DATE: Final = Status(SyncState.UP_TO_DATE)
@@ -52,7 +57,10 @@ DELETED: Final = Status(
 
 
 def next_step(situation: Situation) -> Step | Status:
-    """Return the most urgent step that is not backing off. If there is none, return the working copy's status."""
+    """Return the most urgent step that is not backing off, or else the working copy's status.
+
+    If steps were passed over because they failed, that is the status of the last such failure.
+    """
     failed: Status | None = None
     for candidate in _candidates(situation):
         if isinstance(candidate, Status):
@@ -67,10 +75,14 @@ def next_step(situation: Situation) -> Step | Status:
 def compute_sync_status(
     situation: Situation, running: Step | None = None, transfer: Status | None = None
 ) -> Status:
-    """Return the sync status of a working copy. `transfer` is that of the `running` step's download, if known."""
+    """Return the sync status of a working copy.
+
+    `transfer` is that of the `running` step's download, if known.
+    """
     status = _status_of_step(situation, running, transfer)
     copy, folder, head = situation.copy, situation.folder, situation.head
-    # A publishing folder takes the head as its base as soon as it has the manifest. Until then, its edits wait.
+    # A publishing folder takes the head as its base as soon as it has the manifest. Until then, its edits
+    # wait.
     if status.code != "no-peers" or folder is None or not folder.publishes:
         return status
     if copy.base is None or head is None or has_version(copy, head):
@@ -93,11 +105,12 @@ def _status_of_step(situation: Situation, running: Step | None, transfer: Status
 def descends_from(history: Sequence[t.FileView], version: t.FileView) -> bool:
     """Whether the head of a history is `version` or one of its descendants, even if `version` was pruned.
 
-    Within one era, a share's history is linear and version ids increase. The first version of a later era names
-    the last surviving version of an earlier one as its parent. A version that republishes lost work descends from the
-    lost version too.
+    Within one era, a share's history is linear and version ids increase. The first version of a later era
+    names the last surviving version of an earlier one as its parent. A version that republishes lost work
+    descends from the lost version too.
     """
     for listed in history:
+        # The three cases are: a version at least as new in the same era, a direct child, and a republication.
         if listed.era == version.era and listed.version_id >= version.version_id:
             return True
         if (listed.parent_era, listed.parent_id) == (version.era, version.version_id):
@@ -108,16 +121,19 @@ def descends_from(history: Sequence[t.FileView], version: t.FileView) -> bool:
 
 
 def merge_base(situation: Situation) -> t.FileView | None:
-    """Return the version against which a publishing working copy must be merged with the head, or None if it has none.
+    """Return the version against which a publishing working copy is merged with the head, or None.
 
-    That is its base, unless the base was lost in a restore of the trackers or skipped by a revert.
+    That is its base, unless the base was lost in a restore of the trackers or skipped by a revert. A base
+    that is still valid is returned as the same object, so callers can compare with `is`. The working copy
+    must have a base, and its share's history must be loaded.
     """
     copy, base, history = situation.copy, situation.copy.base, situation.history
     assert base is not None and history is not None
     if not descends_from(history, base):
         return _common_ancestor(situation, base)
     if copy.lost_base is not None:
-        # Another device may have republished a part of the lost work since this one went back to the ancestor.
+        # Another device may have republished a part of the lost work since this one went back to the
+        # ancestor.
         ancestor = _common_ancestor(situation, copy.lost_base)
         if ancestor is not None and _position(ancestor) > _position(base):
             return ancestor
@@ -125,6 +141,8 @@ def merge_base(situation: Situation) -> t.FileView | None:
     is_listed = any(has_version(copy, version) for version in history)
     may_republish = is_listed or history[-1].withdrawn_revision < base.version_id
     if may_republish and situation.folder is not None and situation.folder.receives:
+        # A revert that skipped the base, because no online peer had it, becomes the merge base. The skipped
+        # changes then count as local changes, and are published again.
         for version in history:
             if 0 < version.skipped_after < base.version_id < version.version_id:
                 return version
@@ -146,14 +164,15 @@ def _common_ancestor(situation: Situation, lost: t.FileView) -> t.FileView | Non
 
 
 def _position(version: t.FileView) -> tuple[int, int]:
+    """Return a sort key that orders versions by age, also across restores of the trackers."""
     return version.era, version.version_id
 
 
 def _is_rollback(situation: Situation, head: t.FileView) -> bool:
     """Whether the base was lost in a restore of the trackers, and `head` may be older.
 
-    A version that somebody has published by hand since the restore is deliberate. An automatic one is not, because a
-    synced folder that was behind republishes what it has.
+    A version that somebody has published by hand since the restore is deliberate. An automatic one is not,
+    because a synced folder that was behind republishes what it has.
     """
     copy, history = situation.copy, situation.view.history(head.file_id) or [head]
     if copy.base is None or copy.is_removed or descends_from(history, copy.base):
@@ -162,7 +181,10 @@ def _is_rollback(situation: Situation, head: t.FileView) -> bool:
 
 
 def is_parent(version: t.FileView, pending: PendingPublish) -> bool:
-    """Whether a pending version was built on `version`. The id alone is not enough, because a restore can reuse it."""
+    """Whether a pending version was built on `version`.
+
+    The id alone is not enough, because a restore can reuse it.
+    """
     return version.version_id == pending.parent_id and pending.parent_manifest_id in ("", version.manifest_id)
 
 
@@ -174,6 +196,11 @@ def hook_mark(copy: WorkingCopy, command: str) -> str:
 
 
 def _candidates(situation: Situation) -> Candidates:
+    """Yield the candidates for any working copy.
+
+    The order of priority is: resolve a pending publish, record changes to the share's listing, run the user's
+    request, bind to another share, and sync.
+    """
     copy, view = situation.copy, situation.view
     # A queued share runs even in a lost group, so that it fails with a proper error.
     if view.lost_reason and not (isinstance(copy.request, ShareRequest) and copy.request.error is None):
@@ -197,6 +224,7 @@ def _candidates(situation: Situation) -> Candidates:
         yield Rebind(successor.file_id)
         return
     candidates = _sync(situation, situation.folder) if situation.folder else iter([_compare(situation)])
+    # Before settling on a final status, delete a staging folder that no download is going to use.
     is_downloading = False
     for candidate in candidates:
         is_downloading |= isinstance(candidate, Update) or candidate is PAUSED
@@ -207,7 +235,10 @@ def _candidates(situation: Situation) -> Candidates:
 
 
 def _settle(situation: Situation, pending: PendingPublish) -> Step | Status:
-    """Find out whether a version whose response was lost has been published."""
+    """Find out whether a version whose response was lost has been published.
+
+    If the head is still its parent, it is sent again. Otherwise the history shows whether it was accepted.
+    """
     copy, view = situation.copy, situation.view
     if not view.is_listed:
         return STARTING
@@ -224,6 +255,7 @@ def _settle(situation: Situation, pending: PendingPublish) -> Step | Status:
 
 
 def _unrecorded_listing(situation: Situation) -> Record | None:
+    """Return a `Record` step if the saved name, era, version number or deletion flag is out of date."""
     copy, head, era = situation.copy, situation.head, situation.view.era
     if head is not None:
         base = copy.base
@@ -231,16 +263,23 @@ def _unrecorded_listing(situation: Situation) -> Record | None:
         if is_renumbered or (copy.name, copy.era, copy.is_removed) != (head.name, era, False):
             return Record(head.name, era, is_removed=False)
     elif copy.share_id and not copy.is_removed and copy.era == era:
+        # A share that disappears within one era was deleted. After a change of era, it may have been lost
+        # instead.
         return Record(copy.name, era, is_removed=True)
     return None
 
 
 def _get(situation: Situation, request: GetRequest) -> Step | Status:
+    """Return the step for a `get` request, or the status that blocks it."""
     head, history = situation.head, situation.history
     if situation.view.is_listed and head is None:
         return Status(SyncState.BLOCKED, "withdrawn", "it was deleted from the group")
     version_id = request.version.version_id
-    if request.is_pinned and history is not None and all(each.version_id != version_id for each in history):
+    if (
+        request.is_pinned
+        and history is not None
+        and all(listed.version_id != version_id for listed in history)
+    ):
         return Status(SyncState.BLOCKED, "withdrawn", "this version was removed from the history")
     if situation.copy.is_paused:
         return PAUSED
@@ -261,8 +300,9 @@ def _successor(situation: Situation) -> t.FileView | None:
         return None
     if copy.base is None:
         return other if folder is not None and not copy.share_id else None
-    # Any member can publish the manifest of a deleted share. Only its author may thereby bring the content back.
-    # Files that were shared from here are the user's own, even if somebody else published the same content first.
+    # Any member can publish the manifest of a deleted share. Only its author may thereby bring the content
+    # back. Files that were shared from here are the user's own, even if somebody else published the same
+    # content first.
     author = situation.user if copy.is_source and folder is None else copy.base.shared_by
     is_same = (other.manifest_id, other.shared_by) == (copy.base.manifest_id, author)
     return other if is_same else None
@@ -282,6 +322,7 @@ def _sync(situation: Situation, folder: FolderConfig) -> Candidates:
     if head is None:
         yield from _without_share(situation, folder)
         return
+    # In a group folder, the name on disk must equal the share's name. The side that was not renamed follows.
     if not folder.name and copy.top != head.name:
         if not copy.is_renamed_locally:
             yield from _follow_rename(situation, head)
@@ -292,9 +333,11 @@ def _sync(situation: Situation, folder: FolderConfig) -> Candidates:
         return
 
     base = copy.base
+    # Files that already exist may be an earlier version, which would make a better merge base than none.
     if base is None and (folder.name or folder.publishes) and not situation.has_tried_adoption:
         yield Adopt(head.version_id)
         return
+    # Before merging a different head, check that it descends from the base. That may need the history.
     if base is not None and not copy.is_pinned and not has_version(copy, head):
         if situation.history is None and (folder.publishes or not descends_from([head], base)):
             yield STARTING
@@ -310,7 +353,7 @@ def _sync(situation: Situation, folder: FolderConfig) -> Candidates:
 
 
 def _without_share(situation: Situation, folder: FolderConfig) -> Candidates:
-    """Yield the candidates for a working copy whose share is new, deleted, or lost in a restore of the trackers."""
+    """Yield the candidates for a working copy whose share is new, deleted, or lost in a restore."""
     copy, disk = situation.copy, situation.disk
     other = None if folder.name else situation.view.by_name(copy.top)
     if not copy.share_id:
@@ -318,6 +361,8 @@ def _without_share(situation: Situation, folder: FolderConfig) -> Candidates:
             yield Publish(0, disk.serial)
         yield Status(SyncState.WAITING, "no-share", "the group has no such share yet")
     elif not copy.is_removed and folder.publishes and disk.presence is Presence.PRESENT:
+        # The share was lost in a restore. Detach the working copy from it, so that it is published as a new
+        # share.
         yield Rebase(0)
     elif other is not None and (folder.publishes or not _is_rollback(situation, other)):
         yield SetAside(other.file_id)
@@ -328,6 +373,7 @@ def _without_share(situation: Situation, folder: FolderConfig) -> Candidates:
 
 
 def _follow_rename(situation: Situation, head: t.FileView) -> Candidates:
+    """Yield the steps that give a working copy its share's new name."""
     yield Move(head.name)
     # Two working copies that swap their names would wait for each other forever.
     failure = situation.failures.get(Move)
@@ -362,7 +408,8 @@ def _exchange(situation: Situation, folder: FolderConfig, head: t.FileView) -> C
     copy, disk, base = situation.copy, situation.disk, situation.copy.base
     hook = _due_hook(situation, folder)
     hook_failure = situation.failures.get(RunHook)
-    # Every version gets one run before the next one replaces it. After a failure, the next version may be the fix.
+    # Every version gets one run before the next one replaces it. After a failure, the next version may be the
+    # fix.
     if hook is not None and (hook_failure is None or hook_failure.step != hook):
         yield hook
     # A busy head needs a successor once its paths have settled, even if they ended up unchanged.
@@ -389,15 +436,19 @@ def _exchange(situation: Situation, folder: FolderConfig, head: t.FileView) -> C
             yield _busy_head(situation, folder, head)
         else:
             policy = Policy.MIRROR if is_mirror else Policy.MERGE
+            # A revert includes the scan's serial, so that new local changes are not subject to an earlier
+            # backoff.
             yield Update(head.version_id, policy, disk.serial if is_current else 0)
             yield _compare(situation) if is_current else SYNCING
         return
+    # A hook that has failed is retried only when there is nothing to download.
     if hook is not None:
         yield hook
     yield _compare(situation)
 
 
 def _due_hook(situation: Situation, folder: FolderConfig) -> RunHook | None:
+    """Return the hook step if the base is complete and not busy, and has had no successful run yet."""
     copy = situation.copy
     if not folder.command or copy.base is None or not copy.is_complete or copy.base.is_busy:
         return None
@@ -415,6 +466,7 @@ def _compare(situation: Situation) -> Status:
         update = command_line("get", f"{copy.group.name}/{copy.name}", output=copy.output, replace=True)
         message = f"the group has version {head.version}, by {head.shared_by}; to download it: {update}"
         return Status(SyncState.BLOCKED, "stale-copy", message)
+    # Only the first issue is reported.
     for path, issue in (*copy.issues.items(), *disk.issues.items()):
         return Status(SyncState.BLOCKED, issue.code, f"{path}: {issue.message}")
     if folder is None:
@@ -443,8 +495,10 @@ def _keeps_changing(copy: WorkingCopy) -> bool:
 
 
 def _busy_head(situation: Situation, folder: FolderConfig, head: t.FileView) -> Status:
+    """Return the status for a head that was published while some of its files were still being written."""
     message = f"version {head.version} was published while files were still being written"
-    # Its publisher replaces it within the timeout, unless it is offline. A half-written version is never deployed.
+    # Its publisher replaces it within the timeout, unless it is offline. A half-written version is never
+    # deployed.
     if situation.busy_seconds > 2 * folder.busy_timeout_seconds:
         return Status(
             SyncState.BLOCKED, "busy-paths", f"{message}, and {head.shared_by} has not completed it"
@@ -453,4 +507,5 @@ def _busy_head(situation: Situation, folder: FolderConfig, head: t.FileView) -> 
 
 
 def _named(paths: Collection[str]) -> str:
+    """Format index paths for a message, without the working copy's own name."""
     return format_names(sorted(path.partition("/")[2] or path for path in paths))

@@ -1,8 +1,8 @@
 """The planner's input and output types. They are plain data, so that a simulation can construct them.
 
-A *working copy* is one share at one local path. Its *base* is the version that it was last merged with, and its *rows*
-in the index record what each path held then. The *head* is the share's newest version. A group's *era* changes when
-the trackers are restored from a snapshot, which may lose recent versions.
+A *working copy* is one share at one local path. Its *base* is the version that it was last merged with, and
+its *rows* in the index record what each path held then. The *head* is the share's newest version. A group's
+*era* changes when the trackers are restored from a snapshot, which may lose recent versions.
 
 Steps are compared by value. A step that has failed backs off only while the planner returns an equal one.
 """
@@ -41,14 +41,16 @@ class DiskState(Struct, frozen=True, kw_only=True):
     """How a working copy differed from its rows at the last scan. Paths are those of the index."""
 
     presence: Presence = Presence.UNKNOWN
-    # Paths that were modified, deleted or added, and have settled. In receive-only mode, additions are in `added`.
+    # Paths that were modified, deleted or added, and have settled. In receive-only mode, additions are in
+    # `added`.
     changes: Collection[str] = ()
-    added: Collection[str] = ()
-    busy: Collection[
-        str
-    ] = ()  # Changed paths that are still being written. Only publishing modes wait for them.
+    added: Collection[str] = ()  # The untracked paths of a receive-only folder, which are left alone.
+    # Changed paths that have not settled yet. Only publishing modes wait for them.
+    busy: Collection[str] = ()
     issues: Mapping[str, PathIssue] = {}  # Paths that cannot be published.
-    serial: int = 0  # Increases whenever a scan finds other changes, so that a failed step is tried again.
+    # Increases whenever the settled changes or the presence differ from the previous scan. Steps include it,
+    # so that a step that failed is retried as soon as the files change.
+    serial: int = 0
 
 
 class Get(Struct, frozen=True):
@@ -137,6 +139,8 @@ class RenameShare(Struct, frozen=True):
 
 
 class RunHook(Struct, frozen=True):
+    """Run the folder's hook for the base version. `mark` identifies the run, and is saved if it succeeds."""
+
     mark: str
 
 
@@ -168,8 +172,8 @@ class Failure(Struct, frozen=True):
 
     step: Step
     status: Status | None
-    retry_at: float
-    count: int = 1  # Of consecutive failures.
+    retry_at: float  # A monotonic time, or infinity if the step is not retried automatically.
+    count: int = 1  # The number of consecutive failures of this step.
 
 
 class Situation(Struct, frozen=True, kw_only=True):
@@ -180,13 +184,16 @@ class Situation(Struct, frozen=True, kw_only=True):
     view: GroupView
     disk: DiskState
     user: str = ""  # The signed-in user, as the trackers name the author of a version.
-    # The versions whose manifests this device has, including lost ones. Set only if the base is from an earlier era.
+    # The versions whose manifests this device has, including lost ones. Set only if the base is from an
+    # earlier era.
     held: Collection[t.FileView] = ()
     failures: Mapping[type, Failure] = {}  # The latest failure of each type of step.
     now: float = 0.0  # On the clock of `Failure.retry_at`.
     exclusion: str = ""  # "excluded" or "not-included" if the folder's patterns leave out the whole share.
     is_elsewhere: bool = False  # Another working copy on this device syncs the share, or published its head.
-    busy_seconds: float = 0.0  # For how long this device has known the head, if that is busy.
+    # How long this device has known the head, if the head was published while files were still being written.
+    # Otherwise it is 0.
+    busy_seconds: float = 0.0
     has_tried_adoption: bool = False  # `Adopt` has run, and found no matching version.
 
     @property
@@ -196,4 +203,5 @@ class Situation(Struct, frozen=True, kw_only=True):
 
     @property
     def history(self) -> Sequence[t.FileView] | None:
+        """The share's listed versions, oldest first and ending with the head. None if they are unknown."""
         return self.view.history(self.copy.share_id)

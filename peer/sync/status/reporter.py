@@ -1,7 +1,18 @@
 """Sends this device's sync reports to the trackers, where `trimaran rollout` reads them.
 
-A report describes the shares of one group as of one revision of the trackers' state. The trackers treat any later
-version as being fetched, so a report stays true when a version appears, and a rollout costs one report per device.
+A report describes the shares of one group as of one revision of the trackers' state. The trackers treat any
+later version as being fetched, so a report stays true when a version appears. That matters because every new
+report is a write to the trackers' Raft log.
+
+A report has a bounded size, however many shares the group has. The trackers take the status of a share from
+the first of these parts that covers it:
+
+- A note, which names one share and can give a reason.
+- A span, which gives one status to an inclusive range of share ids (`file_id`).
+- `others`, the default. If it is "unwanted", the trackers still count a share as "done" if this device has
+  announced that it holds the version.
+
+`Rollout` computes a `GroupSyncStatus` for each group, and `Reporter` decides when to send it.
 """
 
 from __future__ import annotations
@@ -34,26 +45,30 @@ from trimaran.formatting import printable
 
 log = logging.getLogger("trimaran.peer.sync")
 
-PAUSE_SECONDS: Final = 0.1  # After a report, and as much again for each share that is being fetched.
-REPEAT_SECONDS: Final = 600.0  # Reports are repeated, because the trackers may have lost one.
-RETRY_SECONDS: Final = 0.5
+# The pause after a report. It grows by the same amount for each share that is being fetched.
+PAUSE_SECONDS: Final = 0.1
+# An unchanged report is repeated within this time, because the trackers may have lost it.
+REPEAT_SECONDS: Final = 600.0
+RETRY_SECONDS: Final = 0.5  # The initial backoff after a transient error.
 FLUSH_SECONDS_MAX: Final = 5.0
-_SETTING: Final = "reported/"  # Followed by the user name.
+# The prefix of the setting that stores `Reporter._listed`. The user's name follows it.
+_SETTING: Final = "reported/"
 _random = random.Random()  # noqa: S311 - jitter
 
 
 class ShareStatus(NamedTuple):
-    """How far this device is with the head of one share."""
+    """This device's sync status for the newest version (the head) of one share."""
 
-    shared_at: str
-    version: int
+    shared_at: str  # When the head was published. Newer shares have priority in a report.
+    version: int  # The head's version number.
+    # "done", "fetching", "failed", or "unwanted" if this device does not sync the share.
     sync_status: t.SYNC_STATUS
-    why: str = ""
-    file_id: int = 0
-    shared_by: str = ""
-    modified_revision: int = (
-        0  # This distinguishes a share that was deleted and restored from what it was before.
-    )
+    why: str = ""  # The reason for the status, or "". Other members of the group can read it.
+    file_id: int = 0  # The share's id, which spans refer to.
+    shared_by: str = ""  # The member who published the head.
+    # The revision of the share's last change. It is never sent, but makes a share that was deleted and
+    # restored compare unequal in `GroupSyncStatus.adds_to`.
+    modified_revision: int = 0
 
     @classmethod
     def from_file(cls, head: t.FileView, sync_status: t.SYNC_STATUS, why: str) -> ShareStatus:
@@ -69,33 +84,43 @@ class ShareStatus(NamedTuple):
 
 
 class GroupSyncStatus(Struct, frozen=True):
-    """The status of a group's shares by name, as of a revision. If `failure` is set, none of them can arrive."""
+    """This device's sync status for every share of one group, before it is compressed into a report."""
 
-    seen_revision: int
-    files: Mapping[str, ShareStatus]
-    has_patterns: bool = False
-    failure: str = ""
+    seen_revision: int  # The revision of the trackers' state at which the shares were listed.
+    files: Mapping[str, ShareStatus]  # The status of each share, by name.
+    has_patterns: bool = False  # Include or exclude patterns apply, so a partial folder may count as held.
+    failure: str = ""  # Why no share can be synced, or "". If it is set, every share is reported as failed.
 
     def report(self) -> t.SyncReport:
-        """Encode the findings. Notes name the newest shares that are not done, and id ranges cover the rest."""
+        """Encode the status as a report that is within the trackers' size limits.
+
+        Notes go to the newest shares that are fetching or failed, and then to the newest unwanted shares.
+        Spans and `others` cover the remaining shares.
+        """
         if self.failure:
             return t.SyncReport(seen_revision=self.seen_revision, others="failed", why=_line(self.failure))
         behind = [name for name, file in self.files.items() if file.sync_status in ("fetching", "failed")]
         unwanted = [name for name, file in self.files.items() if file.sync_status == "unwanted"]
         names = self._newest(behind, limits.SYNC_NOTES_MAX)
         names += self._newest(unwanted, limits.SYNC_NOTES_MAX - len(names))
+        # Names may use half of the byte limit, which leaves the rest for reasons. `names` is in order of
+        # priority, so the least important name is dropped first.
         while notes_bytes((name, "") for name in names) > limits.SYNC_NOTES_BYTES_MAX // 2:
-            names.pop()  # The other half of the space is for reasons.
+            names.pop()
         named, is_all_named = set(names), len(names) == len(behind) + len(unwanted)
-        rest = [] if is_all_named else [file for name, file in self.files.items() if name not in named]
-        spans, others = _spans(rest)
-        whys = dict.fromkeys(names, "")
-        for name in names:  # Older shares lose their reasons if not all of them fit.
-            with_it = whys | {name: _line(self.files[name].why)}
-            if notes_bytes(with_it.items()) <= limits.SYNC_NOTES_BYTES_MAX:
-                whys = with_it
+        # If every share that is not done has a note, `_spans([])` yields no spans and the default "done".
+        without_note = (
+            [] if is_all_named else [file for name, file in self.files.items() if name not in named]
+        )
+        spans, others = _spans(without_note)
+        reasons = dict.fromkeys(names, "")
+        # Add the reasons in order of priority. A note whose reason does not fit is sent without it.
+        for name in names:
+            with_reason = reasons | {name: _line(self.files[name].why)}
+            if notes_bytes(with_reason.items()) <= limits.SYNC_NOTES_BYTES_MAX:
+                reasons = with_reason
         notes = [
-            t.SyncNote(name=name, sync_status=self.files[name].sync_status, why=whys[name])
+            t.SyncNote(name=name, sync_status=self.files[name].sync_status, why=reasons[name])
             for name in sorted(names)
         ]
         return t.SyncReport(
@@ -108,34 +133,53 @@ class GroupSyncStatus(Struct, frozen=True):
         )
 
     def _newest(self, names: Iterable[str], count: int) -> list[str]:
+        """Return the `count` most recently published shares among `names`, newest first."""
         return heapq.nlargest(count, names, key=lambda name: self.files[name].shared_at)
 
     def adds_to(self, sent: GroupSyncStatus) -> bool:
-        """Whether these findings tell the trackers more than they infer from `sent`."""
+        """Return whether this status needs a new report, given that the trackers have accepted `sent`.
+
+        The trackers infer "fetching", without a reason, for every version that was published after
+        `sent.seen_revision`. A new version with exactly that status therefore needs no report. Shares that
+        exist only in `sent` are not compared, because they have been deleted or renamed.
+        """
+        # A failure covers all shares up to its revision, so only its text and that revision matter.
         if self.failure or sent.failure:
             return (self.failure, self.seen_revision) != (sent.failure, sent.seen_revision)
         is_fetching_new = False
         for name, file in self.files.items():
             if file != (before := sent.files.get(name)):
-                is_new = before is None or before.version != file.version
-                if not is_new or (file.sync_status, file.why) != ("fetching", ""):
+                is_new_version = before is None or before.version != file.version
+                # The trackers can infer neither a change to a known version, nor any other status of a new
+                # version.
+                if not is_new_version or (file.sync_status, file.why) != ("fetching", ""):
                     return True
                 is_fetching_new = True
-        # A newer revision confirms the shares that have changed on the trackers without changing their status here.
-        has_moved = self.seen_revision > sent.seen_revision and not is_fetching_new
-        return has_moved or self.has_patterns != sent.has_patterns
+        # A newer revision is worth reporting even if no status has changed, because the trackers show a share
+        # that changed after `sent` as fetching. While a new version is being fetched, that can wait for the
+        # report of its outcome.
+        needs_newer_revision = self.seen_revision > sent.seen_revision and not is_fetching_new
+        return needs_newer_revision or self.has_patterns != sent.has_patterns
 
 
 def _spans(files: list[ShareStatus]) -> tuple[list[t.SyncSpan], t.SYNC_STATUS]:
-    """Return the ranges of share ids that have one status, and the status of the shares outside them.
+    """Compress the status of `files` into at most `SYNC_SPANS_MAX` spans. Return the spans and `others`.
 
-    If there are too many ranges, the members take turns with their newest shares, so that none can crowd out the
-    shares of another.
+    `others` is the status of the shares outside the spans. The first encoding that fits is used:
+
+    - "done", with a span for everything else. This is exact.
+    - "unwanted", with spans only for fetching and failed shares. Done and unwanted shares both fall outside
+      the spans, but the trackers can tell them apart: they count a share as done if this device has announced
+      it.
+    - "fetching", with as many of the other spans as fit. This loses information, but never reports a share as
+      done when it is not.
     """
     by_id: dict[int, t.SYNC_STATUS] = {file.file_id: file.sync_status for file in files}
+    # Run-length encode the statuses in order of id. A span may also cover the id of a share that has a note,
+    # which is harmless because the note takes precedence.
     spans: list[t.SyncSpan] = []
-    for sync_status, row in groupby(sorted(by_id), key=by_id.__getitem__):
-        ids = list(row)
+    for sync_status, run in groupby(sorted(by_id), key=by_id.__getitem__):
+        ids = list(run)
         spans.append(t.SyncSpan(first_file_id=ids[0], last_file_id=ids[-1], sync_status=sync_status))
     not_done = [span for span in spans if span.sync_status != "done"]
     if len(not_done) <= limits.SYNC_SPANS_MAX:
@@ -143,50 +187,67 @@ def _spans(files: list[ShareStatus]) -> tuple[list[t.SyncSpan], t.SYNC_STATUS]:
     behind = [span for span in not_done if span.sync_status != "unwanted"]
     if len(behind) <= limits.SYNC_SPANS_MAX:
         return behind, "unwanted"
+    # Not all spans fit. Choose them round-robin among the publishers, each starting with their newest share,
+    # so that one member's shares cannot crowd out another's.
     first_ids = [span.first_file_id for span in spans]
-    by_member: defaultdict[str, dict[int, None]] = defaultdict(dict)  # Indexes in `spans`, newest first.
+    # For each publisher, an ordered set of the indexes in `spans` that contain their shares, newest first.
+    by_member: defaultdict[str, dict[int, None]] = defaultdict(dict)
     for file in sorted(files, key=lambda file: file.shared_at, reverse=True):
         if by_id[file.file_id] != "fetching":
             by_member[file.shared_by][bisect_right(first_ids, file.file_id) - 1] = None
-    by_turns = sorted(each for places in by_member.values() for each in enumerate(places))
-    chosen = list(dict.fromkeys(place for _, place in by_turns))[: limits.SYNC_SPANS_MAX]
-    return [spans[place] for place in sorted(chosen)], "fetching"
+    # Sorting the (rank, span index) pairs puts every member's first choice before any second choice.
+    round_robin = sorted(ranked for indexes in by_member.values() for ranked in enumerate(indexes))
+    chosen = list(dict.fromkeys(index for _, index in round_robin))[: limits.SYNC_SPANS_MAX]
+    return [spans[index] for index in sorted(chosen)], "fetching"
 
 
 def _line(text: str) -> str:
+    """Make a reason printable, and truncate it to the length that the trackers accept."""
     return printable(text)[: limits.MESSAGE_CHARS_MAX]
 
 
 class _Row(Struct):
-    """The report that the trackers should have for one group, and the one that they have. None means no report."""
+    """The delivery state of one group's report. Times are from `time.monotonic`."""
 
+    # The latest status. None asks the trackers to delete this device's report.
     wanted: GroupSyncStatus | None = None
+    # The status that the trackers last accepted. None if that was a deletion, or if they have accepted
+    # nothing from this daemon yet.
     sent: GroupSyncStatus | None = None
-    is_sure: bool = False  # Whether they are known to have `sent`.
-    has_failed: bool = False  # A failed report may still arrive.
-    revision: int = 0  # Of their last response.
-    rejection: str = ""
-    failures: int = 0
-    not_before: float = 0.0
-    repeat_at: float = 0.0
+    # Whether the trackers are believed to still have `sent`. It is cleared when a request starts and by
+    # `Reporter.repeat`, and set when a request is accepted. While it is false, even an unchanged status is
+    # sent.
+    is_sure: bool = False
+    # Whether a request has started since the last accepted one. Such a request may still be applied later,
+    # even if it timed out or was cancelled, so the next request must not set `is_repeated`.
+    has_failed: bool = False
+    revision: int = 0  # The revision in the trackers' last response, for the next compare-and-set.
+    rejection: str = ""  # The message of the last rejection. It is cleared when a report is accepted.
+    failures: int = 0  # The number of consecutive failed attempts, which determines the backoff.
+    not_before: float = 0.0  # The report loop sends nothing before this time. `Reporter.flush` ignores it.
+    repeat_at: float = 0.0  # When to send the report again even if nothing has changed.
 
 
 class Reporter:
-    """For the event loop only."""
+    """Delivers each group's latest status to the trackers, with rate limiting, retries and periodic repeats.
+
+    Groups are identified by name. The class is not thread-safe, and must be used on the event loop.
+    """
 
     def __init__(self, context: SharingContext) -> None:
         self._context = context
         self._pause_seconds_max = context.timings.status_report_seconds
         self._rows: dict[str, _Row] = {}
-        # The groups that may list this peer, so that `sync remove` reaches the trackers even after a restart.
+        # `_listed` holds the groups for which the trackers may have a report from this device. It is saved,
+        # so that the report of a removed folder is deleted even if the daemon restarts first.
         self._setting = SavedSetting(
             context.database,
             _SETTING + context.records_owner,
             lambda: msgspec.msgpack.encode(list(self._listed)),
         )
         self._listed = self._setting.load(set[str]) or set()
-        self._changed = asyncio.Event()
-        self._sending = asyncio.Lock()
+        self._changed = asyncio.Event()  # Wakes the report loop.
+        self._sending = asyncio.Lock()  # Serializes the requests of the report loop and of `flush`.
 
     def set_report(self, group: str, findings: GroupSyncStatus | None) -> None:
         """Set what to report for a group, or None if this device does not sync it."""
@@ -195,7 +256,10 @@ class Reporter:
             self._changed.set()
 
     def repeat(self, group: str | None = None) -> None:
-        """Repeat the report of a group, or of all. The trackers forget devices that were away for long or removed."""
+        """Send the report of a group again soon, even if it is unchanged. None means all groups.
+
+        The trackers drop the reports of devices that were removed, or offline for a long time.
+        """
         for name, row in self._rows.items():
             if group in (None, name):
                 row.is_sure, row.not_before = False, 0.0
@@ -206,12 +270,20 @@ class Reporter:
         return self._rows[group].rejection if group in self._rows else ""
 
     async def flush(self, group: str) -> None:
-        """Try to report now, so that the user's next command sees it."""
+        """Send a group's report now if one is needed, so that the user's next command sees it.
+
+        This is a best effort: errors and timeouts are left to the report loop.
+        """
         with suppress(TimeoutError):
             async with asyncio.timeout(FLUSH_SECONDS_MAX):
                 await self._send(group)
 
     async def run_report_loop(self, followed: Iterable[str]) -> None:
+        """Send reports as they become due, until cancelled.
+
+        `followed` names the groups that this device receives at startup. Reports that an earlier daemon left
+        for any other group are deleted.
+        """
         for group in self._listed.difference(followed):
             self._rows.setdefault(group, _Row())
         while True:
@@ -221,53 +293,85 @@ class Reporter:
                 if started >= row.not_before:
                     await self._send(group)
             now = time.monotonic()
-            times = (each for row in self._rows.values() for each in (row.not_before, row.repeat_at))
+            # Sleep until a status changes or the next deadline. Deadlines up to `started` are ignored,
+            # because this pass has handled them, or `not_before` defers them.
+            deadlines = (
+                deadline for row in self._rows.values() for deadline in (row.not_before, row.repeat_at)
+            )
             await wait_for_event(
-                self._changed, min((each - now for each in times if each > started), default=None)
+                self._changed,
+                min((deadline - now for deadline in deadlines if deadline > started), default=None),
             )
 
     async def _send(self, group: str) -> None:
+        """Send a group's report if it has changed or is due for a repeat, and schedule the next attempt.
+
+        Errors from the trackers are recorded in the group's row, and are not raised.
+        """
         async with self._sending:
             if (row := self._rows.get(group)) is None:
                 return
             findings, sent = row.wanted, row.sent
-            is_news = findings is None or sent is None or findings.adds_to(sent)
-            if not is_news and row.is_sure and time.monotonic() < row.repeat_at:
+            has_changed = findings is None or sent is None or findings.adds_to(sent)
+            if not has_changed and row.is_sure and time.monotonic() < row.repeat_at:
                 return
             try:
-                await self._put(group, row, findings if is_news or row.has_failed else sent)
+                # A plain repeat sends `sent` again, because the trackers do not write an identical report to
+                # their log. After a failure they write in any case, so the latest status is sent.
+                await self._put(group, row, findings if has_changed or row.has_failed else sent)
             except TrackerError as error:
                 row.failures += 1
                 pause_seconds = backoff_seconds(row.failures, RETRY_SECONDS, self._pause_seconds_max, _random)
                 if not is_rejection(error):
                     row.not_before = time.monotonic() + pause_seconds
                     return
+                # A rejection, such as a limit on syncing devices, is likely to last, so it gets a longer
+                # backoff.
                 log.info("the trackers do not list this device as syncing %s: %s", group, error.message)
                 row.rejection = error.message
                 row.not_before = time.monotonic() + backoff_seconds(
                     row.failures, 1.0, REPEAT_SECONDS, _random
                 )
             else:
-                coming = (
-                    sum(each.sync_status == "fetching" for each in findings.files.values()) if findings else 0
+                # Pause longer while many shares are downloading, so that one report covers several of them.
+                fetching_count = (
+                    sum(share.sync_status == "fetching" for share in findings.files.values())
+                    if findings
+                    else 0
                 )
-                row.not_before = time.monotonic() + min(PAUSE_SECONDS * (1 + coming), self._pause_seconds_max)
+                row.not_before = time.monotonic() + min(
+                    PAUSE_SECONDS * (1 + fetching_count), self._pause_seconds_max
+                )
+            # The deletion was accepted or definitively rejected. Forget the group, unless `set_report` has
+            # supplied a new status during the request.
             if findings is None and row.wanted is None:
                 del self._rows[group]
                 await self._set_listed(group, is_listed=False)
 
     async def _put(self, group: str, row: _Row, findings: GroupSyncStatus | None) -> None:
-        """Raises TrackerError."""
+        """Store `findings` at the trackers, or delete the report for None, and update `row`.
+
+        The request is a compare-and-set: it is not accepted if the stored report was written after
+        `after_revision`, so a delayed request cannot overwrite a newer report. The caller must hold
+        `_sending`. Raises `TrackerError`.
+        """
+        # Save the group first, because the request may take effect even if the daemon crashes during it.
         await self._set_listed(group, is_listed=True)
+        # `is_repeated` does not mean that the content is the same. It promises that no earlier request is in
+        # flight, which allows the trackers to skip the write if they already have this report.
         report, is_repeated = findings.report() if findings else None, not row.has_failed
+        # Assume failure until the request is accepted, so that the flags are right after an error or a
+        # cancellation.
         row.is_sure, row.has_failed = False, True
-        for _ in range(2):  # The second attempt supersedes a report that this daemon did not know of.
+        # The first attempt fails if the trackers have a newer report that this daemon does not know of. The
+        # second attempt uses the revision from that response, and replaces that report.
+        for _ in range(2):
             after_revision = max(row.revision, findings.seen_revision if findings else 0)
-            answer = await self._context.client.put_sync_report(
+            response = await self._context.client.put_sync_report(
                 group, self._context.peer_id, report, after_revision, is_repeated
             )
-            row.revision = answer.revision
-            if answer.accepted:
+            row.revision = response.revision
+            if response.accepted:
                 break
         else:
             raise Unavailable("a concurrent report took precedence")
@@ -276,6 +380,7 @@ class Reporter:
         row.repeat_at = time.monotonic() + REPEAT_SECONDS * _random.uniform(0.7, 1.0)
 
     async def _set_listed(self, group: str, *, is_listed: bool) -> None:
+        """Add a group to `_listed` or remove it, and save any change. A failed save is only logged."""
         if (group in self._listed) != is_listed:
             self._listed ^= {group}
             self._setting.mark_changed()

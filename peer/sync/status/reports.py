@@ -1,8 +1,11 @@
-"""Renders the sync status for `transfer list` and `sync list`. Nothing here is stored: it is derived on request.
+"""Renders the sync status for `transfer list` and `sync list`.
 
-A *working copy* is one share at one local path. Its *base* is the version that it was last merged with, and the *head*
-is the share's newest version. Its `FileStatus` comes from the planner, so a report cannot disagree with what the engine
-does. A *group folder* has a working copy for each share of a group, and other synced folders are a working copy.
+Nothing here is stored: it is derived on request.
+
+A *working copy* is one share at one local path. Its *base* is the version that it was last merged with, and
+the *head* is the share's newest version. Its `Status` comes from the planner, so a report cannot disagree
+with what the engine does. A *group folder* has a working copy for each share of a group, and other synced
+folders are a working copy.
 """
 
 from __future__ import annotations
@@ -35,11 +38,13 @@ from trimaran.formatting import format_names
 from trimaran.hints import command_line
 from trimaran.reports import Conflict, SkippedShare, State, SyncFolder, SyncState, Transfer
 
-UNPUBLISHED_MAX: Final = 100
+UNPUBLISHED_MAX: Final = 100  # The maximum number of unpublished paths in the report of a folder.
 NAME_TAKEN: Final = Status(SyncState.BLOCKED, "target-exists", "another file has this name")
 NOT_MIRRORED: Final = "local changes are kept, because this device shares it or it contains another share"
-# Shares with these codes are not skipped. They count as up to date, or their paths are listed as unpublished.
+# Shares with these status codes are left out of `SyncFolder.skipped`. They count as up to date, or their
+# paths are listed as unpublished.
 _LISTED_ELSEWHERE: Final = ("", "synced-elsewhere", "unpublished", "local-changes")
+# A folder has the first of these states that any of its shares has.
 _WORST_FIRST: Final = (SyncState.BLOCKED, SyncState.WAITING, SyncState.SYNCING, SyncState.SKIPPED)
 
 
@@ -47,7 +52,10 @@ _WORST_FIRST: Final = (SyncState.BLOCKED, SyncState.WAITING, SyncState.SYNCING, 
 
 
 def transfer_rows(context: SyncContext, reachability: str) -> list[Transfer]:
-    """Return a row for each working copy, queued share and download of a replica."""
+    """Return a row for each working copy, queued share and download of a replica.
+
+    `reachability` is copied into every row. A working copy that a synced folder has only planned has no row.
+    """
     rows = [
         _download_row(download, str(download.staging_path))
         for download in context.downloads.active
@@ -84,6 +92,7 @@ def saved_transfer_rows(database: StateDatabase) -> list[Transfer]:
 
 
 def transfer_row(context: SyncContext, live: LiveCopy) -> Transfer:
+    """Describe one working copy, whether its download is running, stopped or finished."""
     copy, status = live.copy, context.reconciler.status(live)
     folder, head = context.copies.synced_folder(copy), context.copies.current_version(live)
     is_watched, is_behind = folder is not None and folder.publishes, False
@@ -102,7 +111,8 @@ def transfer_row(context: SyncContext, live: LiveCopy) -> Transfer:
             row = replace(row, state=State.WAITING, reason_code=problem[0], reason=problem[1])
         if head is not None and copy.base is not None and not (copy.is_pinned or copy.pending):
             is_behind = head.manifest_id != copy.base.manifest_id or not copy.is_complete
-            # If the user has shared the head from another folder, updating the old source would only overwrite it.
+            # If the user has shared the head from another folder, updating the old source would only
+            # overwrite it.
             siblings = (other.copy for other in context.copies.for_share(copy.group, copy.share_id))
             sources = (other for other in siblings if other.is_source and other is not copy)
             if copy.is_source and any(has_version(other, head) for other in sources):
@@ -125,7 +135,7 @@ def _reason(live: LiveCopy, status: Status) -> str:
 
 
 def _why_not_seeding(context: SyncContext, live: LiveCopy, row: Transfer) -> tuple[str, str] | None:
-    """Return a code and a message if other peers cannot download from a working copy."""
+    """Return a code (possibly "") and a message if other peers cannot download from a working copy."""
     copy, group = live.copy, live.copy.group.name
     view = context.agent.views.get(copy.group)
     if view.lost_reason:
@@ -187,7 +197,7 @@ def _resting_row(copy: WorkingCopy, modified: Mapping[str, index.Row], *, exists
 
 
 def describe_changes(copy: WorkingCopy, modified: Mapping[str, index.Row]) -> str:
-    """Say which files of a working copy are changed or gone."""
+    """Say which files of a working copy are changed or gone. `modified` must not be empty."""
     if len(modified) > 1:
         return f"{len(modified)} files changed or are gone: {format_names(sorted(str(copy.folder / path) for path in modified))}"
     [(path, row)] = modified.items()
@@ -237,6 +247,7 @@ def _download_row(download: Download, path: str) -> Transfer:
 
 
 def _queued_row(copy: WorkingCopy, request: ShareRequest) -> Transfer:
+    """Describe a `share` request that waits for a tracker, or that was rejected after waiting."""
     code, reason = "share-pending", "not shared yet; queued until a tracker is reachable"
     if (error := request.error) is not None:
         code = error.code
@@ -252,6 +263,7 @@ def _with_uploads(row: Transfer, swarm: Swarm) -> Transfer:
 
 
 def _sorted(rows: list[Transfer]) -> list[Transfer]:
+    """Sort rows by group, name and path. Rows without a version, such as queued shares, come last."""
     return sorted(rows, key=lambda row: (not row.manifest_id, row.group, row.name, row.path))
 
 
@@ -274,7 +286,8 @@ def folder_shares(context: SyncContext, folder: FolderConfig) -> Iterator[Folder
     for live in members:
         head, status = context.copies.current_version(live), context.reconciler.status(live)
         if folder.name and not (folder.publishes and live.copy.share_id):
-            # The working copy is about to be bound to the share with this name, which must not count as unwanted.
+            # The working copy is about to be bound to the share with this name, which must not count as
+            # unwanted.
             head = view.by_name(folder.name) or head
         has_head = head is not None and has_version(live.copy, head) and live.copy.is_complete
         is_present = live.local.disk.presence is Presence.PRESENT and status.state is not SyncState.SKIPPED
@@ -289,6 +302,11 @@ def folder_shares(context: SyncContext, folder: FolderConfig) -> Iterator[Folder
 
 
 async def folder_report(context: SyncContext, folder: FolderConfig) -> SyncFolder:
+    """Return a synced folder's entry for `sync list`.
+
+    `here` counts the shares that are on this device, and `coming` counts those that are on their way.
+    `behind_since` is the publication time of the oldest head that is wanted and has not arrived.
+    """
     unavailable = await context.folders.unavailable_reason(folder)
     trash, top_conflicts = await asyncio.to_thread(_read_folder, context, folder)
     report = replace(
@@ -300,6 +318,7 @@ async def folder_report(context: SyncContext, folder: FolderConfig) -> SyncFolde
     )
     if (problem := _folder_problem(context, folder, unavailable)) is not None:
         here = sum(live.copy.base is not None for live in context.copies.in_folder(folder))
+        # After a loss of access, the files are still on disk. With any other problem, none are counted.
         here = here if problem.code == "access-lost" else 0
         return replace(
             report, sync_state=problem.state, here=here, reason_code=problem.code, reason=problem.message
@@ -325,7 +344,8 @@ async def folder_report(context: SyncContext, folder: FolderConfig) -> SyncFolde
             if folder.name:
                 report = replace(report, name=name, reason_code=status.code, reason=_reason(live, status))
         is_intentional = status.state is SyncState.SKIPPED
-        # A group folder is up to date without the shares that the user has left out, but a single share is not.
+        # A group folder is up to date without the shares that the user has left out, but a single share is
+        # not.
         if folder.name or not is_intentional:
             states.add(status.state)
         if head is None and is_intentional:
@@ -373,6 +393,7 @@ def saved_folder_reports(database: StateDatabase, user: str) -> list[SyncFolder]
 
 
 def _empty_report(folder: FolderConfig) -> SyncFolder:
+    """Return a report that has a folder's configuration, but no status yet."""
     return SyncFolder(
         group=folder.group.name,
         name=folder.name,
@@ -388,7 +409,7 @@ def _empty_report(folder: FolderConfig) -> SyncFolder:
 
 
 def _folder_problem(context: SyncContext, folder: FolderConfig, unavailable: str) -> Status | None:
-    """Return why nothing in a folder can be synced, or None."""
+    """Return why nothing in a folder can be synced, or None. `unavailable` is its disk error, or ""."""
     view = context.agent.views.get(folder.group)
     if context.agent.credentials.is_former_group(*folder.group):
         again = command_line("sync add", folder.group.name)
@@ -411,7 +432,10 @@ def _folder_problem(context: SyncContext, folder: FolderConfig, unavailable: str
 
 
 def _read_folder(context: SyncContext, folder: FolderConfig) -> tuple[list[index.TrashRow], list[Conflict]]:
-    """Return a folder's trash entries, and the conflict copies of whole shares, which lie next to them. Blocks."""
+    """Return a folder's trash entries, and the conflict copies of whole shares, which lie next to them.
+
+    Blocks.
+    """
     path = Path(folder.path)
     parent, trash, conflicts = path.parent if folder.name else path, [], []
     with suppress(OSError):
@@ -437,12 +461,15 @@ def _conflict_copy(path: Path, original: str) -> Conflict:
 
 
 def _conflicts(context: SyncContext, live: LiveCopy, folder: FolderConfig) -> Iterator[Conflict]:
+    """Yield the paths of a working copy that need the user's attention: conflict copies and skipped paths."""
     copy = live.copy
     for path in live.local.observation.conflicts:
+        # A path without a slash is a conflict copy of a whole share, which `_read_folder` reports.
         if "/" in path and os.path.lexists(copy.folder / path):
             yield _conflict_copy(copy.folder / path, conflict_original_path(path) or path)
     for path, issue in (*copy.issues.items(), *live.local.disk.issues.items()):
         yield Conflict(path=str(copy.folder / path), why=issue.message, code=issue.code)
+    # A mirror treats some working copies as receive-only, so their local changes are not reverted.
     is_spared = folder.mode == "mirror" and context.copies.effective_folder(live) != folder
     if is_spared and (live.local.disk.changes or live.local.disk.added):
         yield Conflict(path=copy.path, why=NOT_MIRRORED, code="local-changes")

@@ -19,23 +19,24 @@ from peer.sync.status.reports import FolderShare, folder_shares
 from peer.tracker.group_view import GroupView
 from trimaran.reports import SyncState
 
-PAUSE_FACTOR: Final = (
-    5  # The loop pauses this many times as long as it worked, which matters in very large groups.
-)
-LASTING_REPORTS: Final = (
-    1.5  # A reason to wait is reported when it has lasted this many `status_report_seconds`.
-)
-# If several folders sync one share, the first of these counts.
+# The loop pauses this many times as long as it worked, which bounds its CPU use in very large groups.
+PAUSE_FACTOR: Final = 5
+# A reason to wait is first reported when it has lasted this many times `Timings.status_report_seconds`.
+LASTING_REPORTS: Final = 1.5
+# If several folders sync one share, the status that comes first here is reported.
 _PRECEDENCE: Final[tuple[t.SYNC_STATUS, ...]] = ("failed", "fetching", "done", "unwanted")
 
 
 class DebouncedReason(Struct):
-    """Why a version has not arrived. Each report is a write to the trackers' log, so only lasting reasons are sent."""
+    """Why a version has not arrived.
 
-    needed_seconds: float  # It doubles with each reason that is reported.
-    reason: str = ""
-    since: float = 0.0
-    reported: str = ""
+    Each report is a write to the trackers' log, so only lasting reasons are sent.
+    """
+
+    needed_seconds: float  # How long a reason must last. It doubles with each reason that is reported.
+    reason: str = ""  # The reason that was last observed.
+    since: float = 0.0  # The monotonic time at which `reason` was first observed.
+    reported: str = ""  # The reason to report, which lags behind `reason`.
 
     def observe(self, reason: str, now: float) -> str:
         """Take the current reason, or "" if the version is arriving. Return the reason to report."""
@@ -48,24 +49,32 @@ class DebouncedReason(Struct):
 
 
 class Rollout:
-    """For the event loop only."""
+    """Recomputes the sync status of each group that has changed, and passes it to the `Reporter`.
+
+    It must be used on the event loop.
+    """
 
     def __init__(self, context: SyncContext) -> None:
         self._context = context
 
         self.reporter = Reporter(context)
-        self._waits: dict[str, dict[int, DebouncedReason]] = {}  # By group name and version id.
-        self._dirty: set[str] = set()
+        # The debouncers of the versions that are being fetched, by group name and version id. These groups
+        # are also recomputed periodically, because a reason can become reportable without any event.
+        self._waits: dict[str, dict[int, DebouncedReason]] = {}
+        self._dirty: set[str] = set()  # The names of the groups to recompute.
         self._has_dirty = asyncio.Event()
 
         context.agent.views.subscribe(self._view_changed)
 
     def _view_changed(self, view: GroupView, share_ids: Collection[int] | None) -> None:
+        # None means that the whole view has changed, as after a reconnect, so the trackers may have lost the
+        # report.
         if share_ids is None:
             self.reporter.repeat(view.key.name)
         self.mark_dirty(view.key)
 
     def mark_dirty(self, group: GroupKey) -> None:
+        """Schedule a recomputation of a group's status."""
         self._dirty.add(group.name)
         self._has_dirty.set()
 
@@ -93,13 +102,16 @@ class Rollout:
             )
 
     def _update(self, group: str) -> None:
+        """Compute the status of every share of a group, and give it to the reporter."""
         context, earlier_waits = self._context, self._waits.pop(group, {})
         view = context.agent.views.by_name(group)
         folders = [
             folder for folder in context.folders.all() if folder.receives and folder.group.name == group
         ]
+        # Until the group's shares are known, the previous report stays in place.
         if folders and (view is None or not (view.is_listed or view.lost_reason)):
             return
+        # Ignore the folders of a deleted group that had the same name.
         folders = [folder for folder in folders if view is not None and folder.group == view.key]
         if view is None or view.lost_reason or not folders:
             self.reporter.set_report(group, None)
@@ -127,8 +139,12 @@ class Rollout:
         self.reporter.set_report(group, GroupSyncStatus(view.revision, shares, has_patterns))
 
     def _summarize(self, folder: FolderConfig, share: FolderShare) -> tuple[t.SYNC_STATUS, str]:
+        """Map the local status of a share to the status and the reason that are reported.
+
+        Every member of the group can read the reason, so it must not reveal private paths.
+        """
         _, _, live, status, has_arrived = share
-        why = status.message.replace(folder.path, "FOLDER")  # Other members read it.
+        why = status.message.replace(folder.path, "FOLDER")
         if status.code == "deleted-locally":
             return "failed", "deleted on that device"
         if status.code == "synced-elsewhere":
@@ -146,6 +162,7 @@ class Rollout:
                 "fetching",
                 "the command is still running" if is_running else "waiting for an earlier command",
             )
+        # Unpublished local changes do not delay a rollout, and their file names are not reported.
         is_publishing = live is not None and (isinstance(live.step, Publish) or status.code == "unpublished")
         if status.state is SyncState.UP_TO_DATE or (is_publishing and has_arrived):
             return "done", ""
@@ -154,10 +171,16 @@ class Rollout:
     def _lasting_reason(
         self, group: str, head: t.FileView, reason: str, earlier: dict[int, DebouncedReason]
     ) -> str:
+        """Return the debounced reason why `head` is still being fetched, or "".
+
+        `earlier` has the group's debouncers from the previous update. Only those that pass through here are
+        kept.
+        """
         wait = earlier.get(head.version_id) or DebouncedReason(
             LASTING_REPORTS * self._context.timings.status_report_seconds
         )
         self._waits.setdefault(group, {})[head.version_id] = wait
+        # A retry briefly has no reason. Keep the previous reason until the download has a peer.
         if not reason and not self._is_moving(head):
             reason = wait.reason
         return wait.observe(reason, time.monotonic())

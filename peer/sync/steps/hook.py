@@ -33,6 +33,7 @@ async def run_hook(context: SyncContext, live: LiveCopy, situation: Situation, s
     copy.hook_output = frozenset({*local.disk.changes, *local.disk.added} - changed_before)
     copy.hook_mark = "" if failure else step.mark
     await context.copies.save_if_possible(live)
+    # Scan once more, so that the output is no longer listed as local changes.
     if copy.hook_output:
         await context.scanner.scan(live)
     if failure:

@@ -1,7 +1,7 @@
 """The steps that change which share, base version or path a working copy has, without transferring files.
 
-The *base* is the version that the working copy was last merged with, and its *rows* are its entries in the index.
-Only rows that are `GROUP` are served to the group.
+The *base* is the version that the working copy was last merged with, and its *rows* are its entries in the
+index. Only rows whose scope is `ContentScope.GROUP` are served to other peers.
 """
 
 from __future__ import annotations
@@ -47,12 +47,12 @@ from peer.sync.steps.publish import (
 from peer.sync.steps.update import discard_download, require_safe_name, staging_path
 from trimaran.errors import ConflictError, TrimaranError, UnavailableError, UnfinishedError
 
-ADOPTION_RETRIES: Final = (
-    4  # How often an earlier version's manifest is requested again before merging without it.
-)
+# How often adoption is retried after a transient error, before the files are merged without a base.
+ADOPTION_RETRIES: Final = 4
 
 
 async def record(context: SyncContext, live: LiveCopy, situation: Situation, step: Record) -> None:
+    """Copy the share's name, era and deletion flag from the group view into the working copy's record."""
     copy, head, folder = live.copy, situation.head, situation.folder
     if not live.is_saved and copy.request is None and not (folder is not None and folder.name):
         await context.copies.forget(live)  # If the share still exists, its folder creates a new working copy.
@@ -83,7 +83,8 @@ async def adopt(context: SyncContext, live: LiveCopy, situation: Situation, step
         try:
             await _adopt_matching_version(context, live, situation)
         except TrimaranError as error:
-            # Without a match, the merge keeps both sides of every difference. That is safe, but makes conflict copies.
+            # Without a match, the merge keeps both sides of every difference. That is safe, but makes
+            # conflict copies.
             failure = live.failures.get(Adopt)
             is_transient = isinstance(error, UnavailableError | UnfinishedError)
             if is_transient and (failure is None or failure.count < ADOPTION_RETRIES):
@@ -92,6 +93,11 @@ async def adopt(context: SyncContext, live: LiveCopy, situation: Situation, step
 
 
 async def _adopt_matching_version(context: SyncContext, live: LiveCopy, situation: Situation) -> None:
+    """Make the newest listed version whose content equals the local files the base, if there is one.
+
+    Raises `TrimaranError` if the history is not loaded, or if no version matched and the manifest of a
+    candidate was unavailable.
+    """
     copy, folder = live.copy, situation.folder
     assert folder is not None
     if situation.history is None:
@@ -107,6 +113,7 @@ async def _adopt_matching_version(context: SyncContext, live: LiveCopy, situatio
     if not candidates or not found.files or str(found.path) != copy.path:
         return
     tree, updates = await hash_whole_copy(context, live, found)
+    # The files did not come from the group, so a folder that only receives must not serve them.
     if not folder.publishes:
         updates |= {
             path: replace(row, scope=ContentScope.LOCAL)
@@ -130,8 +137,9 @@ async def _adopt_matching_version(context: SyncContext, live: LiveCopy, situatio
 
 
 async def rebase(context: SyncContext, live: LiveCopy, situation: Situation, step: Rebase) -> None:
-    """Turn the changes of lost or skipped versions into local changes, so that they are merged and published again."""
+    """Turn the changes of lost or skipped versions into local changes, to be merged and published again."""
     copy, share_id, base = live.copy, live.copy.share_id, live.copy.base
+    # The group no longer lists the share. Ask whether it was deleted, because then it must not be recreated.
     if not step.version_id:
         with translated_errors():
             removed = await context.client.list_removed(copy.group.name)
@@ -182,6 +190,7 @@ async def _set_base(
     *,
     is_complete: bool,
 ) -> None:
+    """Save a new share id and base together with the row updates, and refresh the scan and the offers."""
     copy = live.copy
     async with live.lock:
         with context.copies.changing_base(live):
@@ -192,11 +201,15 @@ async def _set_base(
 
 
 async def rebind(context: SyncContext, live: LiveCopy, situation: Situation, step: Rebind) -> None:
+    """Bind a working copy to the share that the planner chose."""
     await bind_to_share(context, live, situation.view.shares[step.share_id])
 
 
 async def bind_to_share(context: SyncContext, live: LiveCopy, head: t.FileView) -> None:
-    """Make a working copy belong to another share. Its files are served again only if their author republished them."""
+    """Make a working copy belong to another share.
+
+    Its files are served again only if their author republished them.
+    """
     copy, base, previous_share_id = live.copy, live.copy.base, live.copy.share_id
     if copy.staging:
         await discard_download(context, live, keeps_copy=True)
@@ -221,6 +234,10 @@ async def bind_to_share(context: SyncContext, live: LiveCopy, head: t.FileView) 
 
 
 async def move(context: SyncContext, live: LiveCopy, situation: Situation, step: Move) -> None:
+    """Rename a working copy on disk to its share's new name.
+
+    In a folder that only receives, a path that the user shared keeps its name, and leaves the folder instead.
+    """
     copy, folder = live.copy, situation.folder
     assert folder is not None
     if copy.is_source and not folder.publishes:
@@ -255,6 +272,7 @@ async def follow_rename(context: SyncContext, live: LiveCopy, name: str) -> None
     Raises `FileExistsError` if the new name is taken, and also `OSError` and `TrimaranError`.
     """
     copy, copies = live.copy, context.copies
+    # A rename would also move the files of the other working copies at or below this path.
     if copies.others_within(live):
         raise FileExistsError
     if (other := await copies.vacate(copies.within(str(copy.folder / name)))) is not None:
@@ -262,6 +280,10 @@ async def follow_rename(context: SyncContext, live: LiveCopy, name: str) -> None
         raise errors.name_in_use(copy) if is_leaving else FileExistsError
 
     def is_lost() -> bool:
+        """Whether the path is no longer this working copy: no file matches its row under either name.
+
+        Blocks.
+        """
         recover(copy, context.store)
         has_file = any(any(unchanged_entries(copy, context.store, top)) for top in (copy.top, name))
         return not has_file and (context.store.index.has_rows(copy) or os.path.lexists(copy.folder / name))
@@ -307,7 +329,10 @@ async def rename_on_disk(context: SyncContext, live: LiveCopy, name: str) -> Non
 
 
 async def set_aside(context: SyncContext, live: LiveCopy, situation: Situation, step: SetAside) -> None:
-    """Free a working copy's path for another share. A mirror trashes it, and other modes give it a conflict name."""
+    """Free a working copy's path for another share.
+
+    A mirror trashes it, and other modes give it a conflict name.
+    """
     copy, folder = live.copy, situation.folder
     assert folder is not None
     if copy.staging:
@@ -328,12 +353,13 @@ async def set_aside(context: SyncContext, live: LiveCopy, situation: Situation, 
 
 
 async def _detach(context: SyncContext, live: LiveCopy) -> None:
-    """Take a working copy out of its synced folder, because the group must not move what the user has shared."""
+    """Take a working copy out of its synced folder, so that the group cannot move the user's own files."""
     live.copy.has_own_name = True
     await context.copies.save(live)
 
 
 async def rename_share(context: SyncContext, live: LiveCopy, situation: Situation, step: RenameShare) -> None:
+    """Rename the share at the trackers, after the user has renamed its working copy."""
     copy = live.copy
     with translated_errors():
         response = await context.client.rename_file(copy.group.name, copy.name, step.name)

@@ -1,7 +1,7 @@
 """Publishes local changes as a new version, and settles a version whose response was lost.
 
-The *rows* of a working copy are its entries in the index, and are the merge base of each path. They advance only
-after the trackers have accepted a version. In between, `WorkingCopy.pending` records what was sent.
+The *rows* of a working copy are its entries in the index, and are the merge base of each path. They advance
+only after the trackers have accepted a version. In between, `WorkingCopy.pending` records what was sent.
 """
 
 from __future__ import annotations
@@ -46,7 +46,10 @@ PROGRESS_SECONDS: Final = 0.25
 
 
 async def publish(context: SyncContext, live: LiveCopy, situation: Situation, step: Publish) -> None:
-    """Publish the head plus the settled local changes. Nothing is published if they leave the head as it is."""
+    """Publish the head plus the settled local changes.
+
+    Nothing is published if they leave the head as it is.
+    """
     copy, folder, head = live.copy, situation.folder, situation.head
     assert folder is not None
     if head is None and not folder.name and context.copies.others_within(live):
@@ -59,10 +62,13 @@ async def publish(context: SyncContext, live: LiveCopy, situation: Situation, st
     busy = _busy_paths(live, folder, parent)
 
     def build() -> tuple[Manifest | None, merge.RowUpdates]:
+        """Return the manifest to publish, or None if no version is needed, and the row updates. Blocks."""
         before = tree_from_manifest(parent, copy) if parent is not None else {}
         after, updates = _apply_guarded(copy, folder, before, context.store.index.rows(copy), changes)
         if merge.leaves_gaps(after, updates):
             copy.is_complete = False
+        # A busy head needs a successor without busy paths, even if the content is the same, so that hooks can
+        # run.
         has_settled = head is not None and head.is_busy and not busy
         if after == before and not has_settled:
             return None, updates
@@ -70,6 +76,7 @@ async def publish(context: SyncContext, live: LiveCopy, situation: Situation, st
 
     manifest, updates = await asyncio.to_thread(build)
     if manifest is None:
+        # The content is unchanged, but the rows may have new signatures.
         if updates:
             async with live.lock:
                 await asyncio.to_thread(context.store.index.apply_row_changes, copy, updates, saves_copy=True)
@@ -102,7 +109,7 @@ async def publish(context: SyncContext, live: LiveCopy, situation: Situation, st
 async def _recovered_version(
     context: SyncContext, live: LiveCopy, head: t.FileView | None, updates: merge.RowUpdates
 ) -> t.FileView | None:
-    """Return the working copy's lost base if a version with these updates is the first to include all of its changes.
+    """Return the lost base if a version with these updates is the first to include all of its changes.
 
     Other devices then replace their files from the lost version, so nothing of it may be held back.
     """
@@ -124,7 +131,10 @@ def _apply_guarded(
     rows: dict[str, Row],
     changes: dict[str, Row | None],
 ) -> tuple[merge.Tree, merge.RowUpdates]:
-    """Apply the changes to the head, except for a mass deletion. Raises `TrimaranError` if only that is left."""
+    """Apply the changes to the head, except for a mass deletion.
+
+    Raises `TrimaranError` if only that is left.
+    """
     tree, updates = merge.apply_changes(head, rows, changes)
     # The entries that this device does not have must not dilute a loss of those that it has.
     local_paths = rows.keys() | updates.keys()
@@ -180,7 +190,10 @@ async def confirm(context: SyncContext, live: LiveCopy, situation: Situation, st
 async def send_version(
     context: SyncContext, live: LiveCopy, manifest: Manifest, pending: PendingPublish
 ) -> t.FileView:
-    """Save `pending`, and publish it. On a `TrimaranError`, it stays saved unless the trackers have rejected it."""
+    """Save `pending`, and publish it.
+
+    On a `TrimaranError`, it stays saved unless the trackers have rejected it.
+    """
     copy = live.copy
     await asyncio.to_thread(context.store.save_manifest, manifest)
     copy.pending = pending
@@ -207,7 +220,10 @@ async def record_version(
     *,
     is_whole: bool,
 ) -> None:
-    """Make a version that was published here the base, and offer it. `is_whole` means that all of it is on disk."""
+    """Make a version that was published here the base, and offer it.
+
+    `is_whole` means that all of it is on disk.
+    """
     copy, previous_share_id = live.copy, live.copy.share_id
 
     def save() -> None:
@@ -234,7 +250,10 @@ async def record_version(
 
 
 async def recover_rows(context: SyncContext, live: LiveCopy) -> None:
-    """Finish the bookkeeping of an interrupted update. Saving rows would discard its journal. Raises `OSError`."""
+    """Replay the journal of an interrupted update into the rows. Raises `OSError`.
+
+    Call this before saving any rows, because saving them discards the journal.
+    """
     async with live.lock:
         await finish_in_thread(recover, live.copy, context.store)
 
@@ -269,6 +288,7 @@ def build_manifest(copy: WorkingCopy, tree: merge.Tree, busy: Iterable[BusyPath]
 async def _send(
     context: SyncContext, copy: WorkingCopy, manifest: Manifest, pending: PendingPublish
 ) -> t.FileView:
+    """Send a pending version to the trackers, as a compare-and-set on its parent. This saves nothing."""
     # The trackers compare only the parent's id, which a restore may have given to another version.
     head = context.agent.views.get(copy.group).shares.get(copy.share_id)
     if pending.parent_manifest_id and (head is None or not is_parent(head, pending)):
@@ -290,12 +310,16 @@ async def _send(
 
 
 def _is_rejection(error: TrimaranError) -> bool:
+    """Return whether the trackers definitely did not apply a request, and would reject a retry too."""
     is_transient = isinstance(error, UnavailableError) or error.code in errors.TRANSIENT_CODES
     return error.outcome == "definite" and not is_transient
 
 
 async def _has_head_moved(context: SyncContext, live: LiveCopy, pending: PendingPublish) -> bool:
-    """Read the share from the trackers. Return False only if its head is known to be the pending version's parent."""
+    """Read the share from the trackers.
+
+    Return False only if its head is known to be the pending version's parent.
+    """
     with suppress(TrackerError):
         head = await context.agent.views.refresh(live.copy.group, context.copies.current_name(live))
         if head is None and context.copies.current_version(live) is not None:
@@ -307,7 +331,7 @@ async def _has_head_moved(context: SyncContext, live: LiveCopy, pending: Pending
 async def hash_whole_copy(
     context: SyncContext, live: LiveCopy, found: Scan
 ) -> tuple[merge.Tree, merge.RowUpdates]:
-    """Hash every file of a scan while reporting the progress, and return the tree and the rows of all its entries.
+    """Hash every file of a scan, reporting progress, and return the tree and the rows of all its entries.
 
     Raises `TrimaranError` if a file cannot be read, or changes meanwhile.
     """
@@ -358,7 +382,8 @@ async def _hash_changes(context: SyncContext, live: LiveCopy) -> dict[str, Row |
     )
     await hasher.run(context.file_threads, context.cores)
 
-    # A file that never settles is overwritten before any peer can fetch it, so it is published only from a snapshot.
+    # A file that never settles is overwritten before any peer can fetch it, so it is published only from a
+    # snapshot.
     unsettled = local.chronic & hasher.rows.keys()
     preserved = await asyncio.to_thread(take_snapshots, context, copy, hasher.rows, unsettled)
     local.restart_timeouts((unsettled - preserved).union(hasher.changed), time.monotonic())
@@ -377,6 +402,7 @@ async def _hash_changes(context: SyncContext, live: LiveCopy) -> dict[str, Row |
 
 
 def _busy_paths(live: LiveCopy, folder: FolderConfig, parent: Manifest | None) -> tuple[BusyPath, ...]:
+    """Return the next manifest's busy paths: this device's own, and those of other devices in `parent`."""
     now_ms = int(time.time() * 1000)
     own = {
         inner: now_ms - int(seconds * 1000)
@@ -388,5 +414,6 @@ def _busy_paths(live: LiveCopy, folder: FolderConfig, parent: Manifest | None) -
 
 
 def _may_be_unsynced(row: Row) -> bool:
+    """Return whether a row is a file that changed so recently that it may not have reached the disk yet."""
     is_young = row.ctime_ns < 0 or time.time_ns() - row.ctime_ns < UNSYNCED_SECONDS * 1e9
     return is_file(row.content) and is_young

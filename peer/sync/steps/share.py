@@ -1,7 +1,7 @@
 """Carries out `share`: publishes everything in a working copy as it is on disk, or nothing.
 
-Unlike an automatic publish, it reads every file, because some change without a trace in their timestamps. It does not
-merge, so it refuses a working copy that lacks a part of the head.
+Unlike an automatic publish, it reads every file, because some change without a trace in their timestamps. It
+does not merge, so it refuses a working copy that lacks a part of the head.
 """
 
 from __future__ import annotations
@@ -100,6 +100,7 @@ async def scan_source(
 
 
 async def _share(context: SyncContext, live: LiveCopy, request: ShareRequest) -> ShareResult:
+    """Scan, hash and publish a working copy, and record the new version as its base."""
     copy = live.copy
     with translated_errors():
         await context.agent.ensure_token(copy.group.name)
@@ -116,6 +117,7 @@ async def _share(context: SyncContext, live: LiveCopy, request: ShareRequest) ->
         manifest = await _check_against_head(context, live, request, head, manifest, tree)
     await _reject_conflict_copies(context, copy, tree)
 
+    # Parent 0 asks to create the share, so the trackers report a conflict if the name has other content.
     pending = PendingPublish(
         parent_id=head.version_id
         if head is not None and (request.replace or head.manifest_id == manifest.id)
@@ -123,6 +125,8 @@ async def _share(context: SyncContext, live: LiveCopy, request: ShareRequest) ->
         manifest_id=manifest.id,
         message=request.message,
     )
+    # Set the flag first, so that it is saved with the pending version. It is undone if the version is
+    # rejected.
     was_source, copy.is_source = copy.is_source, True
     try:
         version = await send_version(context, live, manifest, pending)
@@ -180,7 +184,8 @@ async def _check_against_head(
 ) -> Manifest:
     """Return the manifest to publish, or raise `TrimaranError` if replacing the head would lose something.
 
-    If the head differs only in modification times, its own manifest is returned, so that this device joins its swarm.
+    If the head differs only in modification times, its own manifest is returned, so that this device joins
+    its swarm.
     """
     copy = live.copy
     if head.manifest_id == manifest.id:
@@ -211,7 +216,10 @@ async def _check_against_head(
 async def _fetch_manifest(
     context: SyncContext, copy: WorkingCopy, head: t.FileView, *, is_required: bool
 ) -> Manifest | None:
-    """Fetch the head's manifest without retrying. Return None if it is invalid, or unavailable and not required."""
+    """Fetch the head's manifest without retrying.
+
+    Return None if it is invalid, or unavailable and not required.
+    """
     try:
         async with asyncio.timeout(COMPARE_SECONDS_MAX):
             return await Fetcher(
@@ -226,11 +234,12 @@ async def _fetch_manifest(
 
 
 async def _may_replace(context: SyncContext, head: t.FileView) -> bool:
+    """Ask the trackers whether the user may publish a new version of this share."""
     return (await FilePermissions.fetch(context.client, head.group, context.signed_in_as)).may_replace(head)
 
 
 def _would_undo(context: SyncContext, live: LiveCopy, head: t.FileView) -> bool:
-    """Whether a working copy lacks a part of the head that the user did not publish by hand from this device."""
+    """Whether a working copy lacks a part of the head that the user did not share from this device."""
     copy, base = live.copy, live.copy.base
     siblings = [other.copy for other in context.copies.for_share(copy.group, head.file_id)]
     if base is None or copy.share_id != head.file_id:
@@ -243,6 +252,7 @@ def _would_undo(context: SyncContext, live: LiveCopy, head: t.FileView) -> bool:
         return True
     if base.manifest_id == head.manifest_id:
         return False
+    # The head has moved on. Replacing it is safe only if the user shared it by hand from another path here.
     return not any(
         other.is_source and other.base is not None and other.base.version_id == head.version_id
         for other in siblings
@@ -260,7 +270,7 @@ async def _reject_conflict_copies(context: SyncContext, copy: WorkingCopy, tree:
 
 
 def _changed_rows(context: SyncContext, copy: WorkingCopy, rows: merge.RowUpdates) -> merge.RowUpdates:
-    """Return the updates that turn the saved rows of a working copy into `rows`. Blocks."""
+    """Reduce `rows`, in place, to the updates that turn the saved rows into it, and return it. Blocks."""
     for path, old in context.store.index.iter_rows(copy):
         row = rows.setdefault(path, None)
         # A received link keeps its ctime of 0, so that `--dereference` never follows it.

@@ -1,7 +1,7 @@
 """Gives a spooled file its share's name after it has been published.
 
-A *spooled* file holds the input of `share -`, or a file that was dropped on the web UI. It is saved under a free name
-(see `trimaran.spool`), so a share that is rejected or queued has not touched any other file.
+A *spooled* file holds the input of `share -`, or a file that was dropped on the web UI. It is saved under a
+free name (see `trimaran.spool`), so a share that is rejected or queued has not touched any other file.
 """
 
 from __future__ import annotations
@@ -64,6 +64,7 @@ async def _retire(context: SyncContext, live: LiveCopy, earlier: LiveCopy) -> li
     if (folder := copies.synced_folder(copy)) is not None and folder.name and copy.top != live.copy.name:
         return []
     trashed = await move_to_trash(context, copy)
+    # If the trashed file has the content that was just published, the trash does not need to keep it.
     row = await asyncio.to_thread(context.store.index.content_at, live.copy, live.copy.top)
     if (
         trashed is not None
@@ -76,6 +77,7 @@ async def _retire(context: SyncContext, live: LiveCopy, earlier: LiveCopy) -> li
 
 
 def _first_free_path(context: SyncContext, live: LiveCopy) -> Path:
+    """Return the first of the share's name and its numbered variants that the file can take. Blocks."""
     for number in count(1):
         path = live.copy.folder / numbered_name(live.copy.name, number)
         is_claimed = any(not other.copy.is_removed for other in context.copies.others_within(live, str(path)))

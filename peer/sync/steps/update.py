@@ -1,12 +1,13 @@
-"""Brings a working copy to a version: plans a three-way merge, downloads the new files, and moves them into place.
+"""Updates a working copy: plans a three-way merge, downloads the new files, and moves them into place.
 
-The three sides are the version's manifest, the disk, and the working copy's *rows* in the index, which record what
-each path held after the last update or publish. New files are collected in a hidden *staging* folder next to the
-working copy, and replaced ones go to the trash. If only some files are available, those are applied, and the rest is
-planned again.
+The three sides are the version's manifest, the disk, and the working copy's *rows* in the index, which record
+what each path held after the last update or publish. New files are collected in a hidden *staging* folder
+next to the working copy, and replaced ones go to the trash. If only some files are available, those are
+applied, and the rest is planned again.
 
-A row's `ContentScope` says whether its content may be served: `GROUP` content belongs to the group, `LOCAL` content is
-private to this device, and `WITHDRAWN` content belongs to a version that has left the share's history.
+A row's `ContentScope` says whether its content may be served: `GROUP` content belongs to the group, `LOCAL`
+content is private to this device, and `WITHDRAWN` content belongs to a version that has left the share's
+history.
 """
 
 from __future__ import annotations
@@ -74,7 +75,9 @@ log = logging.getLogger("trimaran.peer.sync")
 
 # Automatic downloads of manifests that expand to at least this size run one at a time for each author.
 LARGE_MANIFEST_BYTES: Final = 3 << 20
-PLANS_MAX: Final = 4  # In one step, if the working copy keeps changing.
+# The maximum number of fully downloaded plans in one step, if the local files keep changing.
+PLANS_MAX: Final = 4
+# The errors which suggest that a disk was unmounted or disconnected.
 _DISK_AWAY: Final = (errno.ENOENT, errno.ENOTDIR, errno.EIO, errno.ESTALE, errno.ENOTCONN, errno.ENODEV)
 _NAME_CLASH: Final = PathIssue("name-clash", "this disk cannot tell its name from another one")
 # These paths are skipped on purpose. Any other issue leaves the update incomplete, so that it is retried.
@@ -93,16 +96,19 @@ class UpdateResult:
 
 
 class _Work(NamedTuple):
+    """A plan, with everything that is needed to download and apply it."""
+
     plan: Plan
-    rows: dict[str, Row]  # From which the plan was made.
+    rows: dict[str, Row]  # The index rows from which the plan was made.
     needed: list[int]  # The indexes in the manifest of the files to stage.
     trusted: set[bytes]  # Content that is in place already, and may be served.
     takes_all: bool  # Whether the selection leaves nothing out.
-    wanted: dict[str, TargetEntry]
+    wanted: dict[str, TargetEntry]  # The selected entries of the version, by path.
     checked_by: FolderConfig | None  # The folder whose check must pass before the plan is applied.
 
 
 async def update(context: SyncContext, live: LiveCopy, situation: Situation, step: Update) -> None:
+    """Update a working copy in a synced folder to the head."""
     copy, folder, head = live.copy, situation.folder, situation.head
     assert folder is not None and head is not None
     if not folder.name:
@@ -119,6 +125,7 @@ async def update(context: SyncContext, live: LiveCopy, situation: Situation, ste
 
 
 async def get(context: SyncContext, live: LiveCopy, situation: Situation, step: Get) -> None:
+    """Run a `get` request. If it fails and cannot be resumed, drop the request and its staged files."""
     request, head = step.request, situation.head
     version = head if head is not None and head.version_id == step.version_id else request.version
     policy = Policy.REPLACE if request.replace else Policy.ADD
@@ -135,11 +142,17 @@ async def get(context: SyncContext, live: LiveCopy, situation: Situation, step: 
 
 
 async def discard(context: SyncContext, live: LiveCopy, situation: Situation, step: Discard) -> None:
+    """Delete a download that the planner no longer wants."""
     await discard_download(context, live)
 
 
 async def discard_download(context: SyncContext, live: LiveCopy, *, keeps_copy: bool = False) -> None:
-    """Delete the staging folder, and then its record. On a full disk, the database has no room before that."""
+    """Delete a working copy's staging folder, and clear its download state.
+
+    The folder is deleted first, because on a full disk the database cannot be written before that. A working
+    copy that is left with nothing is forgotten, unless `keeps_copy` is set. The caller must not hold
+    `live.lock`.
+    """
     copy, path = live.copy, staging_path(live.copy)
 
     def delete() -> None:
@@ -158,6 +171,7 @@ async def discard_download(context: SyncContext, live: LiveCopy, *, keeps_copy: 
 
 
 def staging_path(copy: WorkingCopy) -> Path:
+    """Return the path of a working copy's staging folder, or the path that it will have once it is needed."""
     return copy.folder / (copy.staging or staging_name(f"{copy.id:024x}"))
 
 
@@ -189,7 +203,8 @@ class _Updating:
         base, head = copy.base, self.context.copies.current_version(self.live) or self.version
         self._was_whole = base is not None and base.manifest_id == self.version.manifest_id and copy.is_whole
         # Files whose version has left the history may have been withdrawn. They are reused only for their own
-        # author, who has them anyway, or if the share has never had a withdrawal, so that the version was pruned.
+        # author, who has them anyway, or if the share has never had a withdrawal, so that the version was
+        # pruned.
         self._trusts_unlisted = base is not None and (
             (copy.is_complete and base.shared_by == self.version.shared_by)
             or (self.folder is not None and self.folder.publishes and not head.withdrawn_revision)
@@ -201,6 +216,7 @@ class _Updating:
         return self._was_resumed or (self._download is not None and self._download.has_begun)
 
     async def run(self) -> None:
+        """Wait for a download slot, and perform the update. Disk errors are translated to `TrimaranError`."""
         context, live, copy = self.context, self.live, self._copy
         try:
             await self._require_folder()
@@ -225,6 +241,7 @@ class _Updating:
             live.download, live.claimed_bytes = None, 0
 
     def _on_queued(self, download: Download) -> None:
+        """Attach the new download to the working copy, and create `_result`, which later methods use."""
         self._download = self.live.download = download
         self._result = UpdateResult(download)
         download.done_bytes, download.bytes_per_second_max = (
@@ -233,12 +250,17 @@ class _Updating:
         )
 
     async def _require_folder(self) -> None:
+        """Raise `TrimaranError` if the target belongs to a replica, or its disk is unavailable."""
         if self.context.is_in_replica(Path(self._copy.path)):
             raise errors.in_replica(Path(self._copy.path))
         if await asyncio.to_thread(self._is_folder_away):
             raise errors.folder_missing(self._copy)
 
     def _is_folder_away(self) -> bool:
+        """Return whether the target's disk seems to be unmounted. Blocks.
+
+        For a `get`, the sign is that its staging folder is gone and the parent is on another file system.
+        """
         copy = self._copy
         if self.folder is not None:
             return is_disk_unavailable(copy, self.folder)
@@ -249,6 +271,10 @@ class _Updating:
             return error.errno in _DISK_AWAY
 
     async def _bring_up_to_date(self, download: Download) -> None:
+        """Fetch the manifest, and then plan, download and apply until the update has finished.
+
+        Another round is needed if only some files were available, or if local files changed after planning.
+        """
         manifest = await download.fetch_manifest()
         try:
             expanded_bytes = await asyncio.to_thread(manifest.expanded_bytes, self._copy.top)
@@ -280,6 +306,11 @@ class _Updating:
     # --- planning, in a thread ------------------------------------------------------------------
 
     def _plan(self, manifest: Manifest, earlier_plans: int, on_read: OnRead) -> _Work:
+        """Compare the version, the rows and the disk, and decide what to download and change. Blocks.
+
+        `earlier_plans` counts the fully downloaded plans of this step. While it is 0, a `get` reads every
+        local file instead of trusting its metadata. The caller must hold `live.lock`.
+        """
         copy, store, selector = self._copy, self.context.store, Selector(self.selection)
         wanted = target_entries(manifest, copy.top, selector)
         if not wanted:
@@ -318,7 +349,8 @@ class _Updating:
         )
         trusted = self._trusted_content(plan, rows)
         needed = [step.new.number for step in plan.puts if step.new and step.new.entry]
-        # Any member can guess a hash, so a file that merely has the right one is served only after a download.
+        # Any member can guess a hash, so a file that merely has the right one is served only after a
+        # download.
         adopts_as_is = self.policy is Policy.ADD or (self.folder is not None and bool(self.folder.name))
         if not adopts_as_is:
             needed += [item.number for item in _kept_files(plan) if item.content not in trusted]
@@ -360,9 +392,10 @@ class _Updating:
         return dict.fromkeys(unsafe, issue)
 
     def _unscanned(self) -> dict[str, PathIssue]:
-        """Return the local paths that a two-way folder cannot scan, such as a link in place of a synced directory.
+        """Return the paths that a two-way folder cannot scan, such as a link in place of a directory.
 
-        A merge would replace them with a directory that has only the changed files, and the rest would look deleted.
+        A merge would replace them with a directory that has only the changed files, and the rest would look
+        deleted.
         """
         issues = self.live.local.observation.issues if self.policy is Policy.MERGE else {}
         return {
@@ -370,6 +403,11 @@ class _Updating:
         }
 
     def _local_changes(self, tree: Tree, wanted: Mapping[str, TargetEntry]) -> LocalChanges:
+        """Return what a mirror needs to revert local changes: the untracked paths and the hook's output.
+
+        If the version is unchanged, the result also tells how often each path has been trashed, so that the
+        plan can give up on a path that keeps changing.
+        """
         copy = self._copy
         spared = _Subtrees(copy.hook_output)
         added = [
@@ -378,9 +416,8 @@ class _Updating:
         parents = {path.rpartition("/")[0].partition("/")[2] for path in added}
         reject_homes(self.context.home.folder, Path(copy.path), parents)
         if copy.base is None or copy.base.manifest_id != self.version.manifest_id:
-            return LocalChanges(
-                added, spared=spared
-            )  # A new version arrives even at paths that keep changing.
+            # A new version is applied even at paths that keep changing.
+            return LocalChanges(added, spared=spared)
 
         @cache  # The trash may be large, so it is read only if something has changed.
         def count_trashed() -> Counter[str]:
@@ -393,7 +430,7 @@ class _Updating:
     def _check_permission(
         self, manifest: Manifest, plan: Plan, wanted: Mapping[str, TargetEntry], rows: Mapping[str, Row]
     ) -> None:
-        """Raise `TrimaranError` if the plan would change files that the user has not handed over to the group."""
+        """Reject a plan that would change files which the user has not handed over to the group."""
         copy, request, folder = self._copy, self.request, self.folder
         if request is not None and request.consent is not None:
             paths = (path.partition("/")[2] for path in chain(wanted, rows))
@@ -413,7 +450,8 @@ class _Updating:
     def _is_foreign(self, manifest: Manifest, plan: Plan, rows: Mapping[str, Row]) -> bool:
         """Whether the target is the user's own, and only has the share's name.
 
-        `get` takes it for a working copy if it has any file of the version. Sync requires exactly those files.
+        `get` takes it for a working copy if it has any file of the version. Sync requires exactly those
+        files.
         """
         target = Path(self._copy.path)
         has_received = any(
@@ -454,6 +492,12 @@ class _Updating:
     # --- downloading and applying ---------------------------------------------------------------
 
     async def _claim_quota(self, plan: Plan) -> None:
+        """Reserve the space that a plan needs within the folder's quota, or raise `TrimaranError`.
+
+        The reservation replaces this working copy's previous one, so an empty plan releases it. The
+        reservations of other running downloads in the folder count as used. A plan that writes nothing is
+        never rejected.
+        """
         context, copy, folder = self.context, self._copy, self.folder
         if folder is None or not folder.quota_bytes:
             return
@@ -478,7 +522,10 @@ class _Updating:
             self.live.claimed_bytes = max(0, added_bytes)
 
     async def _stage(self, download: Download, work: _Work) -> bool:
-        """Download the needed files. Return False if some are unavailable, and the others should not wait."""
+        """Download the needed files into the staging folder, and return whether all of them are there.
+
+        False means that some are unavailable, and that the others should be applied without waiting.
+        """
         context, copy = self.context, self._copy
         if self.folder is not None and self.folder.publishes and copy.base != self.version and work.rows:
             # From here on, local changes to other paths can be published even if this download stalls.
@@ -500,7 +547,11 @@ class _Updating:
         return await download.fetch_files(work.needed)
 
     async def _apply(self, manifest: Manifest, work: _Work, has_all: bool, complete_plans: int) -> bool:
-        """Apply the plan as far as its files are staged. Return whether the update has finished."""
+        """Apply the plan as far as its files are staged. Return whether the update has finished.
+
+        `has_all` is the result of `_stage`. `complete_plans` counts the fully downloaded plans, including
+        this one.
+        """
         context, live, copy, staging = self.context, self.live, self._copy, self._result.download.staging
         now = max(time.time(), context.agent.clock.tracker_time_seconds() or 0)  # Either clock may be wrong.
 
@@ -532,6 +583,10 @@ class _Updating:
         return is_finished
 
     async def _finish(self, work: _Work, changed_paths: list[str]) -> None:
+        """Record how complete the working copy is, delete the staging folder, and wake the waiting commands.
+
+        `changed_paths` are scanned again. Raises `TrimaranError` if some paths could not be written.
+        """
         context, live, copy, request = self.context, self.live, self._copy, self.request
         has_failed = any(issue.code not in _LASTING_ISSUES for issue in copy.issues.values())
         is_whole = work.takes_all or self._was_whole
@@ -570,6 +625,7 @@ def _kept_files(plan: Plan) -> Iterator[TargetEntry]:
 
 
 def _is_outdated(manifest: Manifest, path: str, row: Row) -> bool:
+    """Return whether a row is a file that the manifest lacks, or has with other content."""
     entry = manifest.find(path.partition("/")[2])
     return is_file(row.content) and (entry is None or entry.file_hash != row.content)
 
