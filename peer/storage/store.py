@@ -117,7 +117,7 @@ class Store:
         self.replicas: dict[GroupKey, ObjectSource] = {}
         # The staging folders of unfinished downloads, and their groups.
         self.stagings: dict[str, GroupKey] = {}
-        # By copy id: the file hashes whose chunk lists a running download needs. The sets are never modified.
+        # By `id(download)`: the file hashes whose chunk lists a running download needs. The sets are never modified.
         self.pinned_lists: dict[int, frozenset[bytes]] = {}
         self.suspect_files: set[str] = set()  # Staged files that failed verification and must be rehashed.
         self._manifests: _LruCache[Manifest] = _LruCache(
