@@ -17,7 +17,7 @@ from peer.home.records import FolderConfig, GroupKey, PendingPublish, Selection,
 from peer.manifest import Manifest
 from peer.paths import conflict_copy_path, conflict_label
 from peer.storage import plan as planning
-from peer.storage.index import FOLDER, Row
+from peer.storage.index import FOLDER, ContentScope, Row
 from peer.storage.plan import (
     FOLDER_ROW,
     OTHER,
@@ -506,7 +506,7 @@ class Device:
             self._clear_pending()
             return
         old = self._tree(pending.parent_manifest_id) or None
-        updates = merge.rebase(self.rows, old, self._tree(pending.manifest_id))
+        updates = merge.rebase(self.rows, old, self._tree(pending.manifest_id), ContentScope.GROUP)
         self._record_version(version, updates, is_whole=old is None)
         self.scan()
 
@@ -548,7 +548,7 @@ class Device:
         self._has_tried_adoption = True
         self.world.note_rebase(self)
         self._commit(
-            merge.rebase(self.rows, old, new),
+            merge.rebase(self.rows, old, new, ContentScope.LOCAL),
             base=ancestor,
             is_complete=copy.is_complete and ancestor is not None,
             share_id=copy.share_id if head is not None else 0,

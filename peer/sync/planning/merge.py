@@ -15,7 +15,7 @@ from typing import Final, TypeAlias
 
 from peer.manifest import BUSY_PATHS_MAX, BusyPath, FileEntry, Kind, LinkEntry, Manifest
 from peer.paths import path_errors, with_ancestors
-from peer.storage.index import FOLDER, FileStatus, Row, Signature, is_file, link_target
+from peer.storage.index import FOLDER, ContentScope, FileStatus, Row, Signature, is_file, link_target
 from peer.storage.plan import FOLDER_ROW, TargetEntry, has_same_content
 from trimaran.formatting import format_count, format_size
 
@@ -162,7 +162,7 @@ def next_busy(
     return tuple(sorted(current[:BUSY_PATHS_MAX]))
 
 
-def rebase(rows: Mapping[str, Row], old: Tree | None, new: Tree) -> RowUpdates:
+def rebase(rows: Mapping[str, Row], old: Tree | None, new: Tree, scope: ContentScope) -> RowUpdates:
     """Return the row updates that make `new` the merge base, without looking at the disk.
 
     `old` is the current base. Only the paths at which the two trees differ are rebased, and only if their
@@ -172,7 +172,9 @@ def rebase(rows: Mapping[str, Row], old: Tree | None, new: Tree) -> RowUpdates:
     Without `old`, every path is rebased, and a path of `new` that is not on disk then counts as a local
     deletion.
 
-    An updated row matches no file's signature, so the next scan hashes the file.
+    An updated row matches no file's signature, so the next scan hashes the file. A row with new content gets `scope`,
+    which must be `LOCAL` unless this device wrote those entries of `new`. The store serves every chunk of a `GROUP` row
+    that matches its hash, so the author of `new` could otherwise read a local file by guessing it byte by byte.
     """
     updates: RowUpdates = {}
     for path in rows.keys() | new.keys():
@@ -180,19 +182,20 @@ def rebase(rows: Mapping[str, Row], old: Tree | None, new: Tree) -> RowUpdates:
         if has_same_content(row, item):
             continue
         if old is None or has_same_content(row, old.get(path)):
-            updates[path] = _unverified_row(item)
+            new_scope = row.scope if row and item and row.content == item.content else scope
+            updates[path] = _unverified_row(item, new_scope)
         elif row is not None and not has_same_content(old.get(path), item):
             updates[path] = None
     return updates
 
 
-def _unverified_row(item: TargetEntry | None) -> Row | None:
+def _unverified_row(item: TargetEntry | None, scope: ContentScope) -> Row | None:
     """Return a row for an entry. Except for a directory, its signature matches nothing on disk."""
     if item is None:
         return None
     if item.content == FOLDER:
         return FOLDER_ROW
-    return Row(item.content, Signature(item.size_bytes, 0, 0), item.executable, FileStatus.CHANGED)
+    return Row(item.content, Signature(item.size_bytes, 0, 0), item.executable, FileStatus.CHANGED, scope)
 
 
 def mass_deletion(before: Tree, after: Tree) -> str:

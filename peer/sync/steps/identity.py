@@ -167,7 +167,7 @@ async def rebase(context: SyncContext, live: LiveCopy, situation: Situation, ste
         await context.offers.offer(copy.group, ancestor, manifest)
         new = await asyncio.to_thread(tree_from_manifest, manifest, copy)
         old = await asyncio.to_thread(tree_from_manifest, await manifest_of_version(context, base), copy)
-    updates = await asyncio.to_thread(merge.rebase, rows, old, new)
+    updates = await asyncio.to_thread(merge.rebase, rows, old, new, ContentScope.LOCAL)
     if is_lost:
         # Without an ancestor, older files in the head keep their names, so no version will include the lost one.
         # Neither does a recreated share include the versions that a revert has skipped.

@@ -23,7 +23,7 @@ from peer.manifest import BusyPath, Manifest, ManifestError
 from peer.paths import covering_path
 from peer.sharing.publish import publish_manifest
 from peer.storage.hasher import Hasher
-from peer.storage.index import FOLDER, Row, is_file
+from peer.storage.index import FOLDER, ContentScope, Row, is_file
 from peer.storage.plan import FOLDER_ROW, Selector, TargetEntry, target_entries
 from peer.storage.scanner import Scan, ScannedFile, raise_for_issues
 from peer.storage.staging import sync_new_files
@@ -180,7 +180,9 @@ async def confirm(context: SyncContext, live: LiveCopy, situation: Situation, st
 
     def rebased_rows() -> merge.RowUpdates:
         old = tree_from_manifest(parent, copy) if parent is not None else None
-        return merge.rebase(store.index.rows(copy), old, tree_from_manifest(manifest, copy))
+        return merge.rebase(
+            store.index.rows(copy), old, tree_from_manifest(manifest, copy), ContentScope.GROUP
+        )
 
     updates = await asyncio.to_thread(rebased_rows)
     await record_version(context, live, step.version, manifest, updates, is_whole=parent is None)

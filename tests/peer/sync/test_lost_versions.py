@@ -5,9 +5,12 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from testkit.files import arrives, read, write
 from testkit.peers.devices import Device, Devices
+from testkit.peers.piece_requester import chunks_in
+from testkit.peers.raw_member import RawMember, raw_member
 from testkit.waiting import eventually, until
 from trimaran.reports import SyncState
 
@@ -100,6 +103,40 @@ async def test_a_restore_undoes_a_version_that_was_seen_or_withdrawn(
     await arrives(directory_of(ana) / "plan", "monday")
     await until_current(ana, ben)
     assert (await ben.log(SHARE))[-1].version == 3
+
+
+async def skip_to(editor: RawMember, number: int) -> None:
+    """Revert as a hostile editor, who falsely claims that the later versions are unavailable."""
+    path = "/v1/groups/boats/files/notes/versions"
+    listing = await editor.trackers.list_versions("boats", "notes")
+    body = {"version": number, "skipped_after": listing.versions[number - 1].version_id}
+    reply = await editor.devices.trackers.call("POST", path, body=body, session=editor.session)
+    assert reply.status == 200, reply.body
+
+
+async def test_a_rebase_does_not_let_an_editor_probe_a_secret(devices: Devices) -> None:
+    ana = await devices.add("ana")
+    source = write(directory_of(ana), plan="monday", probe="S")
+    await ana.share(source)
+    (guess,) = await ana.log(SHARE)
+    # The victim also receives the guessed content under another name, which must not make the probe trusted.
+    (source / "probe").rename(source / "decoy")
+    (source / "probe").symlink_to(".env")
+    await ana.share(source, replace=True)
+    ben = await devices.add("ben")
+    await ben.sync.add(SHARE, directory_of(ben))
+    await ben.until_sync(lambda report: report.sync_state == SyncState.UP_TO_DATE)
+    await ben.stop()
+    write(directory_of(ben), {".env": "SECRET=1"})
+
+    attacker = await raw_member(devices, "ana")
+    await skip_to(attacker, guess.version)
+    # A head that nobody has keeps the victim from publishing, which would replace the rebased rows.
+    assert (await attacker.publish("notes", replace(guess, manifest_id="f" * 64))).status == 200
+    await ben.start()
+    await ben.until_sync(lambda report: report.reason_code == "no-peers")
+    status, body = await attacker.request(ben, guess.manifest_id, "pieces/0")
+    assert (status, chunks_in(body)) == (200, b"monday")
 
 
 # --- a restore of the trackers ------------------------------------------------------------------
