@@ -35,10 +35,10 @@ async def test_staging_is_not_closed_or_deleted_while_a_thread_uses_it(
     owner = Staging if step == "reuse" else Updater
     done = getattr(owner, step)
 
-    def held_up(*given: object) -> object:
+    def held_up(*given: object, **options: object) -> object:
         reached.set()
         go.wait(10)
-        return done(*given)
+        return done(*given, **options)
 
     monkeypatch.setattr(owner, step, held_up)
     getting = asyncio.create_task(ben.get("boats/boat", there, replace=True))
