@@ -164,7 +164,8 @@ async def test_a_start_with_many_shares_makes_few_thread_calls(
 ) -> None:
     ada = await devices.add("ada")
     (tmp_path / "hull.bin").write_bytes(b"hull")
-    for number in range(40):
+    shares = 80  # Well above the calls that any start and publish need, which vary with timing.
+    for number in range(shares):
         await ada.share(tmp_path / "hull.bin", "boats", name=f"{number}.bin")
     await ada.stop()
     submit, jobs = ThreadPoolExecutor.submit, 0
@@ -177,8 +178,8 @@ async def test_a_start_with_many_shares_makes_few_thread_calls(
     monkeypatch.setattr(ThreadPoolExecutor, "submit", counted)
     await ada.start()
     await ada.share(tmp_path / "hull.bin", "boats", name="new.bin")
-    assert jobs < 40
-    assert [row.state for row in await ada.transfers.list()] == [State.COMPLETE] * 41
+    assert jobs < shares
+    assert [row.state for row in await ada.transfers.list()] == [State.COMPLETE] * (shares + 1)
 
 
 async def test_the_transfer_list_shows_that_nothing_is_seeded_after_the_session_has_ended(
