@@ -34,7 +34,7 @@ from peer.sync.context import SyncContext
 from peer.sync.copies import LiveCopy
 from peer.sync.exec_hooks.hook_process import check_command
 from peer.sync.planning.situation import RunHook
-from peer.sync.steps.identity import rename_on_disk
+from peer.sync.steps.identity import forget_excluded_deletions, rename_on_disk
 from peer.sync.steps.update import discard_download
 from peer.tracker.group_view import GroupView
 from trimaran.ownership import make_own_folder
@@ -125,6 +125,9 @@ class Folders:
             previous = copies.folders.get((folder.group, folder.path))
             if previous is not None and bool(previous.name) != bool(folder.name):
                 previous = None
+            if previous is not None and previous.selection != folder.selection:
+                for live in copies.in_folder(previous):
+                    await forget_excluded_deletions(context, live, previous)
             for other in self.all():
                 if other is not previous and _replaces(folder, other):
                     await self._remove(other)
@@ -206,6 +209,9 @@ class Folders:
         """
         context, copies = self._context, self._copies
         members = copies.in_folder(folder)
+        for live in members:
+            with suppress(FileNotFoundError):  # A folder whose disk is gone can still be removed.
+                await forget_excluded_deletions(context, live, folder)
         await asyncio.to_thread(context.database.delete_folder, context.records_owner, folder)
         del copies.folders[folder.group, folder.path]
         self.unavailable.pop(folder, None)

@@ -21,10 +21,10 @@ from cluster.api.device import device_name
 from cluster.api.durable_files import sync_open_folder
 from cluster.api.tasks import finish_even_if_cancelled, finish_in_thread
 from peer.errors import translated_errors
-from peer.home.records import Selection, WorkingCopy
+from peer.home.records import FolderConfig, Selection, WorkingCopy
 from peer.paths import conflict_copy_path, conflict_label, covering_path
 from peer.storage.atomic import Tree, rename_new
-from peer.storage.index import ContentScope, TrashRow
+from peer.storage.index import FOLDER, ContentScope, TrashRow
 from peer.storage.plan import FOLDER_ROW, Selector
 from peer.storage.scanner import scan
 from peer.storage.unsafe_paths import reject_homes
@@ -324,8 +324,45 @@ async def rename_on_disk(context: SyncContext, live: LiveCopy, name: str) -> Non
             if live.is_saved:
                 await asyncio.to_thread(context.store.index.move, copy, old_top)
 
+    if (folder := context.copies.synced_folder(copy)) is not None:
+        await forget_excluded_deletions(context, live, folder, new_top=name)
     await finish_even_if_cancelled(rename_and_record())
     await context.scanner.scan(live)
+
+
+async def forget_excluded_deletions(
+    context: SyncContext, live: LiveCopy, folder: FolderConfig, *, new_top: str = ""
+) -> None:
+    """Delete the rows of the missing paths that a folder's patterns leave out. Raises `OSError`.
+
+    Call this before the patterns change, end, or apply to another name. Once such a path is selected again, its row
+    would make it a local deletion, which would be published. Without the row, it is downloaded again. `new_top` is
+    the name that the working copy is about to get, and may already have on disk.
+    """
+    copy, index = live.copy, context.store.index
+    if not live.is_saved or not folder.selection.has_patterns:
+        return
+    selector, tops = Selector(folder.selection), {copy.top, new_top or copy.top}
+
+    def is_missing(path: str) -> bool:
+        return not any(os.path.lexists(copy.folder / top / path.partition("/")[2]) for top in tops)
+
+    def forget() -> None:
+        recover(copy, context.store)  # Saving rows would discard the journal of an interrupted update.
+        deleted = [
+            path
+            for path, row in index.iter_rows(copy)
+            if path != copy.top
+            and not selector.selects(path, is_folder=row.content == FOLDER)
+            and is_missing(path)
+        ]
+        if deleted:
+            # A send-only folder downloads nothing, and would stop publishing if it were incomplete.
+            copy.is_complete &= not folder.receives
+            index.apply_row_changes(copy, dict.fromkeys(deleted), saves_copy=True)
+
+    async with live.lock:
+        await finish_in_thread(forget)
 
 
 async def set_aside(context: SyncContext, live: LiveCopy, situation: Situation, step: SetAside) -> None:

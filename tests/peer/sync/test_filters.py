@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import shutil
 from pathlib import Path
 
-from testkit.files import arrives, names, write
+import pytest
+
+from testkit.files import arrives, names, read, write
 from testkit.peers.devices import Devices
+from testkit.waiting import until
 from trimaran.reports import SyncState
 
 
@@ -53,3 +57,32 @@ async def test_deliberate_skips_are_distinguished_from_failures(devices: Devices
         ("waiting", "no-peers", False),
     ]
     assert report.sync_state is SyncState.BLOCKED
+
+
+@pytest.mark.parametrize("change", ["options", "removal", "rename"])
+async def test_files_that_were_deleted_while_excluded_return_when_the_exclusion_ends(
+    devices: Devices, tmp_path: Path, change: str
+) -> None:
+    ana, ben, crew, name = await devices.add("ana"), await devices.add("ben"), tmp_path / "crew", "trip"
+    files = {"a": b"a", "b": b"b", "c": b"c", "videos/x": b"x"}
+    await ana.sync.add("boats/trip", write(tmp_path / "anas", files))
+    await ben.sync.add("boats", crew)
+    await arrives(crew / "trip/videos/x", "x")
+    await ben.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
+    await ben.sync.add("boats", crew, exclude=["trip/videos/"])
+    shutil.rmtree(crew / "trip/videos")
+
+    if change == "removal":
+        await ben.sync.remove("boats")
+    if change == "rename":
+        await ana.mv("boats/trip", name := "voyage")
+    else:
+        await ben.sync.add("boats", crew)
+
+    async def has_reacted() -> bool:
+        return (crew / name / "videos/x").exists() or len(await ana.log(f"boats/{name}")) > 1
+
+    await until(has_reacted)
+    await ben.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
+    assert read(crew / name) == files
+    assert len(await ana.log(f"boats/{name}")) == 1
