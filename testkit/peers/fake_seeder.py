@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
+from typing import Any
 
 import msgspec
 from aiohttp import web
@@ -29,11 +30,11 @@ class FakeSeeder:
         self._lists: dict[str, list[bytes]] = {}  # by manifest id and file number; empty if unknown
 
     async def publish(
-        self, name: str, manifest: Manifest, lists: Sequence[ChunkList] = (), *, size_bytes: int | None = None
+        self, name: str, manifest: Manifest, lists: Sequence[ChunkList] = (), **fields: Any
     ) -> None:
         """Publish a manifest as the next version of a share.
 
-        `lists` are the chunk lists that it can send. `size_bytes` is a false size for the trackers' entry.
+        `lists` are the chunk lists that it can send. `fields` override those of `PublishVersion`, to forge the entry.
         """
         self._manifests[manifest.id] = manifest.encode()
         by_hash = {chunks.file_hash: chunks.encoded for chunks in lists}
@@ -42,14 +43,14 @@ class FakeSeeder:
             GROUP,
             name,
             kind=manifest.kind,
-            size_bytes=manifest.size_bytes if size_bytes is None else size_bytes,
+            size_bytes=manifest.size_bytes,
             pieces=manifest.pieces,
             piece_bytes=manifest.piece_bytes,
             manifest_id=manifest.id,
             replace=True,
             is_busy=bool(manifest.busy),
         )
-        await self._trackers.publish_file(version)
+        await self._trackers.publish_file(msgspec.structs.replace(version, **fields))
         fact = t.SwarmUpdateBody(group=GROUP, name=name, manifest_id=manifest.id, complete=True)
         await self._trackers.announce(self._peer_id, t.AnnounceBody(addresses=[self.address], facts=[fact]))
 

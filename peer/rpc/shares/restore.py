@@ -32,7 +32,14 @@ from peer.sync.planning.situation import Presence
 from state_machine import commands as c
 from trimaran import reports as r
 from trimaran.client import Client
-from trimaran.errors import ConflictError, NotFoundError, TrimaranError, UnfinishedError, usage_error
+from trimaran.errors import (
+    ConflictError,
+    IntegrityError,
+    NotFoundError,
+    TrimaranError,
+    UnfinishedError,
+    usage_error,
+)
 from trimaran.formatting import format_names
 from trimaran.hints import command_line
 from trimaran.values import parse_path_in_group, split_version
@@ -111,7 +118,8 @@ async def _last_reachable_id(host: Host, history: Sequence[t.FileView], restored
         return 0
     downloads = (await host.engine()).downloads
     for version in reversed(history[history.index(restored) :]):
-        with suppress(UnfinishedError), translated_errors():
+        # No device can have applied a version whose manifest is invalid or contradicts its listing.
+        with suppress(UnfinishedError, IntegrityError), translated_errors():
             await downloads.fetch_manifest(version, patience_seconds=0)
             return 0 if version is history[-1] else version.version_id
     return 0

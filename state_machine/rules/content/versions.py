@@ -7,6 +7,7 @@ that raises `RuleError` is rolled back, together with the events that it added t
 
 from __future__ import annotations
 
+from operator import attrgetter
 from typing import Any
 
 from msgspec.structs import asdict, replace
@@ -38,7 +39,8 @@ def publish_version(state: State, command: PublishVersion, draft: Draft) -> Any:
             command.recovered_era, "recovered_era", 0, history.group_row(state, group).restored_floor - 1
         )
     before = state.files.get(group, name)
-    if before is not None and before.manifest_id == command.manifest_id:
+    new = files.new_file(command, draft.revision)
+    if before is not None and _is_duplicate(new, before):
         return {"file": asdict(files.file_view(state, group, name, before))}
     if before is not None:
         _check_replace(state, command, before, actor)
@@ -47,8 +49,18 @@ def publish_version(state: State, command: PublishVersion, draft: Draft) -> Any:
     else:
         files.check_file_count(state, group, command.actor, actor)
 
-    new = _add_version(state, draft, group, name, files.new_file(command, draft.revision), actor)
+    new = _add_version(state, draft, group, name, new, actor)
     return {"file": asdict(files.file_view(state, group, name, new))}
+
+
+def _is_duplicate(version: File, current: File) -> bool:
+    """Return whether a version has the same manifest as the current one, and describes it in the same way.
+
+    Trackers never see a manifest, so an editor can list one with a false size or flag. A request with the true values
+    must then create a new version.
+    """
+    fields = attrgetter("manifest_id", "kind", "size_bytes", "pieces", "piece_bytes", "is_busy")
+    return fields(version) == fields(current)
 
 
 def _check_message(message: str) -> None:
@@ -138,7 +150,7 @@ def revert_file(state: State, command: RevertFile, draft: Draft) -> Any:
     if not _may_replace(state, group, current, command.actor, actor):
         raise RuleError(Error.CANNOT_REVERT_FILE, group=group, name=name, owner=current.owner)
     version = files.find_version(state, group, name, command.version)
-    if version.manifest_id == current.manifest_id:
+    if _is_duplicate(version, current):
         return {"file": asdict(files.file_view(state, group, name, current))}
     # To continue from the newest reachable version, nobody has to download it. Waiting edits may have replaced its files.
     needs_seeder = command.skipped_after != version.revision
