@@ -363,4 +363,4 @@ class ReplicaDownloads:
 
 
 def _total_bytes(rows: Iterable[TrashRow]) -> int:
-    return sum(disk_bytes(row.size_bytes) for row in rows)
+    return sum(row.used_bytes for row in rows)

@@ -151,6 +151,11 @@ class TrashRow(Struct, frozen=True, kw_only=True):
     def signature(self) -> Signature:
         return Signature(self.size_bytes, self.mtime_ns, self.inode)
 
+    @property
+    def used_bytes(self) -> int:
+        """The estimated disk usage, including the wrapper directories that keep a link at its depth."""
+        return disk_bytes(self.size_bytes) + BLOCK_BYTES * self.stored.count("/")
+
 
 class ContentLocation(Struct, frozen=True, gc=False):
     """A candidate location of a file: a path in a working copy, or an absolute path if `copy_id` is None."""

@@ -23,6 +23,7 @@ from peer.manifest import FileEntry, Manifest
 from peer.paths import covering_path, fold_case, with_ancestors
 from peer.patterns import Patterns
 from peer.storage.index import (
+    BLOCK_BYTES,
     FOLDER,
     ContentScope,
     Row,
@@ -133,8 +134,19 @@ class Plan(Struct):
 
     @property
     def new_bytes(self) -> int:
-        """The estimated disk usage of the new files."""
-        return sum(disk_bytes(step.new.size_bytes) for step in self.puts if step.new)
+        """The estimated disk usage of everything that the plan creates."""
+        files = (step.new for step in self.puts if step.new and step.new.entry)
+        return sum(disk_bytes(file.size_bytes) for file in files) + self.structure_bytes
+
+    @property
+    def structure_bytes(self) -> int:
+        """The estimated disk usage of the new links and directories, including the wrapper directories in the trash."""
+        blocks = sum(1 for step in self.puts if step.new and not step.new.entry)
+        for step in (*self.drops, *self.puts):
+            is_trashed = step.old is not None and step.old.content != FOLDER and not step.is_conflict
+            if is_trashed and any(entry and link_target(entry.content) for entry in (step.old, step.new)):
+                blocks += step.path.count("/") + 1
+        return blocks * BLOCK_BYTES
 
 
 class Selector:

@@ -42,7 +42,6 @@ from peer.storage.index import (
     Signature,
     TrashReason,
     TrashRow,
-    disk_bytes,
     is_file,
 )
 from peer.storage.store import Store, open_regular_file
@@ -283,7 +282,7 @@ class Trash:
             with suppress(OSError), open_regular_file(str(location(row)), flags=os.O_NOFOLLOW) as file:
                 if self._store.has_content(group, file, row.content, row.size_bytes):
                     chosen.append(row)
-                    freed_bytes += disk_bytes(row.size_bytes)
+                    freed_bytes += row.used_bytes
                 else:
                     self._index.put_trash([as_local_change(row, Signature.from_stat(os.fstat(file)))])
         self.delete(chosen)

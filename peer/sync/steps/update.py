@@ -31,7 +31,7 @@ from cluster.api.device import device_name
 from cluster.api.tasks import finish_even_if_cancelled, finish_in_thread
 from peer.download.download import Download
 from peer.download.errors import bad_manifest, stalled
-from peer.download.space import require_quota
+from peer.download.space import require_disk_space, require_quota
 from peer.home.records import FolderConfig, GetRequest, PathIssue, Selection, WorkingCopy
 from peer.manifest import Manifest, ManifestError
 from peer.paths import (
@@ -299,6 +299,7 @@ class _Updating:
                     if not has_all:
                         raise stalled("missing-pieces", "no online peer has the rest of this version")
                     await check_version(self.context, work.checked_by, self._copy, download, work.wanted)
+                await asyncio.to_thread(self._require_space_for_structure, work.plan)
                 complete_plans += has_all
                 if await finish_even_if_cancelled(self._apply(manifest, work, has_all, complete_plans)):
                     return
@@ -517,9 +518,14 @@ class _Updating:
                     require_quota, context, copy.group, copy.folder, folder.quota_bytes, needed_bytes
                 )
             except TrimaranError:
-                if plan.puts:
+                if plan.new_bytes:
                     raise
             self.live.claimed_bytes = max(0, added_bytes)
+
+    def _require_space_for_structure(self, plan: Plan) -> None:
+        """Check that the plan's links and directories fit on the disk. The download checks only its files. Blocks."""
+        copy, is_automatic = self._copy, self.folder is not None
+        require_disk_space(self.context, copy.group, copy.folder, plan.structure_bytes, is_automatic)
 
     async def _stage(self, download: Download, work: _Work) -> bool:
         """Download the needed files into the staging folder, and return whether all of them are there.

@@ -1,4 +1,4 @@
-"""A member cannot grow another member's home without limit with manifests or chunk lists."""
+"""A member cannot fill another member's disk with metadata, such as manifests, chunk lists and directories."""
 
 from __future__ import annotations
 
@@ -13,11 +13,12 @@ from typing import Any
 import pytest
 
 from peer.chunks import ChunkList, blake3_digest
-from peer.manifest import MIB, FileEntry, Manifest
+from peer.manifest import MIB, FileEntry, LinkEntry, Manifest
 from testkit.files import arrives, disk_space, write
 from testkit.peers.devices import Devices
 from testkit.peers.fake_seeder import FakeSeeder, fake_seeder
 from testkit.waiting import eventually, until
+from trimaran.reports import SyncState
 
 GIB = 1024 * MIB
 
@@ -132,3 +133,42 @@ async def test_received_manifests_are_decoded_one_at_a_time(
     all_sent.set()
     await until(lambda: len(threads) >= 3)
     assert len(set(threads)) == 1
+
+
+def deep_links(target: str) -> Manifest:
+    """Return a manifest with 10 links at depth 20. In the trash, each needs 22 directories, or 88 KiB."""
+    links = [LinkEntry(f"{'d/' * 20}{number}", target) for number in range(10)] if target else []
+    return Manifest.of("folder", [], ["empty"], links)
+
+
+@pytest.mark.parametrize("targets", [("a", "b", "c"), ("a", "b", "")], ids=["replaced", "deleted"])
+async def test_the_directories_around_trashed_links_count_toward_the_quota(
+    devices: Devices, mal: FakeSeeder, tmp_path: Path, targets: tuple[str, ...]
+) -> None:
+    ben, link = await devices.add("ben"), tmp_path / "crew/links" / ("d/" * 20) / "0"
+    await ben.sync.add("boats/links", tmp_path / "crew/links", mode="receive-only", quota_bytes=3 * MIB // 2)
+
+    def current_target() -> str:
+        return str(link.readlink()) if link.is_symlink() else ""
+
+    for target in targets:
+        await mal.publish("links", deep_links(target))
+        report = await ben.until_sync(
+            lambda report, target=target: (  # type: ignore[misc]
+                report.reason_code == "over-quota"
+                or (report.sync_state is SyncState.UP_TO_DATE and current_target() == target)
+            )
+        )
+    assert (report.reason_code, current_target()) == ("over-quota", "b")
+
+
+async def test_directories_and_links_do_not_use_up_the_free_space_reserve(
+    devices: Devices, mal: FakeSeeder, tmp_path: Path
+) -> None:
+    ben, crew = await devices.add("ben"), tmp_path / "crew"
+    await mal.publish("links", deep_links("a"))
+    with disk_space(total_bytes=20 * MIB, free_bytes=MIB + 50_000, below=crew):
+        await ben.sync.add("boats/links", crew / "links", mode="receive-only")
+        report = await ben.until_sync(lambda report: report.sync_state in ("blocked", "up-to-date"))
+    assert report.reason_code == "no-space"
+    assert not (crew / "links").exists()
