@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import shutil
 import sys
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Final
 
@@ -17,6 +17,7 @@ from peer.home.records import GroupKey
 from peer.manifest import FileEntry
 from peer.sharing.context import SharingContext
 from peer.storage.index import TrashRow
+from peer.storage.staging import staged_bytes
 
 # Automatic downloads leave this much of each disk free, or a twentieth of a smaller disk.
 FREE_BYTES: Final = 5 << 30
@@ -75,6 +76,14 @@ def require_quota(
     )
     if excess_bytes > 0 and not _evict(context, group, trash, excess_bytes):
         raise errors.over_quota(trash_bytes)
+
+
+def unfinished_bytes(claims: Mapping[Path, int]) -> int:
+    """Return the part of a quota that unfinished downloads take. `claims` has their claimed bytes by staging folder.
+
+    A download that has stopped claims nothing, but keeps its preallocated files so that it can resume.
+    """
+    return sum(max(claimed_bytes, staged_bytes(path)) for path, claimed_bytes in claims.items())
 
 
 def _trash_of(context: SharingContext, group: GroupKey, folder: Path) -> list[TrashRow]:

@@ -27,7 +27,7 @@ from cluster.client.errors import TrackerError
 from peer.chunks import blake3_digest
 from peer.download.context import DownloadContext
 from peer.download.download import Download
-from peer.download.space import free_disk_bytes, require_quota
+from peer.download.space import free_disk_bytes, require_quota, unfinished_bytes
 from peer.paths import staging_name
 from peer.replica import plain_files
 from peer.replica.inventory import Inventory
@@ -214,13 +214,21 @@ class ReplicaDownloads:
     async def delete_unused_stagings(self) -> None:
         """Delete the staging directories that no version wants. Call this after planning all shares."""
         # The pattern matches the staging directory of any lane.
-        found = await asyncio.to_thread(lambda: set(self._inventory.folder.glob(staging_name("?" * 24))))
+        found = await asyncio.to_thread(self._staging_paths)
         for path in found - self._resumable - self.jobs.keys():
             await asyncio.to_thread(remove_tree, path)
+
+    def _staging_paths(self) -> set[Path]:
+        """Return the staging directories on disk, whether or not they have a job. Blocks."""
+        return set(self._inventory.folder.glob(staging_name("?" * 24)))
 
     # --- Quota ---
 
     def used_bytes(self) -> int:
+        """Return the disk space of all shares, the trash and the unfinished downloads. Blocks."""
+        return self._stored_bytes() + unfinished_bytes(dict.fromkeys(self._staging_paths(), 0))
+
+    def _stored_bytes(self) -> int:
         """Return the disk space of all shares and of the trash. Blocks."""
         return self._share_bytes() + _total_bytes(self._context.trash.rows(self._inventory.folder))
 
@@ -236,7 +244,7 @@ class ReplicaDownloads:
         trash, folder = self._context.trash, self._inventory.folder
         free_bytes = free_disk_bytes(shutil.disk_usage(folder), keeps_reserve=True)
         if self._quota_bytes:
-            free_bytes = min(free_bytes, self._quota_bytes - self.used_bytes())
+            free_bytes = min(free_bytes, self._quota_bytes - self._stored_bytes())
         return free_bytes + _total_bytes(trash.evictable_rows(trash.rows(folder)))
 
     def _reserved_bytes(self) -> int:
@@ -252,7 +260,16 @@ class ReplicaDownloads:
         async with self._quota_lock:
             job.reserved_bytes = 0
             if self._quota_bytes and needed_bytes:
-                total_bytes = self._share_bytes() + self._reserved_bytes() + needed_bytes
+                claims = dict.fromkeys(await asyncio.to_thread(self._staging_paths), 0)
+                # A stalled job that has its manifest can resume at any time, without another check.
+                claims |= {
+                    path: other.reserved_bytes
+                    for path, other in self.jobs.items()
+                    if other.fetching or not other.is_stalled
+                }
+                claims.pop(job.staging_path, None)
+                others_bytes = await asyncio.to_thread(unfinished_bytes, claims)
+                total_bytes = self._share_bytes() + others_bytes + needed_bytes
                 await asyncio.to_thread(
                     require_quota,
                     self._context,

@@ -27,7 +27,7 @@ from peer.chunks import SMALL_BYTES_MAX, Chunk, ChunkList, blake3_digest, is_hol
 from peer.home.records import GroupKey
 from peer.manifest import FileEntry, Manifest
 from peer.storage.atomic import remove_tree, reserve, sync_file_system
-from peer.storage.index import ContentLocation
+from peer.storage.index import BLOCK_BYTES, ContentLocation
 from peer.storage.store import Store, existing_locations, open_regular_file
 from peer.storage.threads import OnRead
 from trimaran.ownership import is_owned_by_user
@@ -91,6 +91,16 @@ def checked_chunks(
 def file_system_id(folder: Path) -> str:
     """Return an id of the file system that contains a folder. Raises OSError."""
     return str(os.statvfs(folder).f_fsid)
+
+
+def staged_bytes(staging_path: Path) -> int:
+    """Return the disk usage of the files in a staging folder, including preallocated space, or 0 if it is missing."""
+    total = 0
+    with suppress(OSError), os.scandir(staging_path) as entries:
+        for entry in entries:
+            with suppress(FileNotFoundError):  # A running update has just moved it into place.
+                total += max(BLOCK_BYTES, entry.stat(follow_symlinks=False).st_blocks * 512)
+    return total
 
 
 def sync_new_files(folder: Path, paths: Iterable[str]) -> None:

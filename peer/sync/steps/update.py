@@ -31,7 +31,7 @@ from cluster.api.device import device_name
 from cluster.api.tasks import finish_even_if_cancelled, finish_in_thread
 from peer.download.download import Download
 from peer.download.errors import bad_manifest, stalled
-from peer.download.space import require_disk_space, require_quota
+from peer.download.space import require_disk_space, require_quota, unfinished_bytes
 from peer.home.records import FolderConfig, GetRequest, PathIssue, Selection, WorkingCopy
 from peer.manifest import Manifest, ManifestError
 from peer.paths import (
@@ -511,8 +511,13 @@ class _Updating:
         added_bytes = plan.new_bytes - evictable_bytes
         async with context.lock(("quota", copy.folder)):
             self.live.claimed_bytes = 0
-            neighbours = (other for other in context.copies.running if other.copy.folder == copy.folder)
-            needed_bytes = added_bytes + sum(other.claimed_bytes for other in neighbours)
+            claims = {
+                staging_path(other.copy): other.claimed_bytes
+                for other in context.copies.within(str(copy.folder))
+                if other is not self.live and (other.claimed_bytes or other.copy.staging)
+                if (other.copy.group, other.copy.folder) == (copy.group, copy.folder)
+            }
+            needed_bytes = added_bytes + await asyncio.to_thread(unfinished_bytes, claims)
             try:
                 await asyncio.to_thread(
                     require_quota, context, copy.group, copy.folder, folder.quota_bytes, needed_bytes

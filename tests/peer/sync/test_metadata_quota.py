@@ -172,3 +172,42 @@ async def test_directories_and_links_do_not_use_up_the_free_space_reserve(
         report = await ben.until_sync(lambda report: report.sync_state in ("blocked", "up-to-date"))
     assert report.reason_code == "no-space"
     assert not (crew / "links").exists()
+
+
+@pytest.mark.parametrize("role", ["sync", "replica"])
+async def test_the_preallocated_space_of_a_stopped_download_counts_toward_the_quota(
+    devices: Devices, mal: FakeSeeder, tmp_path: Path, role: str
+) -> None:
+    ben, crew = await devices.add("ben"), tmp_path / "crew"
+    if role == "sync":
+        await ben.sync.add("boats", crew, mode="receive-only", quota_bytes=3 * MIB)
+    else:
+        await devices.promote("ben")
+        await ben.replicas.add("boats", crew, quota_bytes=3 * MIB)
+
+    async def publish_bait(name: str) -> None:
+        chunks = ChunkList(b"".join(struct.pack(">I32s", MIB // 8, os.urandom(32)) for _ in range(16)))
+        await mal.publish(name, Manifest.of("file", [FileEntry("", 2 * MIB, chunks.file_hash)]), [chunks])
+
+    async def is_skipped(name: str, code: str) -> bool:
+        (report,) = await (ben.sync.list() if role == "sync" else ben.replicas.local())
+        return (name, code) in [(skipped.name, skipped.code) for skipped in report.skipped]
+
+    def staged_files() -> int:
+        return len(list(crew.glob(".trimaran-*/*")))
+
+    async def has_decided() -> bool:
+        return staged_files() > 1 or await is_skipped("second", "over-quota")
+
+    await publish_bait("first")
+    await until(staged_files)
+    # An unusable successor stops the download, but its staging folder stays for the version after that.
+    await mal.publish("first", Manifest.of("file", [FileEntry("", 1, blake3_digest(b"x"))]), size_bytes=2)
+    await until(
+        lambda: is_skipped("first", "bad-manifest") if role == "sync" else len(mal.sent_manifests) == 2
+    )
+    await publish_bait("second")
+    await until(has_decided)
+    assert staged_files() == 1
+    if role == "replica":
+        assert (await ben.replicas.local())[0].used_bytes >= 2 * MIB
