@@ -289,6 +289,13 @@ async def follow_rename(context: SyncContext, live: LiveCopy, name: str) -> None
         return not has_file and (context.store.index.has_rows(copy) or os.path.lexists(copy.folder / name))
 
     await context.scanner.scan(live)  # This updates the signatures by which the files are recognized.
+    issue = live.local.observation.issues.get(copy.top)
+    if issue is not None and issue.code == "secrets":
+        # Its name may be all that keeps the file from being published, and another member has chosen the new one.
+        raise ConflictError(
+            "it has local changes that look secret, and the new name could publish them",
+            code="rename-blocked",
+        )
     folder = copies.synced_folder(copy)
     is_edited = (
         folder is not None and folder.publishes and await asyncio.to_thread(os.path.lexists, copy.path)

@@ -110,3 +110,23 @@ async def test_a_secret_in_place_of_a_received_single_file_is_not_published(
     write(bens, {"server.key": "-----BEGIN PRIVATE KEY-----"})
     await ben.until_sync(lambda report: [conflict.code for conflict in report.conflicts] == ["secrets"])
     assert len(await ana.log("boats/server.key")) == 1
+
+
+async def test_a_rename_does_not_publish_a_secret_that_was_held_back(
+    devices: Devices, tmp_path: Path
+) -> None:
+    ana, ben, bens = await devices.add("ana"), await devices.add("ben"), tmp_path / "bens"
+    await ana.sync.add("boats", write(tmp_path / "anas", id_rsa="harmless"), allow_secrets=["id_rsa"])
+    await ben.sync.add("boats", bens)
+    await arrives(bens / "id_rsa", "harmless")
+    write(bens, id_rsa="a real key")
+    await ben.until_sync(lambda report: [conflict.code for conflict in report.conflicts] == ["secrets"])
+
+    await ana.mv("boats/id_rsa", "notes.bin")
+    await ben.until_sync(lambda report: bool(report.skipped) or (bens / "notes.bin").exists())
+    assert (bens / "id_rsa").exists()
+    await ben.until_skipped("notes.bin", "rename-blocked")
+    assert len(await ana.log("boats/notes.bin")) == 1
+
+    write(bens, id_rsa="harmless")
+    await arrives(bens / "notes.bin", "harmless")
