@@ -365,6 +365,10 @@ class _Updating:
         folder = self.context.copies.synced_folder(self._copy)
         if folder is None or not folder.check:
             return None
+        if self.request is not None and self.selection.has_patterns:
+            raise cannot_switch(
+                "a mirror with --check takes only whole versions; download the part elsewhere"
+            )
         for path, issue in plan.issues.items():
             if issue.code != "keeps-changing":
                 raise cannot_switch(f"{path}: {issue.message}")

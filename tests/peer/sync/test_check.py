@@ -58,6 +58,16 @@ async def test_a_rejected_version_is_reported_and_never_deployed(devices: Device
     assert (tmp_path / "reloads").read_text().split() == ["1", "3"]
 
 
+async def test_a_partial_get_does_not_deploy_a_part_of_a_rejected_version(
+    devices: Devices, tmp_path: Path
+) -> None:
+    ana, ben, model = await deploy_first(devices, tmp_path, '! test -e "$TRIMARAN_EVENT_PATH/bad"')
+    await publish(ana, tmp_path, FIRST | {"config": b"other", "bad": b"bad"})
+    await ben.until_skipped("model", "check-failed")
+    await fails("cannot-switch", ben.get("boats/model", model.parent, replace=True, include=["config"]))
+    assert read(model) == FIRST
+
+
 async def test_the_check_sees_the_whole_version_and_cannot_change_it(
     devices: Devices, tmp_path: Path
 ) -> None:
