@@ -71,7 +71,7 @@ async def test_a_new_link_stays_inside_at_every_step_of_an_update(
 async def test_the_losing_side_of_a_conflict_stays_inside(devices: Devices, tmp_path: Path) -> None:
     mal, ana, folder = await devices.add("mal"), await devices.add("ana"), tmp_path / "crew"
     await publish(mal, tmp_path / "docs", {LINK: b"a file"})
-    await ana.sync.add("boats", folder, mode="receive-only")
+    await ana.sync.add("boats", folder, mode="receive-only", allow_unsafe=[".ssh"])
     await until((folder / "docs" / LINK).exists)
     (folder / "docs" / LINK).write_text("edited by ana")
     await publish(mal, tmp_path / "docs", {LINK: TARGET})

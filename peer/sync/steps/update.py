@@ -16,6 +16,7 @@ import asyncio
 import errno
 import logging
 import os
+import posixpath
 import time
 from collections import Counter
 from collections.abc import Iterator, Mapping
@@ -43,7 +44,16 @@ from peer.paths import (
 )
 from peer.patterns import Patterns
 from peer.storage.atomic import Tree, remove_tree
-from peer.storage.index import FOLDER, ContentScope, Row, TrashReason, TrashRow, disk_bytes, is_file
+from peer.storage.index import (
+    FOLDER,
+    ContentScope,
+    Row,
+    TrashReason,
+    TrashRow,
+    disk_bytes,
+    is_file,
+    link_target,
+)
 from peer.storage.plan import (
     LocalChanges,
     Plan,
@@ -80,6 +90,10 @@ PLANS_MAX: Final = 4
 # The errors which suggest that a disk was unmounted or disconnected.
 _DISK_AWAY: Final = (errno.ENOENT, errno.ENOTDIR, errno.EIO, errno.ESTALE, errno.ENOTCONN, errno.ENODEV)
 _NAME_CLASH: Final = PathIssue("name-clash", "this disk cannot tell its name from another one")
+_EXPOSING_LINK: Final = PathIssue(
+    "unsafe-path",
+    "it links to an unsafe or excluded path; skip it with --exclude, or accept it with --allow-unsafe",
+)
 # These paths are skipped on purpose. Any other issue leaves the update incomplete, so that it is retried.
 _LASTING_ISSUES: Final = frozenset({"unsafe-path", "keeps-changing"})
 
@@ -376,7 +390,7 @@ class _Updating:
         return None if all(has_same_content(rows.get(step.path), step.new) for step in steps) else folder
 
     def _unsafe(self, wanted: Mapping[str, TargetEntry], rows: Mapping[str, Row]) -> dict[str, PathIssue]:
-        """Return the unsafe paths that an automatic update would change."""
+        """Return the unsafe paths that an automatic update would change, and the links that could expose local files."""
         if self.folder is None:
             return {}
         copy, allowed = self._copy, Patterns(self.folder.allow_unsafe)
@@ -394,7 +408,8 @@ class _Updating:
         issue = PathIssue("unsafe-path", errors.unsafe_path_message(copy))
         if copy.top in unsafe:
             raise DeniedError(f"{copy.name!r}: {issue.message}", code=issue.code)
-        return dict.fromkeys(unsafe, issue)
+        links = _exposing_links(wanted, rows, Selector(self.selection), allowed)
+        return dict.fromkeys(links, _EXPOSING_LINK) | dict.fromkeys(unsafe, issue)
 
     def _unscanned(self) -> dict[str, PathIssue]:
         """Return the paths that a two-way folder cannot scan, such as a link in place of a directory.
@@ -632,6 +647,32 @@ class _Subtrees:
 
     def __contains__(self, path: object) -> bool:
         return bool(self.roots) and covering_path(str(path), self.roots) is not None
+
+
+def _exposing_links(
+    wanted: Mapping[str, TargetEntry], rows: Mapping[str, Row], selector: Selector, allowed: Patterns
+) -> Iterator[str]:
+    """Yield the new or changed links whose targets are unsafe or not selected, unless they are `allowed`.
+
+    A file at such a path is this device's own, and a web server that follows the link would serve it.
+    """
+    targets = {
+        path: posixpath.normpath(f"{path}/../{target}")
+        for path, item in wanted.items()
+        if (target := link_target(item.content)) and not has_same_content(item, rows.get(path))
+    }
+    unsafe = {
+        relative
+        for relative in iter_unsafe_paths("", (target.partition("/")[2] for target in targets.values()))
+        if not allowed.match(relative, is_folder=True)
+    }
+    for path, target in targets.items():
+        is_selected = target in wanted or (
+            selector.selects(target) and selector.selects(target, is_folder=True)
+        )
+        is_exposing = not is_selected or covering_path(target.partition("/")[2], unsafe) is not None
+        if is_exposing and not allowed.match(path.partition("/")[2]):
+            yield path
 
 
 def _kept_files(plan: Plan) -> Iterator[TargetEntry]:

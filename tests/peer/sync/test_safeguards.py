@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from peer.chunks import blake3_digest
-from peer.manifest import BusyPath, FileEntry, Manifest
+from peer.manifest import BusyPath, FileEntry, LinkEntry, Manifest
 from peer.storage.plan import FOLDER_ROW
 from peer.sync.changes import Change, LocalState, Observation
 from testkit.files import arrives, names, read, write
@@ -128,3 +128,25 @@ async def test_copies_of_readers_are_listed_apart(devices: Devices, tmp_path: Pa
     await ben.get("boats/model", tmp_path / "bens")
     (version,) = await eventually(lambda: ana.log("boats/model"), lambda log: log[0].seeders == 2)
     assert version.copies is not None and (version.copies.all, version.copies.uncounted) == (1, 1)
+
+
+async def test_a_received_link_cannot_point_at_an_unsafe_or_excluded_path(
+    devices: Devices, tmp_path: Path
+) -> None:
+    ben, site = await devices.add("ben"), tmp_path / "srv/site"
+    rejected = {"env": "../.env", "git": "../.git/config", "key": "../private/key", "all": "../private/"}
+    accepted = {
+        "dangling": "../later",
+        "sibling": "../docs",
+        "allowed": "../private/logo",
+        "ide": "../.idea/x",
+    }
+    links = [LinkEntry(f"public/{name}", target) for name, target in (rejected | accepted).items()]
+    async with fake_seeder(devices, "mal") as mal:
+        await mal.publish("site", Manifest.of("folder", [], ["docs"], links))
+        await ben.sync.add(
+            "boats/site", site, mode="mirror", exclude=["/private/"], allow_unsafe=["allowed", ".idea"]
+        )
+        report = await ben.until_sync(lambda report: report.sync_state in ("blocked", "up-to-date"))
+    assert names(site / "public") == accepted.keys()
+    assert report.reason_code == "unsafe-path"
