@@ -27,7 +27,7 @@ from peer.home.state_db import StateDatabase
 from peer.paths import METADATA_FOLDER, conflict_original_path, covering_path, with_ancestors
 from peer.patterns import Patterns
 from peer.storage.atomic import Tree, stores_executable_bit
-from peer.storage.index import FOLDER, FileStatus, Row, Signature, is_file
+from peer.storage.index import FOLDER, ContentScope, FileStatus, Row, Signature, is_file
 from peer.storage.plan import FOLDER_ROW, Selector
 from peer.storage.scanner import Scan, ScannedFile, ScanOptions, scan
 from peer.storage.secret_files import KEY_SUFFIXES, secret_reason
@@ -175,11 +175,12 @@ class Comparison:
         """Record in `found` the changes to publish, and the paths that cannot be published."""
         copy, selector = self.copy, Selector(folder.selection)
         options = scan_options(self.store, choices_of(self.database, copy), folder)
-        # Known files skip the ignore patterns and most checks for secrets. They are the files published from
-        # here (nonzero `ctime_ns`), and received files that are unchanged (status 0). An edited received file
-        # is checked, because a member could send a harmless file with a secret's name.
+        # Known files skip the ignore patterns and most checks for secrets. Every edit is checked, because a member
+        # could send a harmless file with a secret's name, and could even make this device publish it once.
         known = {
-            path for path, row in rows.items() if is_file(row.content) and (row.ctime_ns or not row.status)
+            path
+            for path, row in rows.items()
+            if is_file(row.content) and row.status is FileStatus.UNCHANGED and row.scope is ContentScope.GROUP
         }
         try:
             scanned = scan(Path(copy.path), replace(options, known=known, skips_mounts=True), self.only)

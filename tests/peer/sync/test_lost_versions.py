@@ -139,6 +139,28 @@ async def test_a_rebase_does_not_let_an_editor_probe_a_secret(devices: Devices) 
     assert (status, chunks_in(body)) == (200, b"monday")
 
 
+async def test_a_rebase_does_not_switch_off_the_secret_check(devices: Devices) -> None:
+    ana = await devices.add("ana")
+    source = write(directory_of(ana), plan="monday", id_rsa="placeholder")
+    for mode in (0o755, 0o644):
+        (source / "id_rsa").chmod(mode)
+        await ana.share(source, replace=True, allow_secrets=["id_rsa"])
+    await ana.call(lambda client: client.sync.editors(SHARE, "all"))
+    ben = await start_syncing(devices, "ben")
+    await ben.stop()
+    await skip_to(await raw_member(devices, "ana"), 1)
+    await ben.start()
+    # The victim publishes the mode as its own change.
+    await eventually(lambda: ben.log(SHARE), lambda versions: len(versions) > 3)
+    await until_current(ben)
+
+    count = len(await ben.log(SHARE))
+    write(directory_of(ben), id_rsa="the real key", plan="wednesday")
+    await eventually(lambda: ben.log(SHARE), lambda versions: len(versions) > count)
+    report = await ben.until_sync(lambda report: report.sync_state in ("blocked", "up-to-date"))
+    assert [conflict.code for conflict in report.conflicts] == ["secrets"]
+
+
 # --- a restore of the trackers ------------------------------------------------------------------
 
 
