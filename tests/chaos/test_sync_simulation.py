@@ -18,7 +18,7 @@ from peer.sync.planning.situation import Confirm, Situation
 
 SEEDS = 250
 MAKE_PLAN, APPLY_CHANGES = plan.make_plan, merge.apply_changes
-IS_ROLLBACK, MERGE_BASE = planner._is_rollback, planner.merge_base
+IS_ROLLBACK = planner._is_rollback
 
 
 def test_devices_converge_and_lose_no_edit() -> None:
@@ -82,11 +82,6 @@ def is_rollback_by_era(situation: Situation, head: t.FileView) -> bool:
     return base is not None and head.era <= base.era and IS_ROLLBACK(situation, head)
 
 
-def merge_base_without_skips(situation: Situation) -> t.FileView | None:
-    version = MERGE_BASE(situation)
-    return situation.copy.base if version is not None and version.skipped_after else version
-
-
 @pytest.mark.parametrize(
     ("owner", "name", "bug"),
     [
@@ -103,7 +98,7 @@ def merge_base_without_skips(situation: Situation) -> t.FileView | None:
         pytest.param(
             planner, "_is_rollback", is_rollback_by_era, id="a mirror deploys republished older work"
         ),
-        pytest.param(planner, "merge_base", merge_base_without_skips, id="a revert undoes unseen versions"),
+        pytest.param(planner, "skipping_revert", lambda *_: None, id="a revert undoes unseen versions"),
         pytest.param(
             planner, "_compare", lambda _: planner.UP_TO_DATE, id="the status ignores local changes"
         ),

@@ -140,13 +140,23 @@ def merge_base(situation: Situation) -> t.FileView | None:
     # A version that was withdrawn after the revert must not be published again.
     is_listed = any(has_version(copy, version) for version in history)
     may_republish = is_listed or history[-1].withdrawn_revision < base.version_id
-    if may_republish and situation.folder is not None and situation.folder.receives:
-        # A revert that skipped the base, because no online peer had it, becomes the merge base. The skipped
-        # changes then count as local changes, and are published again.
-        for version in history:
-            if 0 < version.skipped_after < base.version_id < version.version_id:
-                return version
-    return base
+    revert = skipping_revert(history, base)
+    if revert is None or not may_republish or situation.folder is None or not situation.folder.receives:
+        return base
+    # Only the changes after this version were skipped. The revert may have undone earlier ones on purpose.
+    for version in history:
+        if version.version_id == revert.skipped_after:
+            return version
+    # Without that version the two cannot be told apart. If it was pruned, it is better to bring back too much.
+    return revert if history[-1].withdrawn_revision < revert.version_id else base
+
+
+def skipping_revert(history: Sequence[t.FileView], version: t.FileView) -> t.FileView | None:
+    """Return the first revert that has skipped a version, if there is one."""
+    for revert in history:
+        if 0 < revert.skipped_after < version.version_id < revert.version_id:
+            return revert
+    return None
 
 
 def _common_ancestor(situation: Situation, lost: t.FileView) -> t.FileView | None:

@@ -161,6 +161,28 @@ async def test_a_rebase_does_not_switch_off_the_secret_check(devices: Devices) -
     assert [conflict.code for conflict in report.conflicts] == ["secrets"]
 
 
+@pytest.mark.parametrize("is_withdrawn", [False, True])
+async def test_a_returning_device_does_not_republish_what_a_restore_has_undone(
+    devices: Devices, ana: Device, is_withdrawn: bool
+) -> None:
+    ben = await start_syncing(devices, "ben")
+    await devices.promote("ben")
+    await edit(ana, plan="a mistake")
+    await until_current(ana, ben)
+    await ben.stop()
+    await edit(ana, results="new")
+    await ana.stop()
+    await ben.start()
+    await ben.restore(f"{SHARE}@1")
+    await arrives(directory_of(ben) / "plan", "monday")
+    if is_withdrawn:
+        await ben.rm(f"{SHARE}@2")
+    await ana.start()
+    await until_current(ana, ben)
+    skipped = {} if is_withdrawn else {"results": b"new"}
+    assert read(directory_of(ben)) == {"plan": b"monday", "budget": b"100", **skipped}
+
+
 # --- a restore of the trackers ------------------------------------------------------------------
 
 
