@@ -270,7 +270,13 @@ def _unrecorded_listing(situation: Situation) -> Record | None:
     if head is not None:
         base = copy.base
         is_renumbered = base is not None and has_version(copy, head) and base.version != head.version
-        if is_renumbered or (copy.name, copy.era, copy.is_removed) != (head.name, era, False):
+        # Setting the editors creates no version. The saved base decides who may create a lost share again.
+        has_new_editors = base is not None and base.editors != head.editors
+        if (
+            is_renumbered
+            or has_new_editors
+            or (copy.name, copy.era, copy.is_removed) != (head.name, era, False)
+        ):
             return Record(head.name, era, is_removed=False)
     elif copy.share_id and not copy.is_removed and copy.era == era:
         # A share that disappears within one era was deleted. After a change of era, it may have been lost

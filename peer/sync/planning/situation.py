@@ -92,7 +92,7 @@ class Confirm(Struct, frozen=True):
 
 
 class Record(Struct, frozen=True):
-    """Save the share's name and era, or that it was deleted, from the group view."""
+    """Save the share's name, era and editors, or that it was deleted, from the group view."""
 
     name: str
     era: int

@@ -63,6 +63,8 @@ async def record(context: SyncContext, live: LiveCopy, situation: Situation, ste
         context.store.stagings.pop(str(staging_path(copy)), None)  # Withdrawn content must not be reused.
     if head is not None and has_version(copy, head):
         copy.base = head
+    elif head is not None and copy.base is not None:
+        copy.base = replace(copy.base, editors=head.editors)
     copy.name, copy.era, copy.is_removed = step.name, step.era, step.is_removed
     copy.is_renamed_locally &= copy.top != copy.name
     context.copies.reindex(live)

@@ -259,3 +259,27 @@ async def test_a_lost_share_comes_back_with_its_editors_and_does_not_roll_a_mirr
     await server.start()
     await server.until_sync(lambda report: report.sync_state in ("blocked", "up-to-date"))
     assert read(directory_of(server)) == {"plan": b"tuesday"}
+
+
+async def test_a_lost_share_stays_restricted_if_no_version_followed_the_restriction(devices: Devices) -> None:
+    ana, ben = await devices.add("ana"), await devices.add("ben")
+    snapshot = devices.trackers.snapshot()
+    await ana.sync.add(SHARE, write(directory_of(ana), plan="monday"))
+    await ben.sync.add(SHARE, directory_of(ben))
+    await arrives(directory_of(ben) / "plan", "monday")
+    await until_current(ana, ben)
+    await ana.call(lambda client: client.sync.editors(SHARE, "owner"))
+
+    def editors_seen_by(device: Device) -> str:
+        view = device.internals.engine.agent.views.by_name("boats")
+        return head.editors if view and (head := view.by_name("notes")) else ""
+
+    await until(lambda: editors_seen_by(ana) == editors_seen_by(ben) == "owner")
+    await until_current(ana, ben)
+    await ana.stop()
+    await ben.stop()
+    devices.trackers.restore(snapshot)
+
+    await ana.start()
+    (share,) = await eventually(lambda: ana.ls("boats"), bool)
+    assert share.editors == "owner"
