@@ -164,7 +164,7 @@ class RenamedFile(SharedFile, frozen=True, kw_only=True):
 class RestoredFile(SharedFile, frozen=True, kw_only=True):
     """The current version of a share after `restore`."""
 
-    warnings: list[str] = []  # One for each send-only folder that could not be updated.
+    warnings: list[str] = []  # Such as skipped versions, or a send-only folder that was not updated.
 
 
 class FileInfo(SharedFile, frozen=True, kw_only=True):

@@ -82,7 +82,10 @@ async def restore(
             )
     history = (await host.read(t.ListVersions(group, name))).versions
     version = next((listed for listed in history[:-1] if listed.version == number), None)
-    skipped_after = await _last_reachable_id(host, history, version) if version is not None else 0
+    # --previous is a rollback, which no device may undo by publishing the current version's changes again.
+    skipped_after = 0
+    if version is not None and not previous:
+        skipped_after = await _last_reachable_id(host, history, version)
     if (
         version is not None
         and version.leechers
@@ -97,7 +100,15 @@ async def restore(
     response = await host.write(
         c.RevertFile(group, name, number, message=message, skipped_after=skipped_after)
     )
-    return await _update_send_only_folders(host, response.file)
+    restored = await _update_send_only_folders(host, response.file)
+    if not skipped_after or response.file.skipped_after != skipped_after:
+        return restored
+    first = next(listed.version for listed in history if listed.version_id > skipped_after)
+    warning = (
+        f"The changes from version {first} on were skipped, not undone, because no online device has them. "
+        "A two-way folder that has them publishes them again when it returns."
+    )
+    return replace(restored, warnings=[warning, *restored.warnings])
 
 
 async def _previous_number(host: Host, group: str, name: str) -> int:
@@ -113,15 +124,30 @@ async def _last_reachable_id(host: Host, history: Sequence[t.FileView], restored
     """Return the id of the newest version from `restored` on whose manifest is available. Return 0 if that is the head.
 
     Nobody here can have seen the later versions, so reverting does not mean that their changes are unwanted.
+    Raises `UnfinishedError` if an online device has one of them but does not respond, because it would publish the
+    skipped changes again at once.
     """
     if not history[-1].is_automatic:
         return 0
-    downloads = (await host.engine()).downloads
+    engine = await host.engine()
     for version in reversed(history[history.index(restored) :]):
-        # No device can have applied a version whose manifest is invalid or contradicts its listing.
-        with suppress(UnfinishedError, IntegrityError), translated_errors():
-            await downloads.fetch_manifest(version, patience_seconds=0)
-            return 0 if version is history[-1] else version.version_id
+        is_online = bool(version.seeders or version.leechers)
+        patience_seconds = engine.timings.unavailable_seconds if is_online else 0
+        try:
+            with translated_errors():
+                await engine.downloads.fetch_manifest(version, patience_seconds)
+        except IntegrityError:
+            continue  # No device can have applied a version whose manifest is invalid or contradicts its listing.
+        except UnfinishedError as error:
+            if not is_online:
+                continue
+            rollback = command_line("restore", f"{version.group}/{version.name}", previous=True)
+            raise UnfinishedError(
+                f"An online device has version {version.version}, but cannot be reached. Nothing was restored.",
+                code="no-peers",
+                hint=f"Try again later. To undo the current version without seeing it: {rollback}",
+            ) from error
+        return 0 if version is history[-1] else version.version_id
     return 0
 
 

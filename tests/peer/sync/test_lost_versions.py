@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from testkit.files import arrives, read, write
-from testkit.peers.devices import Device, Devices
+from testkit.peers.devices import Device, Devices, fails
 from testkit.peers.piece_requester import chunks_in
 from testkit.peers.raw_member import RawMember, raw_member
 from testkit.waiting import eventually, until
@@ -74,7 +74,7 @@ async def test_changes_that_a_restore_has_skipped_are_published_when_their_devic
     report = await ben.until_sync(lambda report: report.reason_code == "no-peers")
     assert "ana" in report.reason
 
-    await ben.restore(f"{SHARE}@1")
+    assert (await ben.restore(f"{SHARE}@1")).warnings
     await eventually(lambda: ben.log(SHARE), lambda versions: len(versions) == 4)
     await ana.start()
     await arrives(directory_of(ana) / "budget", "2000")
@@ -181,6 +181,25 @@ async def test_a_returning_device_does_not_republish_what_a_restore_has_undone(
     await until_current(ana, ben)
     skipped = {} if is_withdrawn else {"results": b"new"}
     assert read(directory_of(ben)) == {"plan": b"monday", "budget": b"100", **skipped}
+
+
+async def test_a_restore_does_not_skip_a_version_whose_online_seeder_is_unreachable(
+    devices: Devices, ana: Device
+) -> None:
+    ben = await start_syncing(devices, "ben")
+    await ben.stop()
+    await ana.restart(advertise=("http://127.0.0.1:1",))
+    await edit(ana, plan="a mistake")
+    await eventually(lambda: ana.log(SHARE), lambda versions: versions[-1].seeders)
+    await ben.start()
+    await fails("no-peers", ben.restore(f"{SHARE}@1"))
+    assert len(await ben.log(SHARE)) == 2
+
+    restored = await ben.restore(SHARE, previous=True)
+    assert not restored.warnings
+    await arrives(directory_of(ana) / "plan", "monday")
+    await until_current(ana, ben)
+    assert len(await ben.log(SHARE)) == 3
 
 
 # --- a restore of the trackers ------------------------------------------------------------------
