@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import copy as copying
 import math
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from itertools import count
 from typing import TYPE_CHECKING, Final, TypeAlias
 
@@ -197,7 +197,7 @@ class Device:
                 assert situation.head is not None
                 yield from self._update(situation.head, step.policy)
             case s.Publish():
-                yield from self._publish(situation.head)
+                yield from self._publish(situation.head, situation.history)
             case s.Resend():
                 yield from self._resend()
             case s.Confirm():
@@ -413,7 +413,7 @@ class Device:
 
     # --- Publishing ---
 
-    def _publish(self, head: t.FileView | None) -> Running:
+    def _publish(self, head: t.FileView | None, history: Sequence[t.FileView] | None) -> Running:
         copy, local = self.copy, self.local
         self._recover()
         self.scan()
@@ -449,11 +449,13 @@ class Device:
             self.world.manifests[manifest.id] = manifest
             self._require_space()
             is_held_back = bool(local.observation.changes.keys() - updates.keys())
+            lost = copy.lost_base
+            is_first = lost is not None and planner.is_left_behind(history or (), lost)
             copy.pending = PendingPublish(
                 parent_id=head.version_id if head else 0,
                 manifest_id=manifest.id,
                 parent_manifest_id=parent.id if parent else "",
-                recovered=None if is_held_back else copy.lost_base,
+                recovered=lost if is_first and not is_held_back else None,
             )
             self._save()
             yield
@@ -542,7 +544,7 @@ class Device:
         if base is not None and ancestor is not None:
             old, new = self._tree(base.manifest_id), self._tree(self._fetch_manifest(ancestor).id)
         yield
-        if base is not None and not planner.descends_from(situation.history or (), base):
+        if base is not None and planner.is_left_behind(situation.history or (), base):
             is_recreated = head is None and not base.last_skip_id
             copy.lost_base = base if copy.is_whole and (ancestor is not None or is_recreated) else None
         self._has_tried_adoption = True

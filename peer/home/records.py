@@ -212,8 +212,8 @@ class WorkingCopy(Struct, kw_only=True, eq=False):
     # The version that was last merged or published here, or None if there is none. Some of its files may have
     # yet to arrive (see `is_complete`).
     base: t.FileView | None = None
-    # A former base that was lost in a restore of the trackers, or None. All of its changes are on disk, to be
-    # published again.
+    # A former base that was lost in a restore of the trackers or skipped by a revert, or None. All of its
+    # changes are on disk, to be published again.
     lost_base: t.FileView | None = None
     is_complete: bool = False  # Every selected path, except those in `issues`, has its row from `base`.
     selection: Selection = Selection()  # The part of `base` that was downloaded.

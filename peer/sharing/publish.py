@@ -31,8 +31,8 @@ async def publish_manifest(
     """Save a manifest, publish it as the successor of the version `parent_id`, and return the new version.
 
     A `parent_id` of 0 creates the share. If the head already has this manifest, the head is returned.
-    `recovered` is a version that was lost in a restore of the trackers. Pass it only if the manifest includes
-    all of that version's changes. This function does not offer the version to other peers.
+    `recovered` is a version that was lost in a restore of the trackers or skipped by a revert. Pass it only
+    if the manifest includes all of that version's changes. This function does not offer the version to other peers.
 
     Raises `TrimaranError`, with the code `conflict` if the head is another version, and `OSError` if the
     home's disk is full.

@@ -127,9 +127,9 @@ async def _last_reachable_id(host: Host, history: Sequence[t.FileView], restored
     Raises `UnfinishedError` if an online device has one of them but does not respond, because it would publish the
     skipped changes again at once.
     """
-    if not history[-1].is_automatic:
-        return 0
     engine = await host.engine()
+    with translated_errors():
+        await engine.agent.ensure_token(restored.group)
     for version in reversed(history[history.index(restored) :]):
         is_online = bool(version.seeders or version.leechers)
         patience_seconds = engine.timings.unavailable_seconds if is_online else 0

@@ -131,9 +131,8 @@ def merge_base(situation: Situation) -> t.FileView | None:
     assert base is not None and history is not None
     if not descends_from(history, base):
         return _common_ancestor(situation, base)
-    if copy.lost_base is not None:
-        # Another device may have republished a part of the lost work since this one went back to the
-        # ancestor.
+    if copy.lost_base is not None and skipping_revert(history, copy.lost_base) is None:
+        # Another device may have republished a part of the lost work since this one went back to the ancestor.
         ancestor = _common_ancestor(situation, copy.lost_base)
         if ancestor is not None and _position(ancestor) > _position(base):
             return ancestor
@@ -152,11 +151,18 @@ def merge_base(situation: Situation) -> t.FileView | None:
 
 
 def skipping_revert(history: Sequence[t.FileView], version: t.FileView) -> t.FileView | None:
-    """Return the first revert that has skipped a version, if there is one."""
+    """Return the first revert that has skipped a version, unless a device has published its changes again."""
+    recovered_ids = {listed.recovered_id for listed in history if listed.recovered_era == version.era}
     for revert in history:
-        if 0 < revert.skipped_after < version.version_id < revert.version_id:
+        is_skipped = 0 < revert.skipped_after < version.version_id < revert.version_id
+        if is_skipped and not any(version.version_id <= each < revert.version_id for each in recovered_ids):
             return revert
     return None
+
+
+def is_left_behind(history: Sequence[t.FileView], version: t.FileView) -> bool:
+    """Whether a version was lost or skipped, and no device has published its changes again."""
+    return not descends_from(history, version) or skipping_revert(history, version) is not None
 
 
 def _common_ancestor(situation: Situation, lost: t.FileView) -> t.FileView | None:

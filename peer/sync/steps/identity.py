@@ -35,7 +35,7 @@ from peer.sync.choices import choices_of, save_exclusions
 from peer.sync.context import SyncContext
 from peer.sync.copies import LiveCopy
 from peer.sync.planning import merge
-from peer.sync.planning.planner import descends_from, has_version, merge_base
+from peer.sync.planning.planner import descends_from, has_version, is_left_behind, merge_base
 from peer.sync.planning.situation import Adopt, Move, Rebase, Rebind, Record, RenameShare, SetAside, Situation
 from peer.sync.steps.publish import (
     build_manifest,
@@ -170,10 +170,10 @@ async def rebase(context: SyncContext, live: LiveCopy, situation: Situation, ste
         new = await asyncio.to_thread(tree_from_manifest, manifest, copy)
         old = await asyncio.to_thread(tree_from_manifest, await manifest_of_version(context, base), copy)
     updates = await asyncio.to_thread(merge.rebase, rows, old, new, ContentScope.LOCAL)
-    if is_lost:
+    if base is not None and is_left_behind(situation.history or (), base):
         # Without an ancestor, older files in the head keep their names, so no version will include the lost one.
         # Neither does a recreated share include the versions that a revert has skipped.
-        is_recreated = base is not None and not step.version_id and not base.last_skip_id
+        is_recreated = not step.version_id and not base.last_skip_id
         is_recoverable = copy.is_whole and (ancestor is not None or is_recreated)
         copy.lost_base = base if is_recoverable else None
     live.has_tried_adoption = True

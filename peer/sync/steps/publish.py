@@ -32,7 +32,7 @@ from peer.sync import errors
 from peer.sync.context import SyncContext
 from peer.sync.copies import LiveCopy
 from peer.sync.planning import merge
-from peer.sync.planning.planner import descends_from, is_parent
+from peer.sync.planning.planner import is_left_behind, is_parent
 from peer.sync.planning.situation import Confirm, Publish, Resend, Situation
 from peer.sync.snapshots import take_snapshots
 from trimaran.errors import ConflictError, DeniedError, TrimaranError, UnavailableError
@@ -86,7 +86,7 @@ async def publish(context: SyncContext, live: LiveCopy, situation: Situation, st
             manifest_id=manifest.id,
             parent_manifest_id=parent.id if parent is not None else "",
             is_automatic=True,
-            recovered=await _recovered_version(context, live, head, updates),
+            recovered=await _recovered_version(context, live, situation, updates),
         )
         copy.is_source |= head is None
         try:
@@ -107,14 +107,14 @@ async def publish(context: SyncContext, live: LiveCopy, situation: Situation, st
 
 
 async def _recovered_version(
-    context: SyncContext, live: LiveCopy, head: t.FileView | None, updates: merge.RowUpdates
+    context: SyncContext, live: LiveCopy, situation: Situation, updates: merge.RowUpdates
 ) -> t.FileView | None:
     """Return the lost base if a version with these updates is the first to include all of its changes.
 
     Other devices then replace their files from the lost version, so nothing of it may be held back.
     """
     lost, observation = live.copy.lost_base, live.local.observation
-    if lost is None or (head is not None and descends_from([head], lost)):
+    if lost is None or not is_left_behind(situation.history or (), lost):
         return None
     manifest = await asyncio.to_thread(context.store.manifest, lost.manifest_id)
     if manifest is None or observation.changes.keys() - updates.keys():

@@ -33,11 +33,11 @@ def publish_version(state: State, command: PublishVersion, draft: Draft) -> Any:
     actor = require_writer(state, group, command.actor)
     files.check_publish_fields(command)
     _check_message(command.message)
-    if command.recovered_id:
-        # A mark in the current era would hide from peers what a later restore loses.
-        check_limit(
-            command.recovered_era, "recovered_era", 0, history.group_row(state, group).restored_floor - 1
-        )
+    # A mark that names a future version would hide from peers what a later restore loses.
+    era = history.group_row(state, group).restored_floor
+    check_limit(command.recovered_era, "recovered_era", 0, era)
+    if command.recovered_id and command.recovered_era == era:
+        check_limit(command.recovered_id, "recovered_id", 0, draft.revision - 1)
     before = state.files.get(group, name)
     new = files.new_file(command, draft.revision)
     if before is not None and _is_duplicate(new, before):

@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from testkit.files import arrives, read, write
-from testkit.peers.devices import Device, Devices, fails
+from testkit.peers.devices import Device, Devices, fails, fast
 from testkit.peers.piece_requester import chunks_in
 from testkit.peers.raw_member import RawMember, raw_member
 from testkit.waiting import eventually, until
@@ -200,6 +200,38 @@ async def test_a_restore_does_not_skip_a_version_whose_online_seeder_is_unreacha
     await arrives(directory_of(ana) / "plan", "monday")
     await until_current(ana, ben)
     assert len(await ben.log(SHARE)) == 3
+
+
+async def test_skipped_changes_are_published_again_only_once(devices: Devices, ana: Device) -> None:
+    ben, cat = await start_syncing(devices, "ben"), await start_syncing(devices, "cat")
+    await ben.stop()
+    await edit(ana, results="new")
+    await until_current(ana, cat)
+    await ana.stop()
+    await cat.stop()
+    await ben.start()
+    await ben.restore(f"{SHARE}@1")
+    await ana.start()
+    await arrives(directory_of(ben) / "results", "new")
+    await until_current(ana, ben)
+    await edit(ben, results=None)
+
+    await cat.start()
+    await until_current(ana, ben, cat)
+    assert read(directory_of(cat)) == {"plan": b"monday", "budget": b"100"}
+
+
+async def test_a_version_that_was_shared_by_hand_is_skipped_too(devices: Devices, ana: Device) -> None:
+    ben = await start_syncing(devices, "ben")
+    await ben.stop()
+    await ana.restart(timings=fast(settle_seconds=600))  # The folder must not publish the edit by itself.
+    await ana.share(write(directory_of(ana), results="new"), replace=True, message="Add the results")
+    await ana.stop()
+    await ben.start()
+    await ben.restore(f"{SHARE}@1")
+    await ana.start(timings=fast())
+    await until_current(ana, ben)
+    assert read(directory_of(ben)) == {"plan": b"monday", "budget": b"100", "results": b"new"}
 
 
 # --- a restore of the trackers ------------------------------------------------------------------
