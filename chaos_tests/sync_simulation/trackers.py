@@ -47,7 +47,7 @@ class Trackers:
         recovered = (request.recovered.era, request.recovered.version_id) if request.recovered else (0, 0)
         last_skip_id = 0
         if head is not None:
-            recovered = max(recovered, (head.recovered_era, head.recovered_id))
+            recovered = recovered if request.recovered else (head.recovered_era, head.recovered_id)
             last_skip_id = self.revision if request.skipped_after else head.last_skip_id
         version = t.FileView(
             group="crew",

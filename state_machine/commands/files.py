@@ -47,7 +47,7 @@ class PublishVersion(Command, Operation[FileResponse], tag="version.publish"):
     `machine` is the id of the publisher's device. A replica on that device is never sufficient as the only
     replica of the version. `editors` applies only if the request creates the file. `recovered_era` and
     `recovered_id` name a version that was lost in a restore of the cluster or skipped by a revert, if this one
-    includes all of its changes.
+    includes all of its changes. They are ignored if an access key sends them.
 
     The response is the version that this request created, or the current version if it has the same manifest.
     """

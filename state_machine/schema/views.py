@@ -188,7 +188,7 @@ class FileView(Struct, frozen=True, kw_only=True):
     - `skipped_after`: nonzero in a revert that skipped the versions after this `version_id`, because no online
       peer had their manifests.
     - `last_skip_id`: the `version_id` of the newest such revert, up to and including this version, or 0.
-    - `recovered_era`, `recovered_id`: the newest version that was lost in a restore of the cluster or skipped by a
+    - `recovered_era`, `recovered_id`: the last version that was lost in a restore of the cluster or skipped by a
       revert, and whose changes have been published again in this version or an earlier one. The id is 0 if there is none.
 
     These fields describe the whole file, and are up to date only in its current version:

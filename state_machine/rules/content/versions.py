@@ -38,6 +38,9 @@ def publish_version(state: State, command: PublishVersion, draft: Draft) -> Any:
     check_limit(command.recovered_era, "recovered_era", 0, era)
     if command.recovered_id and command.recovered_era == era:
         check_limit(command.recovered_id, "recovered_id", 0, draft.revision - 1)
+    if actor.is_key:
+        # A restore of the cluster makes revoked keys valid again, and a false mark makes peers discard lost work.
+        command = replace(command, recovered_era=0, recovered_id=0)
     before = state.files.get(group, name)
     new = files.new_file(command, draft.revision)
     if before is not None and _is_duplicate(new, before):
@@ -116,8 +119,8 @@ def _add_version(state: State, draft: Draft, group: str, name: str, new: File, a
         raise RuleError(Error.CANNOT_CHANGE_KIND, name=name, owner=before.owner)
     pruned = history.plan_pruning(state, group, name, new, manages=manages)
 
-    # Every later version inherits the mark, so that it survives pruning.
-    recovered_era, recovered_id = max((row.recovered_era, row.recovered_id) for row in (before, new))
+    # Later versions inherit the mark, so that it survives pruning. The latest one wins, because it cannot be verified.
+    marked = new if new.recovered_id else before
     new = replace(
         new,
         first_revision=before.first_revision,
@@ -126,8 +129,8 @@ def _add_version(state: State, draft: Draft, group: str, name: str, new: File, a
         parent_id=before.revision,
         parent_era=before.era,
         last_skip_id=new.revision if new.skipped_after else before.last_skip_id,
-        recovered_era=recovered_era,
-        recovered_id=recovered_id,
+        recovered_era=marked.recovered_era,
+        recovered_id=marked.recovered_id,
         editors=before.editors,
         editors_revision=before.editors_revision,
         withdrawn_revision=before.withdrawn_revision,
@@ -165,6 +168,7 @@ def revert_file(state: State, command: RevertFile, draft: Draft) -> Any:
         message=command.message,
         is_watch=False,
         skipped_after=command.skipped_after,
+        recovered_id=0,
     )
     new = _add_version(state, draft, group, name, new, actor)
     log_action(state, draft, group, command.at_ms, command.actor, "revert", name=name, version=version.number)
