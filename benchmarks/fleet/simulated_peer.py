@@ -97,7 +97,7 @@ class _Driver:
         self.is_held = False
         self.has_peers = False
 
-    def note_device(self, peer: t.SwarmPeer) -> None:
+    def record_device_name(self, peer: t.SwarmPeer) -> None:
         pass
 
     def feed(self, event: object) -> None:
