@@ -17,7 +17,7 @@ from cluster.node.local_cluster import RAFT_PORT_OFFSET
 
 FIRST, LAST = 10_000, 16_800
 
-_reserved: list[socket.socket] = []
+_reserved: dict[int, socket.socket] = {}
 _candidates = itertools.cycle(random.Random(os.getpid()).sample(range(FIRST, LAST), LAST - FIRST))
 
 
@@ -40,12 +40,17 @@ def free_base_port(nodes: int) -> int:
     for base in itertools.islice(_candidates, LAST - FIRST):
         ports = [base + node + offset for offset in (0, RAFT_PORT_OFFSET) for node in range(nodes)]
         if ports[-1] < LAST and all(_is_free(port) for port in ports):
-            reserved = len(_reserved)
-            if all(_reserve(port) for port in ports):
+            reserved = list(itertools.takewhile(_reserve, ports))
+            if reserved == ports:
                 return base
-            while len(_reserved) > reserved:
-                _reserved.pop().close()
+            for port in reserved:
+                release_port(port)
     raise OSError(f"no free ports for {nodes} trackers between {FIRST} and {LAST}")
+
+
+def release_port(port: int) -> None:
+    """End a reservation early. Fixtures that thousands of tests use must do this, or the range would run out."""
+    _reserved.pop(port).close()
 
 
 def _is_free(port: int) -> bool:
@@ -64,5 +69,5 @@ def _reserve(port: int) -> bool:
     except OSError:
         lock.close()
         return False
-    _reserved.append(lock)
+    _reserved[port] = lock
     return True

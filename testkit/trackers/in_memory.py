@@ -21,6 +21,7 @@ from cluster.service.service import Service
 from cluster.service.settings import ServiceSettings
 from state_machine.machine import StateMachine
 from state_machine.recovery import begin_new_cluster
+from testkit.network.ports import free_ports, release_port
 from testkit.trackers.memory_consensus import MemoryCluster, MemoryConsensus
 from testkit.waiting import until
 
@@ -69,7 +70,7 @@ class Node:
     machine: StateMachine
     service: Service
     runner: web.AppRunner | web.ServerRunner
-    port: int = 0
+    port: int
 
     @property
     def url(self) -> str:
@@ -203,11 +204,11 @@ async def start_node(
     service = Service(consensus, machine, settings, **parts)
     await consensus.start()
     await service.start()
-    node = Node(consensus, machine, service, make_runner(service))
+    # An ephemeral port could be taken by another test's connection while `unreachable` has closed it.
+    (port,) = free_ports(1)
+    node = Node(consensus, machine, service, make_runner(service), port)
     await node.runner.setup()
-    site = web.TCPSite(node.runner, "127.0.0.1", 0)
-    await site.start()
-    node.port = node.runner.addresses[0][1]
+    await web.TCPSite(node.runner, "127.0.0.1", node.port).start()
     trackers.nodes.append(node)
     return node
 
@@ -242,6 +243,7 @@ async def running(
         finally:
             for node in trackers.nodes:
                 await stop_node(node)
+                release_port(node.port)
 
 
 async def unreachable(trackers: Trackers) -> None:
