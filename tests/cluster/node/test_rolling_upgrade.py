@@ -76,7 +76,10 @@ async def test_rolling_upgrade_under_writes_and_rejected_downgrade(trackers: Tra
             await wait_for_more_writes()
 
         # A majority, including the leader, supports the next version. That is not enough to use it.
-        await trackers.client(operator=True).transfer_leadership("n1")
+        # Stopping the old node makes an upgraded node the leader. A leadership transfer could lose its election.
+        assert await trackers.terminate("n3") == 0
+        await wait_for_more_writes()
+        await trackers.start("n3")
         await wait_for_more_writes()
         with pytest.raises(TrackerError) as rejected:
             await (await signed_in(trackers, "n1")).create_group(NEW_GROUP)
