@@ -170,13 +170,17 @@ async def confirm(context: SyncContext, live: LiveCopy, situation: Situation, st
     copy, pending, store = live.copy, live.copy.pending, context.store
     assert pending is not None
     manifest = await asyncio.to_thread(store.manifest, pending.manifest_id)
-    if step.version is None or manifest is None:
-        copy.pending = None
-        await context.copies.save_or_forget(live)
-        return
     parent = None
     if pending.parent_manifest_id:
         parent = await asyncio.to_thread(store.manifest, pending.parent_manifest_id)
+    # Only the parent shows which entries this device wrote. The others may name excluded files, which must not get
+    # rows. Without the parent, the version is therefore handled like one from another device.
+    if step.version is None or manifest is None or (pending.parent_manifest_id and parent is None):
+        if step.version is not None and manifest is not None:
+            await context.offers.offer(copy.group, step.version, manifest)  # No other peer may have it.
+        copy.pending = None
+        await context.copies.save_or_forget(live)
+        return
 
     def rebased_rows() -> merge.RowUpdates:
         old = tree_from_manifest(parent, copy) if parent is not None else None

@@ -14,9 +14,12 @@ from cluster.client.client import TrackerClient
 from cluster.client.errors import UnknownOutcome
 from peer.chunks import blake3_digest
 from peer.manifest import FileEntry, Manifest
+from peer.storage.store import Store
 from testkit.files import arrives, names, write
 from testkit.peers.devices import Device, Devices, fails, fast
 from testkit.peers.fake_seeder import fake_seeder
+from testkit.peers.piece_requester import chunks_in
+from testkit.peers.raw_member import raw_member
 from testkit.waiting import eventually, until
 from trimaran.reports import SyncState
 
@@ -118,6 +121,38 @@ async def test_a_lost_response_causes_no_conflict_and_no_second_version(
     await arrives(pair.bens / "brief.txt", "third")
     assert len(await pair.converge()) == 3
     assert len(await pair.ana.log("boats/campaign")) == 3
+
+
+@pytest.mark.slow
+async def test_a_lost_response_and_a_lost_parent_manifest_do_not_expose_an_excluded_file(
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ana, ben = await devices.add("ana"), await devices.add("ben")
+    await ana.share(write(tmp_path / "anas/notes", plan="monday", guess="S"))
+    await ana.call(lambda client: client.sync.editors("boats/notes", "all"))
+    bens = tmp_path / "bens/notes"
+    await ben.sync.add("boats/notes", bens, exclude=["guess"])
+    await ben.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
+    (parent,) = await ben.log("boats/notes")
+    publish, load = TrackerClient.publish_file, Store.manifest
+
+    def load_all_but_the_parent(store: Store, manifest_id: str) -> Manifest | None:
+        return None if manifest_id == parent.manifest_id else load(store, manifest_id)
+
+    async def lose_the_response_and_the_parent(*arguments: Any, **options: Any) -> None:
+        monkeypatch.setattr(TrackerClient, "publish_file", publish)
+        await publish(*arguments, **options)
+        monkeypatch.setattr(Store, "manifest", load_all_but_the_parent)
+        raise UnknownOutcome("No response.")
+
+    monkeypatch.setattr(TrackerClient, "publish_file", lose_the_response_and_the_parent)
+    write(bens, guess="SECRET=1", plan="tuesday")
+    _, head = await eventually(lambda: ben.log("boats/notes"), lambda log: len(log) == 2)
+    await ben.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
+
+    status, body = await (await raw_member(devices, "ana")).request(ben, head.manifest_id, "pieces/0")
+    assert (status, chunks_in(body)) == (200, b"tuesday")
+    assert contents(bens) == {"guess": "SECRET=1", "plan": "tuesday"}
 
 
 async def test_a_version_that_was_overwritten_before_anyone_fetched_it_can_be_restored(pair: Pair) -> None:
