@@ -4,8 +4,9 @@
 batches after reconnecting, so a batch can arrive twice. The leader appends it only once.
 
 A batch is (origin, sequence, commands). `origin` identifies the proposing process, which numbers its batches
-upwards from 1 and sends them in that order. A `ForwardRejected` promises that the batch was never appended,
-and the sender may then propose its commands again. If that is uncertain, the leader must stay silent.
+upwards from 1 and sends them in that order. A `ForwardRejected` promises that the batch was never appended
+and never will be, so the sender may propose its commands again. If that is uncertain, the leader must stay
+silent.
 """
 
 from __future__ import annotations
@@ -29,6 +30,9 @@ class ForwardedBatches:
         # What this node appended in earlier terms is unknown. After a restart that includes the current term,
         # so this starts one term ahead.
         self._appended_term = state.term + 1
+        # The highest rejected sequence number and its rejection, by origin. A process never reuses a number,
+        # so this holds across terms.
+        self._rejected: dict[int, tuple[int, Rejected]] = {}
 
     def __len__(self) -> int:
         return len(self._batches)
@@ -38,6 +42,8 @@ class ForwardedBatches:
         state = self._state
         if not state.is_leader or m.term != state.term:
             rejection = NO_LEADER
+        elif self._is_rejected(m.origin, m.sequence):
+            _, rejection = self._rejected[m.origin]  # The sender resent it before the rejection arrived.
         elif state.disk_full:
             rejection = DISK_FULL
         elif self._size_bytes > state.settings.queue_bytes_max:
@@ -83,6 +89,10 @@ class ForwardedBatches:
             self._reject(node_id, term, origin, sequence, rejection)
         self._size_bytes = 0
 
+    def _is_rejected(self, origin: int, sequence: int) -> bool:
+        """Return whether this batch, or a later one from the same process, has been rejected."""
+        return origin in self._rejected and sequence <= self._rejected[origin][0]
+
     def _reject(self, node_id: str, term: int, origin: int, sequence: int, rejection: Rejected) -> None:
         """Reject a batch, unless an earlier duplicate of it was appended or may still be appended.
 
@@ -94,5 +104,7 @@ class ForwardedBatches:
             return  # This batch, or a later one from the same process, was appended.
         if any((origin, sequence) == batch[:2] for _, _, batch in self._batches):
             return  # A duplicate is still queued.
+        if not self._is_rejected(origin, sequence):
+            self._rejected[origin] = sequence, rejection
         message = ForwardRejected(origin, sequence, rejection.rejection.value, rejection.message)
         self._state.host.send(node_id, message)

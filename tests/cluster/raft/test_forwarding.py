@@ -45,3 +45,21 @@ def test_leader_does_not_reject_a_duplicate_of_a_queued_batch() -> None:
     node.receive("n2", forward(term))
     node.receive("n2", forward(term, sequence=2))
     assert rejections(node) == [(2, RejectionReason.OVERLOADED)]
+
+
+def test_leader_never_appends_a_batch_that_it_has_rejected() -> None:
+    node = LoneNode(queue_bytes_max=10)
+    term = node.lead()
+    node.receive("n2", forward(term))
+    node.receive("n2", forward(term, sequence=2))
+    node.advance(0.05)  # The first batch is appended, so the queue has room again.
+    last = node.core.state.last_index
+
+    node.receive("n2", forward(term, sequence=2))
+    node.advance(0.05)
+    assert node.core.state.last_index == last
+    assert rejections(node) == [(2, RejectionReason.OVERLOADED)] * 2, "the first rejection may have been lost"
+
+    node.receive("n2", forward(term, sequence=3))
+    node.advance(0.05)
+    assert node.core.state.last_index == last + 1
