@@ -397,6 +397,9 @@ class GroupViews:
                 log.info("a history in group %s could not be listed: %s", view.key.name, error.message)
                 if is_outage(error):
                     self._outage.set()
+            except Exception:
+                # If this task ended, its entry in `_loads` would prevent any further attempt.
+                log.exception("a history in group %s failed to load unexpectedly", view.key.name)
             if not _lacks_history(view, share_id):
                 break
             await asyncio.sleep(backoff_seconds(failures, RETRY_SECONDS, RETRY_SECONDS_MAX, _random))

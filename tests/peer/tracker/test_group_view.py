@@ -163,6 +163,31 @@ async def test_waiting_for_histories_ignores_an_outage_that_has_ended(
                 assert len(view.history(head.file_id) or ()) == 2
 
 
+async def test_a_history_is_fetched_again_after_an_unexpected_error(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    list_versions = TrackerClient.list_versions
+
+    async def fail_once(client: TrackerClient, group: str, name: str, **query: Any) -> Any:
+        monkeypatch.setattr(TrackerClient, "list_versions", list_versions)
+        raise RuntimeError("a bug")
+
+    monkeypatch.setattr("peer.tracker.group_view.RETRY_SECONDS", 0.01)
+    async with running(tmp_path) as trackers:
+        ada = await trackers.user("ada")
+        await trackers.peer("me", ada)
+        await trackers.group("boats", ada)
+        async with TrackerClient([trackers[0].url], insecure=True, session=ada) as client:
+            await client.send(version("a", 1))
+            head = (await client.send(version("a", 2))).file
+            monkeypatch.setattr(TrackerClient, "list_versions", fail_once)
+            async with agent_of(trackers, ada) as agent:
+                view = await tracked_view(agent)
+                await until(lambda: view.is_listed)
+                await agent.views.wait_for_histories(view.key)
+                assert len(view.history(head.file_id) or ()) == 2
+
+
 async def test_a_later_group_of_the_same_name_gets_its_own_view(tmp_path: Path) -> None:
     database = SettingsInMemory()
     async with running(tmp_path) as trackers:
