@@ -224,15 +224,12 @@ class Failover:
 
 def _error(call: _Call) -> TrackerError:
     """Return the error to raise for a call that did not succeed."""
-    if call.rejection is not None:
-        rejected = ApiProblem(call.rejection)
-        return _unknown_outcome(call, rejected.message) if call.is_indefinite else rejected
-    reasons = "; ".join(
-        f"{url}: {failure.message.removesuffix('.')}" for url, failure in call.failures.items()
-    )
-    reasons = reasons or "timed out"
     if call.is_indefinite:
-        return _unknown_outcome(call, reasons)
+        return _unknown_outcome(call)
+    if call.rejection is not None:
+        return ApiProblem(call.rejection)
+    messages = {url: failure.message for url, failure in call.failures.items()}
+    reasons = _join_reasons(messages)
     if call.has_only_permanent_failures:
         first = next(iter(call.failures.values()))
         if first.problem is not None:
@@ -243,13 +240,23 @@ def _error(call: _Call) -> TrackerError:
         f"no tracker is available: {reasons}",
         hint=hint or f"nothing was changed; see `{command_line('cluster status')}`, and try again",
         is_busy=any(failure.code == "overloaded" for failure in call.failures.values()),
-        reasons={url: failure.message for url, failure in call.failures.items()},
+        reasons=messages,
     )
 
 
-def _unknown_outcome(call: _Call, reason: str) -> UnknownOutcome:
-    # A tracker's message may say that nothing was done. That is true of one attempt, not of the whole call.
-    reason = reason.replace("; nothing was done", "")
+def _join_reasons(messages: dict[str, str]) -> str:
+    """Join the failure messages of a call, which are keyed by tracker URL."""
+    return "; ".join(f"{url}: {text.removesuffix('.')}" for url, text in messages.items()) or "timed out"
+
+
+def _unknown_outcome(call: _Call) -> UnknownOutcome:
+    # The detail of a definite problem may say that nothing was done. That is true of one attempt, but not of
+    # the whole call, so only its title is shown.
+    messages = {
+        url: failure.problem.title if failure.problem and not failure.is_indefinite else failure.message
+        for url, failure in call.failures.items()
+    }
+    reason = call.rejection.title if call.rejection is not None else _join_reasons(messages)
     if call.request.idempotency_key:
         hint = "it is safe to retry with the same idempotency key"
     else:

@@ -349,8 +349,9 @@ async def test_unknown_outcome_is_mentioned_once_in_the_message(
     assert capsys.readouterr().err.count("may have taken effect") == 1
 
 
+@pytest.mark.parametrize("detail", ["No leader; nothing was done.", "No leader. Nothing was changed."])
 async def test_an_unknown_outcome_does_not_say_that_nothing_was_done(
-    tracker: StartTracker, client: MakeClient
+    tracker: StartTracker, client: MakeClient, detail: str
 ) -> None:
     async def reject(_request: web.Request, _body: bytes) -> web.Response:
         body = {
@@ -361,14 +362,14 @@ async def test_an_unknown_outcome_does_not_say_that_nothing_was_done(
             "outcome": "definite",
         }
         return web.json_response(
-            body | {"detail": "No leader; nothing was done."},
+            body | {"detail": detail},
             status=503,
             content_type="application/problem+json",
         )
 
     with pytest.raises(UnknownOutcome, match="No leader") as caught:
         await client(await tracker(reject), await tracker(drop)).remove_node("n3")
-    assert "nothing was done" not in caught.value.message
+    assert "nothing was" not in caught.value.message.lower()
 
 
 async def test_non_retryable_request_is_not_resent_after_a_lost_response(
