@@ -208,8 +208,10 @@ class HandshakeRateLimiter:
         """Wait until a handshake may start. Raises ConnectionResetError if the client disconnects first.
 
         The first half of a window's budget is open to all. After that, each network is limited to its fair
-        share. The budget is therefore not a hard limit: every network may start at least one handshake per
-        window. `network` is the result of `client_network` for the client's address.
+        share. The shares can add up to more than the budget, so there is a hard limit of twice the budget.
+        Its last quarter is reserved for networks that have had no turn in this window.
+
+        `network` is the result of `client_network` for the client's address.
         """
         loop = asyncio.get_running_loop()
         while not _is_closed_by_remote(opened):
@@ -222,7 +224,8 @@ class HandshakeRateLimiter:
             shares = len(self._started_by_network) + 1
             fair_share = max(1, self._per_round // shares)
             is_open_to_all = self._total < self._per_round // 2
-            if is_open_to_all or started < fair_share:
+            total_max = self._per_round * (1.5 if started else 2)
+            if is_open_to_all or (started < fair_share and self._total < total_max):
                 self._started_by_network[network] = started + 1
                 self._total += 1
                 return

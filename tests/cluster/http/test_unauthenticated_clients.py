@@ -16,6 +16,7 @@ import aiohttp
 import pytest
 
 from cluster.api.network.acceptor import HandshakeRateLimiter
+from cluster.api.tasks import cancel_and_wait
 from cluster.http.server import LimitedSite, connections_max
 from cluster.node.certificates.authority import ClusterAuthority, https_context
 from state_machine.commands import PublishVersion
@@ -139,6 +140,24 @@ async def test_disconnected_clients_do_not_use_a_handshake_turn() -> None:
 
     turns = await asyncio.gather(*(gets_turn(leaves=n % 3 > 0) for n in range(90)))
     assert turns == [True, False, False] * 30
+
+
+@pytest.mark.parametrize(("networks", "newcomer_waits"), [(20, False), (500, True)])
+async def test_handshakes_are_limited_however_many_networks_connect(
+    monkeypatch: pytest.MonkeyPatch, networks: int, newcomer_waits: bool
+) -> None:
+    """One IPv6 site has 65,536 networks."""
+    limiter = HandshakeRateLimiter(200)
+    monkeypatch.setattr("cluster.api.network.acceptor._ROUND_SECONDS", 3600)  # The window never ends.
+    opened, caller = socket.socketpair()
+    with opened, caller:
+        flood = [f"network {number}" for number in range(networks) for _ in range(1000 // networks)]
+        turns = [asyncio.create_task(limiter.wait_for_turn(opened, name)) for name in (*flood, "newcomer")]
+        await asyncio.sleep(0)
+        has_started = [turn.done() for turn in turns]
+        await cancel_and_wait(*turns)
+    assert sum(has_started) <= 100
+    assert has_started[-1] is not newcomer_waits
 
 
 @pytest.mark.parametrize(
