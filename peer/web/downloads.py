@@ -8,7 +8,8 @@ The queue reports to the browser through these documents:
 
     start/GROUP/NAME     The state of the running job, which may not be in the transfer list yet.
     problem/GROUP/NAME   An error. With `consent` it is a confirmation prompt, and with `is_notice` it
-                         lists the local changes that were moved to the trash.
+                         lists the local changes that were moved to the trash. While a prompt is open,
+                         later problems wait behind it.
     gets/GROUP/NAME      The number of finished jobs. A small download can start and finish between two
                          polls of the transfer list.
 
@@ -68,6 +69,15 @@ class _Job(Struct, frozen=True):
     consent: str = ""
 
 
+class _Problem(Struct, frozen=True):
+    job: _Job
+    document: dict[str, object]
+
+    @property
+    def is_prompt(self) -> bool:
+        return "consent" in self.document
+
+
 class Downloads:
     """The download queues of all shares. Use it only on the event loop."""
 
@@ -76,7 +86,7 @@ class Downloads:
         self._host = host
         # These three are keyed by GROUP/NAME. A share has a task exactly as long as it has a queue.
         self._queues: dict[str, list[_Job]] = {}  # The first job is the running one.
-        self._awaiting_consent: dict[str, _Job] = {}  # The job whose prompt is displayed.
+        self._problems: dict[str, list[_Problem]] = {}  # The first problem is the displayed one.
         self._tasks: dict[str, asyncio.Task[None]] = {}
 
     async def stop(self) -> None:
@@ -93,17 +103,34 @@ class Downloads:
 
     async def agree(self, reply: Agree) -> None:
         """Queue the job that asked for confirmation again, with the user's consent. Raises TrimaranError."""
-        if (job := self._awaiting_consent.pop(reply.shared, None)) is None:
+        problems = self._problems.get(reply.shared)
+        if not problems or not problems[0].is_prompt:
             raise NotFoundError(
                 "This prompt has expired. Nothing was changed.", code="no-question", hint="Download it again."
             )
-        self._store.remove(f"problem/{reply.shared}")
-        await self._enqueue(*parse_shared_name(reply.shared), replace(job, consent=reply.consent))
+        self.dismiss(reply.shared)
+        await self._enqueue(*parse_shared_name(reply.shared), replace(problems[0].job, consent=reply.consent))
 
     def dismiss(self, shared: str) -> None:
-        """Remove the error or prompt of a share."""
-        self._store.remove(f"problem/{shared}")
-        self._awaiting_consent.pop(shared, None)
+        """Remove the displayed error or prompt of a share, and display the next one."""
+        self._set_problems(shared, self._problems.get(shared, [])[1:])
+
+    def _set_problems(self, shared: str, problems: list[_Problem]) -> None:
+        if problems:
+            self._problems[shared] = problems
+            self._store.put(f"problem/{shared}", problems[0].document)
+        else:
+            self._problems.pop(shared, None)
+            self._store.remove(f"problem/{shared}")
+
+    def _other_prompts(self, shared: str, job: _Job) -> list[_Problem]:
+        """Return the unanswered prompts of a share, except any that is about the same files as `job`."""
+        problems = self._problems.get(shared, [])
+        return [problem for problem in problems if problem.is_prompt and problem.job.only != job.only]
+
+    def _add_problem(self, shared: str, job: _Job, document: dict[str, object]) -> None:
+        """Replace the share's error or notice, but keep the prompts that the user has yet to answer."""
+        self._set_problems(shared, [*self._other_prompts(shared, job), _Problem(job, document)])
 
     async def _enqueue(self, group: str, name: str, job: _Job) -> None:
         await working_copies.resume_paused(self._host, group, name)
@@ -118,7 +145,7 @@ class Downloads:
         if job not in queue:
             queue.append(job)
         if shared not in self._tasks:
-            self.dismiss(shared)
+            self._set_problems(shared, self._other_prompts(shared, job))
             self._tasks[shared] = asyncio.create_task(self._drain_queue(group, name))
 
     async def cancel(self, shared: str) -> None:
@@ -138,7 +165,7 @@ class Downloads:
         try:
             while queue:
                 try:
-                    self._publish_trashed(shared, await self._get(group, name, queue[0]))
+                    self._publish_trashed(shared, queue[0], await self._get(group, name, queue[0]))
                 except (TrimaranError, OSError) as error:
                     self._publish_error(shared, queue[0], user_error(error, self._host.home.folder))
                 del queue[0]
@@ -171,12 +198,11 @@ class Downloads:
         problem = msgspec.to_builtins(ErrorDocument.from_error(error))
         if isinstance(error, ConsentError):
             problem["consent"] = error.consent
-            self._awaiting_consent[shared] = job
         elif error.code == "target-exists":  # This job joined a download from the command line, which failed.
             problem["hint"] = "Download it again."
-        self._store.put(f"problem/{shared}", problem)
+        self._add_problem(shared, job, problem)
 
-    def _publish_trashed(self, shared: str, report: DownloadResult) -> None:
+    def _publish_trashed(self, shared: str, job: _Job, report: DownloadResult) -> None:
         if report.trashed_changes:
             message = f"Moved your version of {format_names(report.trashed_changes)} to the trash."
-            self._store.put(f"problem/{shared}", {"message": message, "is_notice": True})
+            self._add_problem(shared, job, {"message": message, "is_notice": True})

@@ -20,6 +20,7 @@ from peer.embedded_tracker.request import request_hash
 from peer.web.access import is_same_user
 from peer.web.browsing import LISTED_MAX, LocalArguments, list_local
 from peer.web.welcome import welcome
+from testkit import files
 from testkit.peers.devices import Device, Devices
 from testkit.peers.web_ui import WebUiClient, web_ui
 from testkit.waiting import eventually, until
@@ -359,6 +360,33 @@ async def test_overwrites_and_unsafe_paths_need_consent_for_each_version(
     assert (await page.ask("POST", "/api/do/ui.get", json={"shared": "boats/tool", "replace": True}))[
         0
     ] == 400
+
+
+async def test_a_later_download_does_not_replace_an_open_prompt(
+    ana: Device, devices: Devices, http: aiohttp.ClientSession, tmp_path: Path
+) -> None:
+    mal, theirs, own = await devices.add("mal"), tmp_path / "theirs/tool", tmp_path / "own/tool"
+    await mal.share(files.write(theirs, a="1"), "boats")
+    await ana.get("boats/tool", own.parent)
+    files.write(own, first="mine", second="mine")
+    await mal.share(files.write(theirs, first="mal's", second="mal's"), "boats", replace=True)
+    page = WebUiClient(http, await ana.ui())
+    await page.enter()
+
+    async def run_download(count: int, action: str, **arguments: object) -> None:
+        status, body = await page.ask("POST", f"/api/do/{action}", json={"shared": "boats/tool"} | arguments)
+        assert status == 200, body
+        await page.document("gets/boats/tool", lambda gets: gets == count)
+
+    await run_download(1, "ui.get", only=["/first"])
+    first = await page.document("problem/boats/tool")
+    await run_download(2, "ui.get", only=["/second"])
+    assert await page.document("problem/boats/tool") == first
+
+    await run_download(3, "ui.agree", consent=first["consent"])
+    assert files.read(own) == {"a": b"1", "first": b"mal's", "second": b"mine"}
+    second = await page.document("problem/boats/tool")
+    assert second["consent"] != first["consent"]
 
 
 async def test_an_upload_never_overwrites_a_file(
