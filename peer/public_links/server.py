@@ -23,7 +23,6 @@ import hashlib
 import logging
 import re
 import ssl
-from contextlib import suppress
 from typing import Final
 from urllib.parse import quote, unquote, urlsplit
 
@@ -121,7 +120,7 @@ class PublicLinkServer:
             ) from error
         self._http, self._runner = http, runner
         if tls is not None:
-            self._context.run_in_background(_reload_certificate(tls, address))
+            self._context.run_in_background(_reload_certificate(http, address))
 
     async def _save_address(self) -> None:
         """Save the port, which must stay stable, and the base URL, which depends on the current network."""
@@ -355,9 +354,12 @@ def _tls_context(address: PublicLinkAddress) -> ssl.SSLContext:
     return context
 
 
-async def _reload_certificate(tls: ssl.SSLContext, address: PublicLinkAddress) -> None:
+async def _reload_certificate(http: LimitedServer, address: PublicLinkAddress) -> None:
     """Reload the certificate periodically, so that a renewal needs no restart."""
     while True:
         await asyncio.sleep(CERTIFICATE_SECONDS)
-        with suppress(OSError, ValueError):  # A renewal may be replacing the files right now.
-            await asyncio.to_thread(tls.load_cert_chain, address.certificate, address.key or None)
+        try:
+            # A failed load leaves a context unusable, so the one in use is replaced and never changed.
+            http.tls = await asyncio.to_thread(_tls_context, address)
+        except UsageError as error:  # A renewal may be replacing the files right now.
+            log.warning("keeping the previous certificate: %s", error.message)

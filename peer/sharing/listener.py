@@ -51,7 +51,7 @@ class LimitedServer(web.Server):
     ) -> None:
         # aiohttp would otherwise decompress a body of any size, even for a rejected request.
         super().__init__(handler, auto_decompress=False, logger=server_log(log.name), **options)
-        self._tls = tls
+        self.tls = tls  # May be replaced with another context, which applies to new connections.
         slots = min(slots_max, connections_max())
         self._handshakes = Acceptor(self._handshake, pending_max=slots // 8, log=log)
         self._unauthenticated: ConnectionSlots[web.RequestHandler] = ConnectionSlots(slots // 8)
@@ -104,12 +104,12 @@ class LimitedServer(web.Server):
     async def _serve(self, make_connection: Callable[[], web.RequestHandler], opened: socket.socket) -> None:
         if hasattr(socket, "TCP_NOTSENT_LOWAT"):
             opened.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, UNSENT_BYTES_MAX)
-        await accept_with_tls(make_connection, opened, self._tls, HANDSHAKE_SECONDS_MAX)
+        await accept_with_tls(make_connection, opened, self.tls, HANDSHAKE_SECONDS_MAX)
 
     def connection_made(self, handler: web.RequestHandler, transport: asyncio.Transport) -> None:
         """Give a new connection an unauthenticated slot. aiohttp calls this after the handshake."""
         super().connection_made(handler, transport)
-        if self._tls is not None:
+        if self.tls is not None:
             self._peer_ids[handler] = remote_peer_id(transport.get_extra_info("ssl_object")) or ""
         address, *_ = transport.get_extra_info("peername") or ("",)
         address = self._relayed.get(handler, address)
@@ -128,7 +128,7 @@ class LimitedServer(web.Server):
 
     def remote_peer_id(self, connection: web.RequestHandler) -> str | None:
         """Return the remote peer's id, "" if it has no peer certificate, or None without TLS."""
-        return self._peer_ids.get(connection, "") if self._tls is not None else None
+        return self._peer_ids.get(connection, "") if self.tls is not None else None
 
     def mark_authenticated(self, connection: web.RequestHandler, user: str, *, is_link: bool = False) -> None:
         """Move a connection to the authenticated pool, or refresh its age there.

@@ -4,19 +4,27 @@ from __future__ import annotations
 
 import asyncio
 import os
+import ssl
 from collections.abc import AsyncIterator
 from contextlib import suppress
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from urllib.parse import unquote
 
 import aiohttp
 import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
+from cluster.api.durable_files import write_durably
 from peer.settings import PublicLinkAddress
 from testkit.files import corrupt
+from testkit.network.ports import free_ports
 from testkit.peers.devices import Device, Devices
 from testkit.peers.raw_member import raw_member
-from testkit.waiting import until
+from testkit.waiting import eventually, until
 from trimaran.errors import Exit, TrimaranError
 from trimaran.formatting import format_size, format_time
 from trimaran.reports import PublicLinkInfo
@@ -272,3 +280,47 @@ async def test_a_link_to_a_downloaded_file_keeps_its_version_until_that_leaves_t
         assert await response.read() == first
     await ben.rm("boats/plan@1")
     await until_gone(http, link)
+
+
+async def test_a_renewed_certificate_is_used_only_once_its_key_matches(
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def self_signed() -> tuple[bytes, bytes]:
+        key, name = ec.generate_private_key(ec.SECP256R1()), x509.Name.from_rfc4514_string("CN=links.example")
+        now = datetime.now(UTC)
+        builder = x509.CertificateBuilder(name, name, key.public_key(), 1, now, now + timedelta(days=1))
+        return (
+            builder.sign(key, hashes.SHA256()).public_bytes(Encoding.PEM),
+            key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()),
+        )
+
+    async def served_certificate() -> bytes:
+        return (await asyncio.to_thread(ssl.get_server_certificate, ("127.0.0.1", port))).encode()
+
+    load, failures = ssl.SSLContext.load_cert_chain, list[OSError]()
+
+    def record_failures(context: ssl.SSLContext, *paths: str) -> None:
+        try:
+            load(context, *paths)
+        except OSError as error:
+            failures.append(error)
+            raise
+
+    monkeypatch.setattr(ssl.SSLContext, "load_cert_chain", record_failures)
+    monkeypatch.setattr("peer.public_links.server.CERTIFICATE_SECONDS", 0.05)
+    (old, old_key), (new, new_key) = self_signed(), self_signed()
+    certificate, key, port = tmp_path / "cert.pem", tmp_path / "key.pem", free_ports(1)[0]
+    certificate.write_bytes(old)
+    key.write_bytes(old_key)
+    address = PublicLinkAddress(
+        listen=f"127.0.0.1:{port}", url="https://links.example", certificate=str(certificate), key=str(key)
+    )
+    ana = await devices.add("ana", public_links=address)
+    await ana.configure_group(public_links=True)
+    await share_and_link(ana, tmp_path, size_bytes=1)
+
+    write_durably(certificate, new)
+    await until(lambda: failures)
+    assert await served_certificate() == old
+    write_durably(key, new_key)
+    await eventually(served_certificate, lambda served: served == new)
