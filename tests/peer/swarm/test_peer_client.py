@@ -13,6 +13,7 @@ from contextlib import closing, suppress
 import pytest
 
 from peer.strategy.bandwidth import RateLimiter
+from peer.swarm.address_order import answering_first
 from peer.swarm.client import Endpoint, PeerClient, Request, Response
 from testkit.waiting import until
 
@@ -153,3 +154,15 @@ async def test_a_better_address_is_tried_once_the_last_used_one_is_forgotten(
         direct = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
         await client.request(Endpoint("p", (direct, *endpoint.addresses)), request_into(bytearray(len(BODY))))
     assert relay.opened == (2 if is_remembered else 1)
+
+
+async def test_the_last_address_may_take_longer_than_the_head_start(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def accepts(address: str, is_encrypted: bool) -> bool:
+        await asyncio.sleep({"private": 3600, "closed": 0, "relay": 0.05}[address])
+        return address == "relay"
+
+    monkeypatch.setattr("peer.swarm.address_order._accepts", accepts)
+    monkeypatch.setattr("peer.swarm.address_order.HEAD_START_SECONDS", 0.001)
+    monkeypatch.setattr("peer.swarm.address_order.LAST_PROBE_SECONDS", 60)
+    ordered = await answering_first(["private", "closed", "relay"], is_encrypted=False)
+    assert ordered == ["relay", "private", "closed"]
