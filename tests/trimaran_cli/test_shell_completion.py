@@ -50,7 +50,7 @@ def test_a_shell_completes_commands_options_and_names(shell: str, ana: Person, t
         ("trimaran member acc", "accept"),
         ("trimaran share --excl", "--exclude"),
         ("trimaran share scr", "script"),
-        ("trimaran share x -g cr", "crew"),
+        ("trimaran get x -g cr", "crew"),
         ("trimaran get crew/x", "touch"),
     ):
         program = OFFERS[shell].replace("SCRIPT", str(script)).replace("TYPED", line)
@@ -63,7 +63,7 @@ def test_a_shell_completes_commands_options_and_names(shell: str, ana: Person, t
             env=environment,
             check=False,
         )
-        assert word in re.findall(r"[\w-]+", offered.stdout), offered
+        assert word in re.findall(r"[\w/-]+", offered.stdout), offered
     assert not (tmp_path / "ran").exists()  # The zsh script has executed the completed line.
 
 

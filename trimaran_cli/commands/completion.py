@@ -57,7 +57,7 @@ _trimaran_with_names() {
     while IFS= read -r name; do
       printf -v name %q "$name"
       COMPREPLY+=("$name")
-    done < <(trimaran --complete-names -- "${COMP_WORDS[1]}" "$typed" 2>/dev/null)
+    done < <(trimaran --complete-names -- "${COMP_WORDS[1]}" "${COMP_WORDS[COMP_CWORD-1]}" "$typed" 2>/dev/null)
     [[ $COMPREPLY == */ ]] && compopt -o nospace 2>/dev/null
   fi
   [[ $COMPREPLY ]] || _trimaran "$@"
@@ -69,7 +69,7 @@ _trimaran_with_names() {
   local places='PLACES'
   local -a names
   if [[ $PREFIX != -* && "$words[2] $((CURRENT - 1)) $words[CURRENT-1]" =~ $places ]]; then
-    names=(${(f)"$(trimaran --complete-names -- "$words[2]" "${(Q)PREFIX}" 2>/dev/null)"})
+    names=(${(f)"$(trimaran --complete-names -- "$words[2]" "$words[CURRENT-1]" "${(Q)PREFIX}" 2>/dev/null)"})
   fi
   (( $#names )) || { _cyclopts_trimaran "$@"; return }
   compadd -S '' -- ${(M)names:#*/}
@@ -83,7 +83,7 @@ if [[ $funcstack[1] == _cyclopts_trimaran ]]; then _trimaran_with_names "$@"; fi
 function __trimaran_names
     set -l words (commandline -opc)
     string match -qr -- 'PLACES' "$words[2] "(count $words)" $words[-1]"
-    and trimaran --complete-names -- $words[2] (commandline -ct | string unescape | string collect) 2>/dev/null
+    and trimaran --complete-names -- $words[2] $words[-1] (commandline -ct | string unescape | string collect) 2>/dev/null
 end
 complete -c trimaran -a '(__trimaran_names)'
 complete -c trimaran -n '__fish_seen_subcommand_from share get' -s g -l group -r -a '(__trimaran_names)'
@@ -101,8 +101,11 @@ def install_completion(*, shell: Shell = None, program: Program) -> None:
     print(f"New shells complete commands and options. The script is {path}")
 
 
-def names(command: str, typed: str = "", /, *, common: CommonOptions = DEFAULTS) -> None:
-    """Print the groups or shares that start with `typed`, for the completion scripts. Never starts a daemon."""
+def names(command: str, previous: str, typed: str = "", /, *, common: CommonOptions = DEFAULTS) -> None:
+    """Print the groups or shares that start with `typed`, for the completion scripts. Never starts a daemon.
+
+    `previous` is the word before `typed`.
+    """
     signal.alarm(NAMES_SECONDS_MAX)  # The alarm kills this process.
     if not has_daemon(common.home_folder):
         return
@@ -112,7 +115,7 @@ def names(command: str, typed: str = "", /, *, common: CommonOptions = DEFAULTS)
             found = [f"{group}/{share.name}" for share in client.ls(group)]
         else:
             # A group without a role is one that the user has only asked to join, and is left out.
-            ending = "/" if command in _TAKE_SHARE else ""
+            ending = "/" if command in _TAKE_SHARE and previous not in ("-g", "--group") else ""
             found = [own_group.name + ending for own_group in client.groups.list(own=True) if own_group.role]
     # Other members chose these names, so skip any that could be read as an option or span several lines.
     matches = [name for name in found if name.startswith(typed) and name.isprintable() and name[0] != "-"]
