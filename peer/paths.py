@@ -205,6 +205,9 @@ def conflict_copy_path(path: str, label: str, number: int = 1) -> str:
 
     `label` comes from `conflict_label`. A `number` above 1 is appended to the label. The copy keeps its extension, as
     in Syncthing, so that people can open it. A long name is shortened to fit `PART_BYTES_MAX`.
+
+    The result may exceed `PATH_BYTES_MAX`. Such a copy stays local, and the scanner reports it. Shortening a short
+    name instead would hide the original name from the checks for secrets and exclusions.
     """
     folder, slash, name = path.rpartition("/")
     stem, dot, extension = name.rpartition(".")
