@@ -1,16 +1,19 @@
 """The entry point of the `trimaran` command and of `python -m trimaran`.
 
-It sanitizes `sys.path`, and then runs the CLI or the daemon. Before that it may import only modules that Python has
-already loaded, because a downloaded file in the working directory could shadow any other module.
+It sanitizes `sys.path`, and then runs the CLI or the daemon. Before that it may import only modules that are built in
+or already loaded, because a downloaded file in the working directory could shadow any other module.
 """
 # ruff: noqa: PTH100, PTH117, PTH120
 
+import gc
 import os
 import sys
 
 
 def main() -> None:
     _prefer_installed_modules()
+    # Imports create many objects and little garbage. At the default threshold, collections take a fifth of the start.
+    gc.set_threshold(50_000)
     if sys.argv[1:] == ["--on-demand-daemon"]:  # The daemon skips the CLI's imports.
         from peer.daemon.on_demand import main as run_daemon  # noqa: PLC0415
 
