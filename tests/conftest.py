@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import signal
 from collections.abc import AsyncIterator, Generator, Iterator
@@ -25,6 +26,9 @@ settings.load_profile("no-deadline")
 
 # No test needs a public CA, and loading them is a tenth of the start of each process that imports aiohttp.
 os.environ["SSL_CERT_FILE"] = os.devnull
+
+# Trackers and daemons raise the garbage collector's threshold too. The default of 700 doubles the time of some tests.
+gc.set_threshold(20_000)
 
 # `make test` runs the tests directly in these directories, unless they are marked `slow`. They need no root, npm or
 # browser. Tests anywhere else count as `slow`, unless they are marked `smoke`.
@@ -84,12 +88,25 @@ def pytest_configure() -> None:
         signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
+def _is_in_quick_directory(path: Path) -> bool:
+    return any(path.parent == Path(__file__).parent / name for name in QUICK_DIRECTORIES)
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Save the workers of `make test` from importing the files that have only slow tests."""
+    if config.getoption("markexpr") != "not slow and not long" or not collection_path.match("test_*.py"):
+        return None
+    if _is_in_quick_directory(collection_path) or b"mark.smoke" in collection_path.read_bytes():
+        return None
+    return True
+
+
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Assign the tiers before `-m` selects by marker."""
-    quick_directories = {Path(__file__).parent / name for name in QUICK_DIRECTORIES}
+    quick_files = set(filter(_is_in_quick_directory, {item.path for item in items}))
     for item in items:
-        if item.path.parent not in quick_directories and not item.get_closest_marker("smoke"):
+        if item.path not in quick_files and not item.get_closest_marker("smoke"):
             item.add_marker(pytest.mark.slow)
 
 

@@ -18,17 +18,17 @@ from state_machine.machine import RULES, StateMachine
 
 PACKAGE = Path(__file__).parents[2] / "state_machine"
 SOURCES = [path.read_text() for path in PACKAGE.rglob("*.py") if path.name != "errors.py"]
-RAISED = [
-    node
-    for source in SOURCES
-    for node in ast.walk(ast.parse(source))
-    if isinstance(node, ast.Call) and ast.unparse(node.func) == "RuleError"
-]
 
 
 def test_every_raised_error_has_the_parameters_that_its_description_needs() -> None:
-    assert len(RAISED) > 80
-    for call in RAISED:
+    raised = [
+        node
+        for source in SOURCES
+        for node in ast.walk(ast.parse(source))
+        if isinstance(node, ast.Call) and ast.unparse(node.func) == "RuleError"
+    ]
+    assert len(raised) > 80
+    for call in raised:
         error = Error[ast.unparse(call.args[0]).removeprefix("Error.")]
         description = describe(error, {str(keyword.arg): "a/\n" for keyword in call.keywords})
         assert description.message, error
