@@ -12,7 +12,7 @@ from chaos_tests.fuzz.arguments import Arguments
 from chaos_tests.fuzz.run import Coverage, FuzzError, fuzz
 from state_machine import commands as c
 from state_machine.draft import Draft
-from state_machine.errors import Error, RuleError
+from state_machine.errors import RuleError
 from state_machine.machine import RULES
 from state_machine.rules import permissions, swarms, users
 from state_machine.state.state import State
@@ -35,7 +35,7 @@ def test_one_run_has_no_failure() -> None:
     assert coverage.changed.total() > 500 and coverage.rejected.total() > 500
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_every_command_is_applied_and_rejected_without_a_failure() -> None:
     coverage = Coverage()
     for seed in range(SEEDS_MAX):
@@ -51,23 +51,24 @@ def test_a_field_without_values_is_an_error() -> None:
         Arguments(Random(0)).struct(msgspec.defstruct("Paint", [("group", str), ("color", str)]))
 
 
-@pytest.mark.slow
-def test_it_finds_a_rejection_that_is_not_rolled_back(monkeypatch: pytest.MonkeyPatch) -> None:
-    """`RedeemDeviceInvite` revokes the session of an unnamed device before it validates the new name."""
-    rule = RULES[c.RedeemDeviceInvite]
+@pytest.mark.parametrize("seed", range(3))
+def test_it_finds_a_rejection_that_is_not_rolled_back(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """`RegisterUser` leaves a row behind when it is rejected, which happens early in every run."""
+    rule = RULES[c.RegisterUser]
 
-    def keeps_its_changes(state: State, command: c.RedeemDeviceInvite, draft: Draft) -> Any:
+    def leaves_a_row(state: State, command: c.RegisterUser, draft: Draft) -> Any:
         try:
             return rule(state, command, draft)
-        except RuleError as rejection:
-            if rejection.error is Error.INVALID_NAME:
+        except RuleError:
+            # The generator's trials have no subscriber. A row from a trial would be reported as a divergence instead.
+            if draft.has_subscriber:
+                users.add_user(state, draft, "leftover", "hash", 0)
                 state.undo.commit()
             raise
 
-    monkeypatch.setitem(RULES, c.RedeemDeviceInvite, keeps_its_changes)
-    assert "the state changed despite RuleRejection" in str(
-        first_failure(c.CreateInvite, c.RedeemDeviceInvite)
-    )
+    monkeypatch.setitem(RULES, c.RegisterUser, leaves_a_row)
+    with pytest.raises(FuzzError, match="the state changed despite RuleRejection"):
+        fuzz(seed, Coverage(), focus=[c.RegisterUser])
 
 
 @pytest.mark.slow
