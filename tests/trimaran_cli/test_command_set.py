@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import inspect
 import shlex
+from functools import reduce
+from operator import getitem
 from pathlib import Path
 
 import orjson
@@ -71,7 +73,7 @@ def test_the_help_shows_examples_that_the_parser_accepts(
 ) -> None:
     assert dispatch([*command.split(), "--help"]) == Exit.DONE
     assert f"trimaran {command}" in capsys.readouterr().out.partition("For example:")[2]
-    docstring = inspect.getdoc(commands_of(build_app())[command].default_command) or ""
+    docstring = inspect.getdoc(reduce(getitem, command.split(), build_app()).default_command) or ""
     for line in docstring.partition("For example:")[2].strip().splitlines():
         # An example may be part of a pipeline, or set environment variables.
         example = next(part for part in line.split(" | ") if "trimaran " in part).partition("trimaran ")[2]

@@ -1,4 +1,4 @@
-"""The simulation passes for sixty seeds, fails without any one correction, and is deterministic."""
+"""The simulation passes in every scenario, fails without any one correction, and is deterministic."""
 
 import os
 import subprocess
@@ -83,8 +83,15 @@ REQUIRED_FAULTS = (
 )
 
 
+@pytest.mark.parametrize("seed", range(len(scenarios.KINDS)), ids=kind_of)
+def test_each_scenario_passes(seed: int) -> None:
+    result = run(seed, SECONDS)
+    assert not result.violations, f"--seed {seed} --seconds {SECONDS:g}"
+    assert result.fault_counts
+
+
 @pytest.mark.timeout(400)
-@pytest.mark.slow
+@pytest.mark.long
 def test_sixty_seeds_pass_and_every_fault_occurs() -> None:
     failed, fault_counts, acknowledged = [], dict.fromkeys(REQUIRED_FAULTS, 0), 0
     for result in run_many(range(60), SECONDS):

@@ -214,8 +214,16 @@ def save_by_rename(path: Path) -> None:
     path.with_name("temporary").replace(path)
 
 
-@pytest.mark.parametrize("policy", [Policy.MERGE, Policy.REPLACE])
-@pytest.mark.parametrize("save", [save_in_place, save_by_rename])
+# CI covers each name with each way to save, with each policy, and with both kinds of rename.
+@pytest.mark.parametrize(
+    ("save", "policy"),
+    [
+        (save_in_place, Policy.MERGE),
+        (save_by_rename, Policy.REPLACE),
+        pytest.param(save_in_place, Policy.REPLACE, marks=pytest.mark.long),
+        pytest.param(save_by_rename, Policy.MERGE, marks=pytest.mark.long),
+    ],
+)
 @pytest.mark.parametrize("name", ["changed", "dropped", "added"])
 def test_concurrent_save_is_never_lost(
     tmp_path: Path, renames: str, name: str, save: Callable[[Path], None], policy: Policy
