@@ -13,7 +13,7 @@ from typing import Any
 
 import orjson
 
-from testkit.forked_cli import INSTALLED, run_forked
+from testkit.forked_cli import run_captured
 from testkit.network_namespaces import LOOPBACK, Host
 from testkit.processes import Process, wait_until
 
@@ -46,18 +46,8 @@ class Person:
 
     def run(self, *words: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
         """Run a command non-interactively and capture its output. Uses the fork server where possible."""
-        if not (INSTALLED or self.host.prefix) and self.python_path == str(ROOT):
-            return run_forked(list(words), self.environment, stdin, 120, self.home.parent)
-        return subprocess.run(
-            [*self.host.prefix, sys.executable, "-m", "trimaran", *words],
-            input=stdin,
-            env=self.environment,
-            cwd=self.home.parent,
-            capture_output=True,
-            text=True,
-            timeout=120,
-            check=False,
-        )
+        command = [*self.host.prefix, sys.executable, "-m", "trimaran", *words]
+        return run_captured(command, self.environment, stdin, 120, self.home.parent)
 
     def on_terminal(self, *words: str, typed: str = "") -> str:
         """Run a command on a pseudo-terminal with the input `typed`. Return its output, including escape sequences."""

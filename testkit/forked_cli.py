@@ -1,23 +1,28 @@
-"""Runs CLI commands in processes forked from a server that has already imported the modules.
+"""Runs commands, daemons and trackers in processes forked from a server that has already imported the modules.
 
-A test run executes hundreds of short commands, and imports take three quarters of their time. Each command is still
-a new process with its own arguments, environment and standard streams, and uses the installed command's entry
-point. A daemon that the command starts is forked too.
+A test run starts thousands of processes, and imports take most of their time. Each is still a new process with its
+own arguments, environment and standard streams, and uses the program's entry point. A daemon that a command starts
+is forked too.
 
-Set `TRIMARAN_INSTALLED` or `TRIMARAN_FULL` to start a new interpreter for every command instead.
+Set `TRIMARAN_INSTALLED` or `TRIMARAN_FULL` to start a new interpreter for every process instead.
 """
 
 from __future__ import annotations
 
+import ctypes
+import importlib
 import io
 import os
 import subprocess
 import sys
 import tempfile
+import threading
 import traceback
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from multiprocessing.connection import Connection, wait
 from pathlib import Path
-from typing import BinaryIO
+from typing import Any, BinaryIO
 
 from testkit.fork_server import FORK_SERVER
 from trimaran.child_processes import child_options
@@ -25,48 +30,155 @@ from trimaran.daemon import lifecycle
 from trimaran.daemon.lifecycle import _launch
 
 INSTALLED = bool(os.environ.get("TRIMARAN_INSTALLED") or os.environ.get("TRIMARAN_FULL"))
+_CLI = "trimaran_cli.cli.main"
+# The command lines that can be forked, and the module whose `main` each of them runs.
+_PROGRAMS: dict[tuple[str, ...], str] = {
+    (str(Path(sys.executable).with_name("trimaran")),): _CLI,
+    (sys.executable, "-m", "trimaran"): _CLI,
+    **{
+        (sys.executable, "-m", module): module
+        for module in ("cluster.node.node", "chaos_tests.trackers.node_entry", "chaos_tests.peers.peer_entry")
+    },
+}
+# The loader or the interpreter reads these variables only when a program starts, so a fork would ignore them.
+_STARTUP_VARIABLES = ("LD_", "LC_", "LANG", "LOCPATH", "TZ", "PYTHON", "SSL_")
+_HARMLESS_VARIABLES = {
+    ("PYTHONPATH", str(Path(__file__).parents[1])),
+    ("PYTHONUNBUFFERED", "1"),
+    ("SSL_CERT_FILE", os.devnull),
+}
+_CLONE_NEWNET = 0x4000_0000
+# An exit code can be read only once, and `multiprocessing` reads those of all processes whenever it starts one.
+_exit_code_lock = threading.Lock()
 # Keeps the old streams alive, because garbage collection would close their descriptors.
 _replaced_streams: list[object] = []
 
 
-def run_forked(
-    argv: list[str], environment: Mapping[str, str], stdin: str, timeout_seconds: float, cwd: Path
+def _startup_variables(environment: Mapping[str, str]) -> set[tuple[str, str]]:
+    return {
+        item for item in environment.items() if item[0].startswith(_STARTUP_VARIABLES)
+    } - _HARMLESS_VARIABLES
+
+
+_SERVER_VARIABLES = _startup_variables(os.environ)
+
+
+def fork_or_spawn(
+    command: Sequence[str], *, env: Mapping[str, str] | None = None, is_client: bool = False, **options: Any
+) -> subprocess.Popen[Any]:
+    """Start a command like `subprocess.Popen`. Fork it if it is one of our programs and needs no new interpreter.
+
+    The command may start with `ip netns exec NAME`. A forked process always gets its own session, and of the
+    `options` only the standard streams, `text` and `cwd` apply to it. With `is_client`, a preloaded library such as
+    a fake clock applies only to the daemon that the command starts.
+    """
+    environment = dict(os.environ if env is None else env)
+    words, namespace = tuple(command), ""
+    if words[:3] == ("ip", "netns", "exec"):
+        words, namespace = words[4:], words[3]
+    changed = {name for name, _ in _startup_variables(environment) - _SERVER_VARIABLES}
+    if not INSTALLED and changed <= ({"LD_PRELOAD"} if is_client else set()):
+        for start, module in _PROGRAMS.items():
+            if words[: len(start)] == start:
+                cwd = Path(options.get("cwd") or Path.cwd())
+                program = _Program(module, words[len(start) :], environment, cwd, namespace)
+                return _ForkedProcess(program, command, **options)
+    return subprocess.Popen(command, env=env, **options)
+
+
+def run_captured(
+    command: Sequence[str], environment: Mapping[str, str], stdin: str, timeout_seconds: float, cwd: Path
 ) -> subprocess.CompletedProcess[str]:
-    """Run `trimaran` with these arguments, and capture its output. Raises `TimeoutError`."""
+    """Run a command with `fork_or_spawn`, and capture its output. Raises `subprocess.TimeoutExpired`."""
     with tempfile.TemporaryDirectory() as name:
-        folder = Path(name)
-        (folder / "in").write_text(stdin)
-        process = FORK_SERVER.Process(
-            target=_run_in_child, args=(argv, dict(environment), str(folder), str(cwd))
-        )
-        process.start()
-        process.join(timeout_seconds)
-        if process.exitcode is None:
+        source, out, err = (Path(name, stream) for stream in ("in", "out", "err"))
+        source.write_text(stdin)
+        with source.open("rb") as input_file, out.open("wb") as out_file, err.open("wb") as err_file:
+            process = fork_or_spawn(
+                command,
+                env=environment,
+                is_client=True,
+                cwd=cwd,
+                stdin=input_file,
+                stdout=out_file,
+                stderr=err_file,
+            )
+        try:
+            exit_code = process.wait(timeout_seconds)
+        finally:
             process.kill()
-            process.join()
-            raise TimeoutError(f"{argv} took longer than {timeout_seconds} s")
-        return subprocess.CompletedProcess(
-            argv, process.exitcode, (folder / "out").read_text(), (folder / "err").read_text()
-        )
+            process.wait()
+        return subprocess.CompletedProcess(command, exit_code, out.read_text(), err.read_text())
 
 
-def _run_in_child(argv: list[str], environment: dict[str, str], folder: str, working_folder: str) -> None:
-    for number, (name, flags) in enumerate(
-        [("in", os.O_RDONLY), ("out", os.O_WRONLY | os.O_CREAT), ("err", os.O_WRONLY | os.O_CREAT)]
-    ):
-        descriptor = os.open(f"{folder}/{name}", flags, 0o600)
-        os.dup2(descriptor, number)
-        os.close(descriptor)
-    sys.stdin, sys.stdout, sys.stderr = os.fdopen(0, "r"), os.fdopen(1, "w"), os.fdopen(2, "w")
-    os.environ.clear()
-    os.environ.update(environment)
-    os.chdir(working_folder)
-    sys.argv = ["trimaran", *argv]
-    from trimaran_cli.cli.main import main
+@dataclass(frozen=True)
+class _Program:
+    module: str
+    arguments: tuple[str, ...]
+    environment: dict[str, str]
+    cwd: Path
+    namespace: str  # The name of a network namespace, or "".
 
-    if "LD_PRELOAD" not in environment:  # A preloaded library, such as a fake clock, needs a new program.
-        lifecycle._launch = _fork_daemon
-    main()
+    def run(self, streams: list[Connection], starting: Connection) -> None:
+        """Turn the forked process into this program. Closes `starting` once the process has its own session."""
+        os.setsid()
+        starting.close()
+        for number, stream in enumerate(streams):
+            os.dup2(stream.fileno(), number)
+            stream.close()
+        buffering = 1 if self.environment.get("PYTHONUNBUFFERED") else -1
+        sys.stdin, sys.stdout = os.fdopen(0, "r"), os.fdopen(1, "w", buffering)
+        sys.stderr = os.fdopen(2, "w", buffering=1, errors="backslashreplace")
+        if self.namespace:
+            with Path("/run/netns", self.namespace).open("rb") as namespace:
+                if ctypes.CDLL(None, use_errno=True).setns(namespace.fileno(), _CLONE_NEWNET):
+                    raise OSError(ctypes.get_errno(), f"cannot enter the namespace {self.namespace}")
+        os.environ.clear()
+        os.environ.update(self.environment)
+        os.chdir(self.cwd)
+        sys.argv = ["trimaran", *self.arguments]
+        # A daemon has threads, which make a fork unsafe. A preloaded library needs a new program.
+        if "--foreground" not in self.arguments and "LD_PRELOAD" not in self.environment:
+            lifecycle._launch = _fork_daemon
+        sys.exit(importlib.import_module(self.module).main())
+
+
+class _ForkedProcess(subprocess.Popen[Any]):
+    """A child of the fork server. The base class provides the pipes, `communicate` and the signals."""
+
+    def __init__(self, program: _Program, command: Sequence[str], **options: Any) -> None:
+        self._program = program
+        super().__init__(command, **options)
+
+    def _execute_child(self, *arguments: Any) -> None:
+        # These are the read and write ends for stdin, stdout and stderr. -1 means that the stream is inherited.
+        ends = arguments[10:16]
+        child_ends = (ends[0], ends[3], ends[5])
+        streams = [Connection(os.dup(number if end == -1 else end)) for number, end in enumerate(child_ends)]
+        started, starting = FORK_SERVER.Pipe(duplex=False)
+        self._process = FORK_SERVER.Process(target=self._program.run, args=(streams, starting), daemon=True)
+        with started:
+            try:
+                with _exit_code_lock:
+                    self._process.start()
+            finally:
+                for connection in (*streams, starting):
+                    connection.close()
+            wait([started])
+        assert self._process.pid is not None
+        self.pid = self._process.pid
+        self._close_pipe_fds(*ends)  # type: ignore[attr-defined]
+
+    def poll(self) -> int | None:
+        with _exit_code_lock:
+            exit_code = self.returncode = self._process.exitcode
+        return exit_code
+
+    def wait(self, timeout: float | None = None) -> int:
+        wait([self._process.sentinel], timeout)
+        if (exit_code := self.poll()) is None:
+            raise subprocess.TimeoutExpired(self.args, timeout or 0)
+        return exit_code
 
 
 def _fork_daemon(options: bytes, log: BinaryIO, environment: Mapping[str, str] | None) -> bytes:

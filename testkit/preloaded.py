@@ -2,7 +2,9 @@
 
 import gc
 import importlib
+import os
 import pkgutil
+import random
 
 import trimaran_cli
 
@@ -14,5 +16,9 @@ for name in (
     *(module.name for module in pkgutil.walk_packages(trimaran_cli.__path__, "trimaran_cli.")),
 ):
     importlib.import_module(name)
+# Each process must draw its own jitter, and Python reseeds only the global generator after a fork.
+for candidate in gc.get_objects():
+    if type(candidate) is random.Random:
+        os.register_at_fork(after_in_child=candidate.seed)
 # A collection in a child would write to every object, and so copy all the memory that the child shares.
 gc.freeze()

@@ -10,6 +10,7 @@ import subprocess
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
+from typing import ClassVar
 
 from trimaran.daemon.lifecycle import wait_for_exit
 from trimaran.home import BACKGROUND_LOG, RESUME, lock_holder
@@ -25,6 +26,9 @@ class Process:
     replaces the whole environment, and None inherits it. `prefix` wraps the command, as in `ip netns exec NAME`.
     """
 
+    # The test suite replaces this with `fork_or_spawn`. Benchmarks and campaigns start new interpreters.
+    spawn: ClassVar[Callable[..., subprocess.Popen[bytes]]] = subprocess.Popen
+
     def __init__(
         self,
         command: Sequence[str],
@@ -37,7 +41,7 @@ class Process:
         log.parent.mkdir(parents=True, exist_ok=True)
         with log.open("ab") as output:
             self._log_start = output.tell()
-            self._child = subprocess.Popen(
+            self._child = Process.spawn(
                 [*prefix, *command], stdin=subprocess.PIPE, stdout=output, stderr=output, env=environment, cwd=ROOT,
                 start_new_session=True,
             )  # fmt: skip

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import multiprocessing.forkserver
 import os
 import signal
 from collections.abc import AsyncIterator, Generator, Iterator
@@ -13,7 +14,8 @@ import pytest
 from hypothesis import settings
 from xdist.scheduler import LoadScopeScheduling
 
-from testkit.processes import kill_daemons_below
+from testkit.forked_cli import fork_or_spawn
+from testkit.processes import Process, kill_daemons_below
 
 if TYPE_CHECKING:
     from xdist.remote import Producer
@@ -29,6 +31,8 @@ os.environ["SSL_CERT_FILE"] = os.devnull
 
 # Trackers and daemons raise the garbage collector's threshold too. The default of 700 doubles the time of some tests.
 gc.set_threshold(20_000)
+
+Process.spawn = fork_or_spawn
 
 # `make test` runs the tests directly in these directories, unless they are marked `slow`. They need no root, npm or
 # browser. Tests anywhere else count as `slow`, unless they are marked `smoke`.
@@ -86,6 +90,12 @@ def pytest_configure() -> None:
     that. Tests press Ctrl-C."""
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
+
+
+def pytest_sessionstart(session: pytest.Session) -> None:
+    """Let a worker's fork server do its imports now, so that no test's event loop has to wait for them."""
+    if hasattr(session.config, "workerinput"):
+        multiprocessing.forkserver.ensure_running()
 
 
 def _is_in_quick_directory(path: Path) -> bool:

@@ -1,4 +1,4 @@
-"""The harness for black-box tests, which run the installed command in real processes.
+"""The harness for black-box tests, which run the command in real processes (see `testkit.forked_cli`).
 
 These tests should rely only on the documented interface.
 """
@@ -18,7 +18,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from testkit.forked_cli import INSTALLED, run_forked
+from testkit.forked_cli import fork_or_spawn, run_captured
 from testkit.network.ports import free_base_port
 
 COMMAND = str(Path(sys.executable).with_name("trimaran"))
@@ -57,7 +57,7 @@ class Process:
     """A long-running command that prints one JSON line when it is ready."""
 
     def __init__(self, argv: list[str], environment: dict[str, str]) -> None:
-        self.process = subprocess.Popen(
+        self.process = fork_or_spawn(
             [COMMAND, *argv, "--json"],
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
@@ -131,18 +131,7 @@ def run(
     as_json: bool = True,
 ) -> Done:
     whole = [*argv, *(["--json"] if as_json else [])]
-    if INSTALLED:
-        done = subprocess.run(
-            [COMMAND, *whole],
-            input=stdin,
-            capture_output=True,
-            text=True,
-            env=CLEAN | environment,
-            timeout=timeout_seconds,
-            check=False,
-        )
-    else:
-        done = run_forked(whole, CLEAN | environment, stdin, timeout_seconds, Path.cwd())
+    done = run_captured([COMMAND, *whole], CLEAN | environment, stdin, timeout_seconds, Path.cwd())
     assert "Traceback" not in done.stdout + done.stderr, done.stderr
     return Done(done.returncode, done.stdout, done.stderr)
 

@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import os
-import subprocess
-import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -13,6 +10,7 @@ from typing import Any
 
 from rig import PASSWORD, Done, Person, Process, run, wait_for
 
+from cluster.node.local_cluster import prepare
 from testkit.network.ports import free_base_port
 
 IDS = ("n1", "n2", "n3")
@@ -28,11 +26,7 @@ class Nodes:
     def create(cls, data: Path) -> Nodes:
         """Create the folders of three nodes. None of them runs yet."""
         port = free_base_port(3)
-        prepare = (
-            "import os; from pathlib import Path; from cluster.node.local_cluster import prepare; "
-            f"prepare(Path({str(data)!r}), 3, {port}, insecure=False, environment={{}})"
-        )
-        subprocess.run([sys.executable, "-c", prepare], env=os.environ, check=True)
+        prepare(data, 3, port, insecure=False, environment={})
         return cls(data, port)
 
     def url(self, node_id: str) -> str:
