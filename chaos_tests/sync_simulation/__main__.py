@@ -10,7 +10,7 @@ from collections import Counter
 
 from .world import World
 
-_PROGRESS_SEEDS = 10_000
+_PROGRESS_SEEDS = 2_000
 
 
 def main() -> int:
@@ -25,20 +25,26 @@ def main() -> int:
     is_replay = options.seed is not None
     seeds = [options.seed] if is_replay else range(options.first_seed, options.first_seed + options.seeds)
     counts: Counter[str] = Counter()
+    failed_seeds = []
     for runs, seed in enumerate(seeds, 1):
         world = World(seed, is_verbose=is_replay)
         try:
             world.run()
-        except Exception:
-            traceback.print_exc()
-            print(f'FAILED. Replay the run with: make campaign NAME=sync ARGS="--seed {seed}"')
-            return 1
+        except Exception as error:
+            # Failures are rare and a full run is long, so one run collects all of them.
+            failed_seeds.append(seed)
+            print(f"Seed {seed} failed: {error!r}", flush=True)
+            if is_replay:
+                traceback.print_exc()
         counts += world.counts
         if runs % _PROGRESS_SEEDS == 0 or runs == len(seeds):
             print(
                 f"{runs:,} seeds in {time.process_time():.0f} s of CPU: {dict(sorted(counts.items()))}",
                 flush=True,
             )
+    if failed_seeds:
+        print(f'FAILED: {failed_seeds}. Replay a run with: make campaign NAME=sync ARGS="--seed SEED"')
+        return 1
     print("No failures.")
     return 0
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import copy as copying
 import math
 from collections.abc import Iterator, Mapping, Sequence
+from functools import cache
 from itertools import count
 from typing import TYPE_CHECKING, Final, TypeAlias
 
@@ -28,9 +29,8 @@ from peer.storage.plan import (
     Selector,
     TargetEntry,
     has_same_content,
-    target_entries,
 )
-from peer.sync.changes import Change, LocalState, Observation
+from peer.sync.changes import LocalState, Observation
 from peer.sync.planning import merge, planner
 from peer.sync.planning import situation as s
 from peer.tracker.group_view import GroupView
@@ -47,13 +47,20 @@ SETTLE_SECONDS: Final = 2.0
 BUSY_TIMEOUT_SECONDS: Final = 15.0
 RETRY_SECONDS: Final = 2.0
 PLANS_MAX: Final = 4
-EVERYTHING: Final = Selector(Selection())
 
 Running: TypeAlias = Iterator[None]
 
 
 class StepError(Exception):
     """A step has failed. The argument is the code of its status."""
+
+
+@cache
+def caching_selector(selection: Selection) -> Selector:
+    """Return a selector that remembers its answers, because all runs use the same few paths."""
+    selector = Selector(selection)
+    selector.selects = cache(selector.selects)  # type: ignore[method-assign]
+    return selector
 
 
 class Device:
@@ -64,7 +71,8 @@ class Device:
         self.folder = FolderConfig(
             group=GROUP, path=f"/{TOP}", name=TOP, mode=mode, exclude=exclude, command=command
         )
-        self.selector = Selector(self.folder.selection)
+        self.selector = caching_selector(self.folder.selection)
+        self._conflict_label = conflict_label(name, 1e9)
         self.is_online = True
         self.is_disk_full = False
 
@@ -75,6 +83,8 @@ class Device:
         self.held: list[t.FileView] = []  # The versions whose manifests are here.
         self.stored: set[bytes] = set()  # The content in the trash, in snapshots and in the staging folder.
         self._saved_copy = WorkingCopy(id=1, user=name, group=GROUP, name=TOP, path=f"/{TOP}")
+        # The disk and the rows at the last scan, and its result. Most scans find both unchanged.
+        self._last_scan: tuple[dict[str, Entry], dict[str, Row], Observation] = ({}, {}, Observation())
         self.restart()
 
     def restart(self) -> None:
@@ -94,7 +104,8 @@ class Device:
         trackers = self.world.trackers
         if not self.is_online:
             return
-        self.held = [version for version in self.held if version not in trackers.pruned]
+        if trackers.pruned:
+            self.held = [version for version in self.held if version not in trackers.pruned]
         self.view = GroupView(GROUP)
         self.view.replace_all(trackers.history[-1:], trackers.revision)
         self.view.era, self.view.is_listed = trackers.era, True
@@ -105,11 +116,22 @@ class Device:
         """Compare the disk with the rows, unless an update holds the working copy's lock."""
         if self.journal and self._running is not None:
             return
+        disk, rows, found = self._last_scan
+        if disk != self.disk or rows != self.rows:
+            found = self._observe()
+            self._last_scan = (dict(self.disk), dict(self.rows), found)
+        if self.folder.publishes:
+            self.local.record(found, self.world.now, SETTLE_SECONDS, BUSY_TIMEOUT_SECONDS)
+        else:
+            self.local.record(found, self.world.now, 0.0, math.inf)
+        self.is_scanned = True
+
+    def _observe(self) -> Observation:
         found = Observation()
         for path in sorted(self.disk.keys() | self.rows.keys()):
             entry, row = self.disk.get(path), self.rows.get(path)
-            change: Change = entry and entry.as_row()
-            if has_same_content(entry and entry.as_row(), row) or not self.takes(path):
+            change = entry and entry.as_row()
+            if has_same_content(change, row) or not self.takes(path):
                 continue
             if row is None and self.has_excluded_entries(path):
                 continue
@@ -117,11 +139,7 @@ class Device:
                 found.changes[path] = change
             elif row is not None or (self.rows and self.folder.mode == "mirror"):
                 found.changes[path] = None
-        if self.folder.publishes:
-            self.local.record(found, self.world.now, SETTLE_SECONDS, BUSY_TIMEOUT_SECONDS)
-        else:
-            self.local.record(found, self.world.now, 0.0, math.inf)
-        self.is_scanned = True
+        return found
 
     def takes(self, path: str) -> bool:
         return path == TOP or self.selector.selects(path)
@@ -271,29 +289,26 @@ class Device:
             self.held.append(version)
 
     def _tree(self, manifest_id: str) -> merge.Tree:
-        return target_entries(self.world.manifests[manifest_id], TOP, EVERYTHING) if manifest_id else {}
+        return self.world.tree(manifest_id) if manifest_id else {}
 
     # --- Downloading ---
 
     def _update(self, version: t.FileView, policy: Policy) -> Running:
         copy = self.copy
-        wanted = target_entries(self._fetch_manifest(version), TOP, self.selector)
+        wanted = self.world.tree(self._fetch_manifest(version).id, self.folder.selection)
         for _ in range(PLANS_MAX):
             yield
             self._recover()
-            added = [
-                path
-                for path in sorted(self.disk, reverse=True)
-                if path not in wanted and not self.has_excluded_entries(path)
-            ]
+            unwanted = self.disk.keys() - wanted.keys() if policy is Policy.MIRROR else ()
+            added = [path for path in sorted(unwanted, reverse=True) if not self.has_excluded_entries(path)]
             plan = planning.make_plan(
                 wanted,
                 self.rows,
                 self._look,
                 policy,
                 self.selector,
-                local=LocalChanges(added if policy is Policy.MIRROR else ()),
-                conflict_label=conflict_label(self.name, 1e9),
+                local=LocalChanges(added),
+                conflict_label=self._conflict_label,
             )
             if self.folder.publishes and copy.base != version and self.rows:
                 copy.base, copy.is_complete = version, False

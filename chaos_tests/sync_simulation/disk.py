@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import lru_cache
 from typing import Final, NamedTuple
 
 from peer.paths import with_ancestors
@@ -22,6 +23,7 @@ class Entry(NamedTuple):
     def signature(self) -> Signature:
         return Signature(1, self.stamp, 1)
 
+    @lru_cache(maxsize=4096)  # noqa: B019 - entries are small, immutable values
     def as_row(self) -> Row:
         return FOLDER_ROW if self.content == FOLDER else Row(self.content, self.signature, self.executable)
 

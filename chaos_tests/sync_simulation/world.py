@@ -8,12 +8,14 @@ from collections.abc import Callable
 from typing import Final
 
 from cluster.api import types as t
+from peer.home.records import Selection
 from peer.manifest import Manifest
 from peer.paths import conflict_original_path
 from peer.storage.plan import Step, target_entries
+from peer.sync.planning.merge import Tree
 from trimaran.reports import SyncMode, SyncState
 
-from .device import BUSY_TIMEOUT_SECONDS, SETTLE_SECONDS, Device
+from .device import BUSY_TIMEOUT_SECONDS, SETTLE_SECONDS, Device, caching_selector
 from .disk import DIRECTORY, TOP, Entry
 from .trackers import Request, Trackers
 
@@ -49,6 +51,9 @@ class World:
         self.manifests: dict[str, Manifest] = {}  # Every manifest that a device has built, by id.
         self.delayed: list[Request] = []  # Requests that have timed out, and may still arrive.
         self.counts: Counter[str] = Counter()  # How often each step and event has occurred.
+        self._trees: dict[tuple[str, Selection], Tree] = {}  # A cache for `tree`.
+        # By device: the last manifest id and disk contents that were compared and found equal.
+        self._matches: dict[str, tuple[str, dict[str, Entry]]] = {}
         self._is_verbose = is_verbose
         self._failure_rate = self.random.choice((0.0, 0.1, 0.3))
 
@@ -106,13 +111,21 @@ class World:
             device = self.random.choice(self.devices)
             self.log(device, event.__name__.lstrip("_"))
             event(device)
-            self._check_status(device)
+            if device.is_scanned:
+                self._check_status(device, device.status().state)
         self._heal()
         self._check_final_state()
 
     def is_unlucky(self) -> bool:
         """Decide whether one transfer or request fails."""
         return self.random.random() < self._failure_rate
+
+    def tree(self, manifest_id: str, selection: Selection = Selection()) -> Tree:  # noqa: B008
+        """Return the selected entries of a version."""
+        key = manifest_id, selection
+        if key not in self._trees:
+            self._trees[key] = target_entries(self.manifests[manifest_id], TOP, caching_selector(selection))
+        return self._trees[key]
 
     def log(self, device: Device, *details: object) -> None:
         if self._is_verbose:
@@ -311,8 +324,9 @@ class World:
                     if not device.advance():
                         break
                     is_quiet = False
-                self._check_status(device)
-                is_quiet &= device.status().state not in (SyncState.SYNCING, SyncState.WAITING)
+                state = device.status().state
+                self._check_status(device, state)
+                is_quiet &= state not in (SyncState.SYNCING, SyncState.WAITING)
             if is_quiet:
                 return
         raise ViolationError("no convergence", [device.status() for device in self.devices])
@@ -359,8 +373,8 @@ class World:
             if (old := before.get(entry.path)) is not None
         )
 
-    def _check_status(self, device: Device) -> None:
-        if device.is_scanned and device.status().state is SyncState.UP_TO_DATE:
+    def _check_status(self, device: Device, state: SyncState) -> None:
+        if device.is_scanned and state is SyncState.UP_TO_DATE:
             head = device.situation().head
             assert head is not None
             if differences := self._differences(device, head.manifest_id):
@@ -368,7 +382,9 @@ class World:
 
     def _differences(self, device: Device, manifest_id: str) -> list[str]:
         """Return the selected paths at which a device's disk differs from a version."""
-        version = target_entries(self.manifests[manifest_id], TOP, device.selector)
+        if self._matches.get(device.name) == (manifest_id, device.disk):
+            return []
+        version = self.tree(manifest_id, device.folder.selection)
         expected = {path: (item.content, item.executable) for path, item in version.items()}
         found = {
             path: (entry.content, entry.executable)
@@ -378,12 +394,15 @@ class World:
         paths = set(expected)
         if device.folder.mode != "receive-only":
             paths.update(path for path in found if not device.has_excluded_entries(path))
-        return [path for path in sorted(paths) if expected.get(path) != found.get(path)]
+        differences = [path for path in sorted(paths) if expected.get(path) != found.get(path)]
+        if not differences:
+            self._matches[device.name] = manifest_id, dict(device.disk)
+        return differences
 
     def _check_final_state(self) -> None:
         head = self.trackers.head
         assert head is not None
-        tree = target_entries(self.manifests[head.manifest_id], TOP, self.devices[0].selector)
+        tree = self.tree(head.manifest_id)
         published = {item.content for item in tree.values()}
         for content, device in self._live.items():
             # An excluded file, and a change in a receive-only folder, only have to stay on their device.
