@@ -484,6 +484,17 @@ class Device:
         local.restart_timeouts(updates.keys(), self.world.now)
         self.scan()
 
+    def replace_head(self) -> None:
+        """Publish the whole disk by hand, as `share --replace --force` does."""
+        trackers = self.world.trackers
+        assert trackers.head is not None
+        tree, rows = merge.apply_changes({}, {}, {path: entry.as_row() for path, entry in self.disk.items()})
+        manifest = merge.manifest_from_tree("folder", tree)
+        self.world.manifests[manifest.id] = manifest
+        version = trackers.publish(Request(self.name, manifest, trackers.head.version_id, is_automatic=False))
+        assert version is not None
+        self._record_version(version, dict.fromkeys(self.rows) | rows, is_whole=True)
+
     def _send(self, pending: PendingPublish) -> t.FileView | None:
         """Send a version, and return None if it is rejected. Raises StepError if the outcome is unknown."""
         world = self.world
@@ -554,12 +565,15 @@ class Device:
         self._recover()
         copy, base, head = self.copy, self.copy.base, situation.head
         ancestor = planner.merge_base(situation) if head is not None else None
+        may_be_gone = ancestor and ancestor.era != self.view.era and not self.can_fetch_manifest(ancestor)
+        if may_be_gone and head is not None and self.can_fetch_manifest(head):
+            ancestor = None
         old: merge.Tree | None = None
         new: merge.Tree = {}
         if base is not None and ancestor is not None:
             old, new = self._tree(base.manifest_id), self._tree(self._fetch_manifest(ancestor).id)
         yield
-        if base is not None and planner.is_left_behind(situation.history or (), base):
+        if base is not None and (ancestor is None or planner.is_left_behind(situation.history or (), base)):
             is_recreated = head is None and not base.last_skip_id
             copy.lost_base = base if copy.is_whole and (ancestor is not None or is_recreated) else None
         self._has_tried_adoption = True

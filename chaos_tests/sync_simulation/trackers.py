@@ -28,6 +28,7 @@ class Trackers:
         self.revision = 0
         self.history: tuple[t.FileView, ...] = ()
         self.pruned: list[t.FileView] = []  # In this era.
+        self.ever_pruned: list[t.FileView] = []  # A restore may list these again.
         self._number = 0  # Version numbers are never reused, so they give the true order of all versions.
         self._snapshot: tuple[int, tuple[t.FileView, ...]] = (0, ())
 
@@ -86,6 +87,7 @@ class Trackers:
         if not self.history[index].is_automatic:
             return
         self.pruned.append(self.history[index])
+        self.ever_pruned.append(self.history[index])
         self.history = self.history[:index] + self.history[index + 1 :]
 
     def save_snapshot(self) -> None:

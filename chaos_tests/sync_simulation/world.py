@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import re
 from collections import Counter
 from collections.abc import Callable
 from typing import Final
@@ -235,9 +236,13 @@ class World:
         seen = reachable[-1]
         is_skip = seen is not history[-1]
         restored = seen if is_skip and self.random.random() < 0.8 else self.random.choice(reachable)
-        contents = self._contents(restored)
-        if restored.manifest_id == history[-1].manifest_id or not device.collect(contents):
-            return
+        if restored.manifest_id != history[-1].manifest_id and device.collect(self._contents(restored)):
+            self._publish_revert(device, restored, seen)
+
+    def _publish_revert(self, device: Device, restored: t.FileView, seen: t.FileView) -> None:
+        """Go back to `restored`, undoing the versions up to `seen` and skipping the later ones."""
+        history = self.trackers.history
+        is_skip = seen is not history[-1]
         manifest, skipped_after = self.manifests[restored.manifest_id], seen.version_id if is_skip else 0
         version = self.trackers.publish(
             Request(device.name, manifest, history[-1].version_id, None, False, skipped_after)
@@ -250,7 +255,7 @@ class World:
         self._was_reverted |= self.trackers.era > 0
         if restored is not seen:
             self._was_reverted = self._is_base_uncertain = True
-            for content in self._contents(seen) - contents:
+            for content in self._contents(seen) - self._contents(restored):
                 self._live.pop(content, None)
 
     def _contents(self, version: t.FileView) -> set[bytes]:
@@ -312,6 +317,13 @@ class World:
         self.delayed.clear()
         for device in self.devices:
             device.is_online, device.is_disk_full = True, False
+        if self._settle():
+            return
+        if not self._replace_vanished_head() or not self._settle():
+            raise ViolationError("no convergence", [device.status() for device in self.devices])
+
+    def _settle(self) -> bool:
+        """Run all devices, and return whether they have come to rest."""
         for _ in range(HEALING_ROUNDS_MAX):
             self.now += BUSY_TIMEOUT_SECONDS / 3
             is_quiet = True
@@ -328,8 +340,32 @@ class World:
                 self._check_status(device, state)
                 is_quiet &= state not in (SyncState.SYNCING, SyncState.WAITING)
             if is_quiet:
-                return
-        raise ViolationError("no convergence", [device.status() for device in self.devices])
+                return True
+        return False
+
+    def _replace_vanished_head(self) -> bool:
+        """Follow the backup guide if a restored head had been pruned, so that every device has deleted its manifest.
+
+        Return False if the head is not such a version.
+        """
+        history, device = self.trackers.history, self.devices[0]
+        if (
+            not history
+            or history[-1] not in self.trackers.ever_pruned
+            or device.can_fetch_manifest(history[-1])
+        ):
+            return False
+        self.counts["vanished heads"] += 1
+        for other in self.devices:
+            suggested = re.search(r"@(\d+)", other.status().message)
+            if suggested and int(suggested[1]) not in [version.version for version in history]:
+                raise ViolationError("false status", f"{other.name} suggests a version that is not listed")
+        if reachable := [version for version in history if device.can_fetch_manifest(version)]:
+            self._publish_revert(device, reachable[-1], reachable[-1])
+        else:
+            device.replace_head()
+            self._was_reverted = True
+        return True
 
     # --- Properties ---
 

@@ -48,9 +48,10 @@ def test_devices_converge_and_lose_no_edit() -> None:
     [
         pytest.param(2555, id="a publish outlasts a restore that reuses the id of its parent"),
         pytest.param(4177, id="a recreated share lacks a skipped version"),
+        pytest.param(4417, id="the restored head had been pruned, so nobody has its manifest"),
     ],
 )
-def test_a_run_that_once_lost_an_edit(seed: int) -> None:
+def test_a_run_that_once_failed(seed: int) -> None:
     World(seed).run()
 
 

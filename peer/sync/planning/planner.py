@@ -87,7 +87,10 @@ def compute_sync_status(
         return status
     if copy.base is None or head is None or has_version(copy, head):
         return status
-    skip = command_line("restore", f"{copy.group.name}/{head.name}@{copy.base.version}")
+    # The base itself may have been pruned, or lost in a restore of the trackers.
+    older_versions = (situation.history or ())[:-1]
+    numbers = [listed.version for listed in older_versions if _position(listed) <= _position(copy.base)]
+    skip = command_line("restore", f"{copy.group.name}/{head.name}@{max(numbers, default='N')}")
     message = f"version {head.version} is only on an offline device of {head.shared_by}; to go on without it: {skip}"
     return Status(status.state, status.code, message)
 
@@ -175,6 +178,8 @@ def _common_ancestor(situation: Situation, lost: t.FileView) -> t.FileView | Non
         if descends_from(history, version) and descends_from(lineage, version)
         # If a revert that skipped versions was lost too, their absence here must not pass for a change.
         if version.last_skip_id == lost.last_skip_id
+        # The head lacks the changes of a skipped version, whose manifest may be gone too.
+        if skipping_revert(history, version) is None
     ]
     return max(ancestors, key=_position, default=None)
 

@@ -162,7 +162,7 @@ async def rebase(context: SyncContext, live: LiveCopy, situation: Situation, ste
     if is_lost and any(selector.selects(path) and not covering_path(path, copy.issues) for path in unlisted):
         raise errors.withdrawn_before_restore(copy)
 
-    ancestor = merge_base(situation) if step.version_id else None
+    ancestor = await _available_merge_base(context, situation) if step.version_id else None
     old, new = None, {}
     if base is not None and ancestor is not None:
         manifest = await manifest_of_version(context, ancestor)
@@ -170,7 +170,7 @@ async def rebase(context: SyncContext, live: LiveCopy, situation: Situation, ste
         new = await asyncio.to_thread(tree_from_manifest, manifest, copy)
         old = await asyncio.to_thread(tree_from_manifest, await manifest_of_version(context, base), copy)
     updates = await asyncio.to_thread(merge.rebase, rows, old, new, ContentScope.LOCAL)
-    if base is not None and is_left_behind(situation.history or (), base):
+    if base is not None and (ancestor is None or is_left_behind(situation.history or (), base)):
         # Without an ancestor, older files in the head keep their names, so no version will include the lost one.
         # Neither does a recreated share include the versions that a revert has skipped.
         is_recreated = not step.version_id and not base.last_skip_id
@@ -181,6 +181,24 @@ async def rebase(context: SyncContext, live: LiveCopy, situation: Situation, ste
     await _set_base(
         context, live, share_id if step.version_id else 0, ancestor, updates, is_complete=is_complete
     )
+
+
+async def _available_merge_base(context: SyncContext, situation: Situation) -> t.FileView | None:
+    """Return the merge base, or None if the head's manifest is available but that of the merge base may be gone.
+
+    A restore of the trackers lists pruned versions again, after all devices have deleted their manifests.
+    Raises `TrimaranError` if neither manifest is available.
+    """
+    ancestor, head = merge_base(situation), situation.head
+    assert head is not None
+    if ancestor is None or ancestor.era == situation.view.era or ancestor.manifest_id == head.manifest_id:
+        return ancestor
+    try:
+        await manifest_of_version(context, ancestor)
+    except UnfinishedError:
+        await manifest_of_version(context, head)
+        return None
+    return ancestor
 
 
 async def _set_base(

@@ -281,6 +281,39 @@ async def test_a_device_that_was_behind_does_not_republish_older_work(devices: D
     assert read(directory_of(ben)) == {"plan": b"wednesday", "budget": b"100"}
 
 
+@pytest.mark.parametrize("remedy", ["restore", "replace"])
+async def test_lost_work_comes_back_if_nobody_has_the_restored_head(
+    devices: Devices, ana: Device, remedy: str
+) -> None:
+    ben, cat = await start_syncing(devices, "ben"), await devices.add("cat")
+    await cat.stop()
+    await ben.stop()
+    await edit(ana, plan="tuesday")
+    await ana.stop()  # Otherwise the snapshot lists her device as online.
+    snapshot = devices.trackers.snapshot()
+    await ana.start()
+    await edit(ana, plan="wednesday")
+    await ben.start()
+    await until_current(ana, ben)
+    await ana.stop()
+    await ben.stop()
+    devices.trackers.restore(snapshot)
+
+    await ben.start()
+    report = await ben.until_sync(lambda report: report.reason_code == "no-peers")
+    assert f"{SHARE}@1" in report.reason
+    if remedy == "restore":
+        await ben.restore(f"{SHARE}@1")
+        expected = [b"100", b"wednesday"]
+    else:
+        await cat.start()
+        await cat.share(write(directory_of(cat), plan="friday", budget="100"), replace=True, force=True)
+        expected = [b"100", b"friday", b"wednesday"]
+    await eventually(lambda: ben.log(SHARE), lambda versions: len(versions) >= 4)
+    await until_current(ben)
+    assert sorted(read(directory_of(ben)).values()) == expected
+
+
 @pytest.mark.parametrize("is_restricted", [False, True])
 async def test_a_lost_share_comes_back_with_its_editors_and_does_not_roll_a_mirror_back(
     devices: Devices, is_restricted: bool
