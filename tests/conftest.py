@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
-from hypothesis import settings
+from hypothesis import HealthCheck, settings
 from xdist.scheduler import LoadScopeScheduling
 
 from testkit.forked_cli import fork_or_spawn
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from testkit.peers.devices import Devices
 
 # On a busy machine any example takes longer than hypothesis likes; hanging is what pytest-timeout is for.
-settings.register_profile("no-deadline", deadline=None)
+settings.register_profile("no-deadline", deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("no-deadline")
 
 # No test needs a public CA, and loading them is a tenth of the start of each process that imports aiohttp.
@@ -118,6 +118,16 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
         if item.path not in quick_files and not item.get_closest_marker("smoke"):
             item.add_marker(pytest.mark.slow)
+
+
+def pytest_collection_finish() -> None:
+    """Exclude the imported modules and the collected tests from garbage collection.
+
+    On a busy machine, a full collection of these objects pauses a worker for about a second. That is longer than the
+    election timeout of the Raft nodes, and than the deadlines of the clients, that run inside the worker.
+    """
+    gc.collect()
+    gc.freeze()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

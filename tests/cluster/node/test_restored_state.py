@@ -11,9 +11,6 @@ def test_restored_state_is_excluded_from_garbage_collection() -> None:
     notified: list[str] = []
     kept = [[number] for number in range(1000)]
     gc.collect()
-    try:
-        freeze_restored_state(lambda: notified.append("notified"))
-        assert notified == ["notified"], "subscribers must be notified"
-        assert gc.get_freeze_count() >= len(kept)
-    finally:
-        gc.unfreeze()
+    freeze_restored_state(lambda: notified.append("notified"))
+    assert notified == ["notified"], "subscribers must be notified"
+    assert not any(tracked is kept for tracked in gc.get_objects())
