@@ -8,6 +8,7 @@ import pytest
 from fake_trackers import Behaviour, MakeClient, SmallTracker, StartTracker
 
 from cluster.client.client import TrackerClient
+from testkit.network.ports import free_ports, release_port
 
 
 @pytest.fixture
@@ -19,7 +20,9 @@ async def exits() -> AsyncIterator[AsyncExitStack]:
 @pytest.fixture
 def tracker(exits: AsyncExitStack) -> StartTracker:
     async def start(behave: Behaviour) -> SmallTracker:
-        started = await SmallTracker(behave).start()
+        (port,) = free_ports(1)
+        exits.callback(release_port, port)
+        started = await SmallTracker(behave, port).start()
         exits.push_async_callback(started.stop)
         return started
 

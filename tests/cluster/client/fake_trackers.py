@@ -31,21 +31,20 @@ class Seen:
 @dataclass
 class SmallTracker:
     behave: Behaviour
+    port: int  # A reserved port, because nothing else may take it while the tracker is stopped.
     tls: ssl.SSLContext | None = None
     seen: list[Seen] = field(default_factory=list)
     url: str = ""
-    port: int = 0
     nodes: list[str] = field(default_factory=list)  # The node URLs that the status response lists.
     _runner: web.AppRunner | None = None
 
-    async def start(self, port: int = 0, host: str = "127.0.0.1") -> SmallTracker:
+    async def start(self) -> SmallTracker:
         app = web.Application()
         app.router.add_route("*", "/{tail:.*}", self._handle)
         self._runner = web.AppRunner(app, access_log=None, shutdown_timeout=0.1)
         await self._runner.setup()
-        site = web.TCPSite(self._runner, host, port, ssl_context=self.tls)
+        site = web.TCPSite(self._runner, "127.0.0.1", self.port, ssl_context=self.tls)
         await site.start()
-        self.port = self._runner.addresses[0][1]
         self.url = f"{'https' if self.tls else 'http'}://127.0.0.1:{self.port}"
         return self
 

@@ -224,11 +224,10 @@ async def test_a_tracker_that_returns_is_used_again(tracker: StartTracker, clien
     only = await tracker(done)
     trackers = client(only)
     await trackers.create_group("a")
-    port = only.port
     await only.stop()
     with pytest.raises(TrackerError):
         await trackers.with_timeout(0.5).create_group("b")
-    await only.start(port)
+    await only.start()
     await trackers.create_group("c")
 
 

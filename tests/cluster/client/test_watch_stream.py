@@ -118,7 +118,6 @@ async def test_keeps_retrying_while_all_trackers_are_down(
     pauses = Mock(return_value=0.01)  # Called after each round in which every tracker failed.
     monkeypatch.setattr("cluster.client.watch_stream.backoff_seconds", pauses)
     only = await tracker(stream(range(1, 3), then="beat"))
-    port = only.port
     await only.stop()
 
     async def first_message() -> int:
@@ -131,7 +130,7 @@ async def test_keeps_retrying_while_all_trackers_are_down(
     waiting = asyncio.create_task(first_message())
     await until(lambda: pauses.call_count >= 5 or waiting.done())
     assert not waiting.done()
-    await only.start(port)
+    await only.start()
     assert await asyncio.wait_for(waiting, 30) == 1
 
 
