@@ -111,7 +111,14 @@ class Cluster:
         }
 
     def status(self) -> dict[str, Any]:
-        return self.run("cluster", "status").json  # type: ignore[no-any-return]
+        """Return the status once the cluster has a leader. On a busy machine, an election can start at any time."""
+
+        def status_with_leader() -> dict[str, Any] | None:
+            status = self.run("cluster", "status").json
+            roles = {node["id"]: node["role"] for node in status["nodes"]}
+            return status if roles.get(status["leader"]) == "leader" else None
+
+        return wait_for(status_with_leader, "a leader")  # type: ignore[no-any-return]
 
     def run(self, *argv: str) -> Done:
         return run(*argv, environment=self.options)
@@ -190,6 +197,23 @@ def wait_for(condition: Callable[[], Any], what: str, seconds: float = 30.0) -> 
             return found
         assert time.monotonic() < deadline, f"waited {seconds} s for {what}"
         time.sleep(0.1)
+
+
+def move_leader(node_id: str, environment: dict[str, str]) -> Done:
+    """Make a node the leader, and return the result of the `cluster move-leader` that did so.
+
+    A leadership transfer is best effort: the node may be reconnecting, or may lose its election. As an operator
+    would, this asks again in these cases. Any other error fails the test.
+    """
+
+    def transfer() -> Done | None:
+        done = run("cluster", "move-leader", node_id, environment=environment)
+        if done.code != 0:
+            assert done.error["code"] in ("conflict", "outcome-unknown"), done
+            return None
+        return done if run("cluster", "status", environment=environment).json["leader"] == node_id else None
+
+    return wait_for(transfer, f"{node_id} as the leader", 60)  # type: ignore[no-any-return]
 
 
 @contextmanager

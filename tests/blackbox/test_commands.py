@@ -12,7 +12,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from rig import CLEAN, COMMAND, PASSWORD, Cluster, Person, run, wait_for
+from rig import CLEAN, COMMAND, PASSWORD, Cluster, Person, move_leader, run, wait_for
 
 MakePerson = Callable[[str], Person]
 REVISION_ONLY = {"revision"}
@@ -486,8 +486,7 @@ def test_the_cluster(cluster: Cluster, tmp_path: Path) -> None:
     for node in status["nodes"]:
         assert node.keys() >= {"id", "address", "role", "reachable", "applied", "committed"}
     assert sum(node["role"] == "leader" for node in status["nodes"]) == 1
-    watched = cluster.run("cluster", "status", "--watch", "--count", "1")
-    assert watched.json["leader"]
+    wait_for(lambda: cluster.run("cluster", "status", "--watch", "--count", "1").json["leader"], "a leader")
     # Any single node can report on all nodes.
     for node in cluster.nodes:
         alone = run("cluster", "status", environment=cluster.options | {"TRIMARAN_TRACKERS": node["http"]})
@@ -498,10 +497,7 @@ def test_the_cluster(cluster: Cluster, tmp_path: Path) -> None:
     rejected = run("cluster", "move-leader", follower, environment=cluster.options | home)
     assert rejected.code in (2, 4), rejected
     operator = {"TRIMARAN_OPERATOR": str(cluster.data_dir)}
-    moved = run("cluster", "move-leader", follower, environment=cluster.options | operator)
-    assert moved.code == 0, moved
-    assert moved.json.keys() >= REVISION_ONLY
-    wait_for(lambda: cluster.status()["leader"] == follower, "the new leader")
+    assert move_leader(follower, cluster.options | operator).json.keys() >= REVISION_ONLY
     # A second process cannot use the same data directory.
     second = run("tracker", "run", "--data-dir", cluster.nodes[0]["data_dir"], environment={})
     assert second.code == 5, second

@@ -12,7 +12,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from rig import PASSWORD, Process, run
+from rig import PASSWORD, Process, run, wait_for
 
 from testkit.cli_users import Person
 from testkit.network.ports import free_base_port
@@ -86,8 +86,12 @@ def test_the_core_example_moves_a_file_after_the_leader_is_killed(
             else:
                 subprocess.run([program, *arguments], check=True)
         assert run("--home", "ben", "group", "create", "after", environment=environment).code == 0
-        nodes = run("--home", "ben", "cluster", "status", environment=environment).json["nodes"]
-        assert [node["id"] for node in nodes if not node["ready"]] == [killed]
+
+        def not_ready() -> list[str]:
+            nodes = run("--home", "ben", "cluster", "status", environment=environment).json["nodes"]
+            return [node["id"] for node in nodes if not node["ready"]]
+
+        wait_for(lambda: not_ready() == [killed], "both survivors to be ready")
     finally:
         for home in ("ana", "ben"):
             run("--home", home, "stop", environment=environment)

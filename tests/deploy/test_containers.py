@@ -12,6 +12,7 @@ import sys
 from contextlib import ExitStack
 from pathlib import Path
 
+import orjson
 import pytest
 import yaml
 
@@ -67,5 +68,12 @@ def test_three_nodes_form_a_cluster(nodes: list[dict[str, str]], tmp_path: Path)
             stack.callback(node.kill)
             if not number:
                 operator.answer("cluster", "operator", "add", "--data-dir", "0", "-o", "operator")
-        wait_until(lambda: operator.answer("cluster", "status")["tolerates_one_failure"], 30, "three nodes")
+
+        def tolerates_one_failure() -> bool:
+            done = operator.run(
+                "cluster", "status", "--json"
+            )  # It fails until the nodes have elected a leader.
+            return done.returncode == 0 and orjson.loads(done.stdout)["tolerates_one_failure"]
+
+        wait_until(tolerates_one_failure, 30, "three nodes")
         assert node.stop() == 0, "SIGTERM must reach the node, not a wrapper shell"

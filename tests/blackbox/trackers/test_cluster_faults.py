@@ -6,6 +6,7 @@ import os
 import signal
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 from rig import Cluster, Person, Process, run, running_cluster, wait_for
@@ -62,7 +63,7 @@ def test_client_fails_over_from_its_only_configured_tracker(fresh: Cluster, tmp_
     os.kill(named["pid"], signal.SIGKILL)
     cho.ok("group", "create", "crew")
     assert [group["name"] for group in cho.ok("group", "list")] == ["crew"]
-    assert cho.ok("cluster", "status")["quorum"] is True
+    wait_for(lambda: cho.run("cluster", "status").json["quorum"], "a quorum")
     assert cho.ok("login", "cho")["user"] == "cho"
     # If an option names other trackers, the home's own are not used as a fallback.
     cho.rejected(6, "group", "list", environment={"TRIMARAN_TRACKERS": "https://127.0.0.1:9"})
@@ -72,18 +73,24 @@ def test_operator_sees_the_cluster_while_the_local_node_is_down(fresh: Cluster) 
     home = {"TRIMARAN_HOME": str(fresh.data_dir.with_name("operator-home"))}
     noted = Path(fresh.nodes[0]["data_dir"]) / "trackers.txt"
     wait_for(lambda: noted.exists() and len(noted.read_text().split()) == 3, "the list of trackers")
-    whole = run("cluster", "status", environment=home)
-    assert (whole.code, whole.json["tolerates_one_failure"]) == (0, True)
+
+    def status_when(exit_code: int, reachable: list[bool], *, tolerates_one_failure: bool) -> Any:
+        """Wait for a status. Any status can be different for a moment, during an election."""
+
+        def matching() -> Any:
+            done = run("cluster", "status", environment=home)
+            seen = [node["reachable"] for node in done.json["nodes"]], done.json["tolerates_one_failure"]
+            return (done.code, *seen) == (exit_code, reachable, tolerates_one_failure) and done.json
+
+        return wait_for(matching, f"the exit code {exit_code} with the nodes {reachable}")
+
+    status_when(0, [True, True, True], tolerates_one_failure=True)
     os.kill(fresh.nodes[0]["pid"], signal.SIGKILL)
-    one_down = run("cluster", "status", environment=home)
-    assert (one_down.code, one_down.json["tolerates_one_failure"]) == (0, False)
-    assert [node["reachable"] for node in one_down.json["nodes"]] == [False, True, True]
+    status_when(0, [False, True, True], tolerates_one_failure=False)
     os.kill(fresh.nodes[1]["pid"], signal.SIGKILL)
-    no_quorum = wait_for(
-        lambda: (done := run("cluster", "status", environment=home)).code == 6 and done, "the exit code"
-    )
-    assert (no_quorum.json["quorum"], no_quorum.json["leader"]) == (False, None)
-    assert no_quorum.json["nodes"][2]["reason"] == "no quorum"
+    no_quorum = status_when(6, [False, False, True], tolerates_one_failure=False)
+    assert (no_quorum["quorum"], no_quorum["leader"]) == (False, None)
+    assert no_quorum["nodes"][2]["reason"] == "no quorum"
 
 
 @pytest.mark.slow
@@ -149,7 +156,7 @@ def test_a_node_joins_by_invite_and_leaves(tmp_path: Path) -> None:
             status = run("cluster", "status", environment=trackers).json
             return {node["id"]: node["role"] for node in status["nodes"]}
 
-        wait_for(lambda: roles() == {"n1": "leader", "n2": "follower"}, "the new node")
+        wait_for(lambda: sorted(roles().values()) == ["follower", "leader"], "the new node")
         # The invite works only once.
         third = run(
             *("tracker", "init", "--join", str(file), "--http", f"127.0.0.1:{port + 2}"),

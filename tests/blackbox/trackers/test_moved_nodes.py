@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 from nodes import IDS, Nodes, three_nodes
-from rig import Process, run, wait_for
+from rig import Process, move_leader, run, wait_for
 
 pytestmark = pytest.mark.slow
 
@@ -38,7 +38,11 @@ def test_nodes_whose_addresses_change_are_found_again(tmp_path: Path) -> None:
             "two addresses",
         )
         # The last node starts under a leader that does not know its address.
-        wait_for(lambda: _hand_over(nodes, "n2"), "n2 as the leader")
+        operator = {
+            "TRIMARAN_OPERATOR": str(nodes.folder("n1")),
+            "TRIMARAN_TRACKERS": f"https://127.0.0.6:{nodes.port}",
+        }
+        move_leader("n2", nodes.options | operator)
         nodes.start("n3")
         wait_for(
             lambda: all("//127.0.0.6:" in url for url in _addresses(nodes, "127.0.0.6").values()),
@@ -60,16 +64,6 @@ def test_node_reclaims_its_address_from_a_temporary_copy(tmp_path: Path) -> None
         nodes.stop("copy")
         nodes.start("n3")
         wait_for(lambda: _addresses(nodes, "127.0.0.1")["n3"] == nodes.url("n3"), "the node's own address")
-
-
-def _hand_over(nodes: Nodes, node_id: str) -> bool:
-    """Try to move the leadership to the node. It may lose the election while the others reconnect to its new address."""
-    operator = ("--operator", str(nodes.folder("n1")))
-    done = nodes.run(
-        "cluster", "move-leader", node_id, *operator, TRIMARAN_TRACKERS=f"https://127.0.0.6:{nodes.port}"
-    )
-    assert done.code == 0 or "lost the election" in done.err or "cannot be reached" in done.err, done
-    return done.code == 0
 
 
 def _addresses(nodes: Nodes, host: str) -> dict[str, str]:

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 from nodes import Nodes, three_nodes
-from rig import Process, wait_for
+from rig import Process, move_leader, wait_for
 
 from testkit.network.ports import free_base_port
 
@@ -28,7 +28,7 @@ def readiness(url: str, ca: Path) -> str:
     """Return the body of the node's readiness response."""
     context = ssl.create_default_context(cafile=str(ca))
     try:
-        with urllib.request.urlopen(f"{url}/readyz", context=context, timeout=5) as answer:
+        with urllib.request.urlopen(f"{url}/readyz", context=context, timeout=30) as answer:
             return str(answer.read().decode())
     except urllib.error.HTTPError as error:
         return error.read().decode()
@@ -44,7 +44,7 @@ def test_node_restored_from_an_old_disk_image_catches_up(nodes: Nodes, tmp_path:
     nodes.stop("n3")
     shutil.copytree(nodes.folder("n3"), tmp_path / "image")
     nodes.start("n3")
-    nodes.ok("cluster", "move-leader", "n1", "--operator", str(nodes.data))
+    move_leader("n1", nodes.options | {"TRIMARAN_OPERATOR": str(nodes.data)})
     for number in range(4):
         ana.ok("group", "create", f"group-{number}")
     reached = nodes.status("n1")["revision"]

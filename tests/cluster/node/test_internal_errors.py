@@ -120,16 +120,17 @@ async def test_offline_recovery_skips_a_command_that_stops_every_node(
     trackers: Trackers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await start_with_bugs(trackers, dict.fromkeys(trackers.nodes, "MemoryError:huge"))
-    leader = trackers.nodes[await trackers.leader()]
-    client = await signed_in(trackers, leader.node_id)
+    client = await signed_in(trackers, await trackers.leader())
     await client.create_group("before")
     with pytest.raises(TrackerError):
         await client.with_timeout(1.0).create_group("huge")
-    await until(lambda: not leader.is_alive, 60, "the leader stops")
-    assert "tracker restore" in leader.log.read_text()
+    # The leader stops first, but that may be another node by now.
+    await until(lambda: not all(node.is_alive for node in trackers.nodes.values()), 60, "a node stops")
+    stopped = next(node for node in trackers.nodes.values() if not node.is_alive)
+    assert "tracker restore" in stopped.log.read_text()
 
     monkeypatch.setitem(RULES, CreateGroup, RULES[CreateGroup])  # Restores the rule after the test.
     plant_bug("MemoryError", "huge")
-    saved = read_node(leader.folder)
+    saved = read_node(stopped.folder)
     assert [name for name, _ in saved.machine.state.groups.items()] == ["before"]
     assert "CreateGroup" in saved.damage

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -13,7 +14,7 @@ from cluster.client.errors import TrackerError
 from state_machine.cluster_version import CLUSTER_VERSION_MAX, UnsupportedClusterVersionError
 from testkit.trackers.next_version import NEW_COMMAND_PREFIX, NEXT_LEVEL, as_next_version
 from testkit.trackers.processes import PROGRAM, READY_SECONDS, Trackers
-from testkit.waiting import until
+from testkit.waiting import eventually, until
 
 PASSWORD = "correct horse battery"
 NEW_GROUP = f"{NEW_COMMAND_PREFIX}boats"
@@ -44,8 +45,11 @@ async def upgrade(trackers: Trackers, node_id: str) -> None:
 
 
 async def cluster_versions(trackers: Trackers) -> set[int | None]:
-    """Return the cluster versions that the nodes report, with None for a node that does not respond."""
-    statuses = [await trackers.status(node_id) for node_id in trackers.nodes]
+    """Return the cluster versions that the nodes report, with None for a node that is stopped."""
+    statuses = [
+        await eventually(partial(trackers.status, node_id)) if node.is_alive else None
+        for node_id, node in trackers.nodes.items()
+    ]
     return {status.cluster_version if status else None for status in statuses}
 
 
