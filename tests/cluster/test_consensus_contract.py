@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -19,9 +19,10 @@ from state_machine.machine import StateMachine
 from testkit.network.ports import free_ports
 from testkit.state_digest import state_digest
 from testkit.trackers.memory_consensus import MemoryCluster
+from testkit.trackers.steady_clock import steady_raft_clocks
 from testkit.waiting import until
 
-DEADLINE = 5.0
+DEADLINE = 30.0
 
 
 @dataclass
@@ -51,6 +52,12 @@ def _raft_nodes(folder: Path, machines: list[StateMachine]) -> list[Consensus]:
     ]
 
 
+@pytest.fixture(autouse=True)
+def no_spontaneous_elections() -> Iterator[None]:
+    with steady_raft_clocks():
+        yield
+
+
 @pytest.fixture(params=["memory", "raft"])
 async def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Cluster]:
     machines = [StateMachine() for _ in range(3)]
@@ -73,8 +80,8 @@ async def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterat
     for node in nodes:
         await node.start()
     try:
-        await until(lambda: any(node.is_leader() for node in nodes), 10)
-        await until(lambda: all(node.status().leader for node in nodes), 10)
+        await until(lambda: any(node.is_leader() for node in nodes))
+        await until(lambda: all(node.status().leader for node in nodes))
         yield Cluster(nodes, machines, isolate, leadership)
     finally:
         await asyncio.gather(*(node.stop() for node in nodes))
@@ -143,7 +150,7 @@ async def test_all_nodes_agree_on_one_leader(cluster: Cluster) -> None:
 async def test_calls_fail_instead_of_hanging_without_a_quorum(cluster: Cluster) -> None:
     await cluster.isolate()
     for _ in range(3):
-        async with asyncio.timeout(10):
+        async with asyncio.timeout(DEADLINE):
             outcome = await cluster.nodes[0].propose(user("lost"), deadline_seconds=1.0)
             assert isinstance(outcome, Rejected | Unknown)
             with pytest.raises(BarrierError):

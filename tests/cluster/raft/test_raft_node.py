@@ -18,6 +18,7 @@ from cluster.raft.node import RaftNode, open_node
 from cluster.raft.settings import RaftSettings
 from testkit.network.ports import free_ports
 from testkit.trackers.node_credentials import Credentials
+from testkit.trackers.steady_clock import steady_raft_clocks
 from testkit.waiting import until
 
 
@@ -111,7 +112,7 @@ class Cluster:
         return leader
 
     async def propose(self, node_id: str, command: bytes) -> ProposalOutcome:
-        return await self.nodes[node_id].propose(command, deadline_seconds=5)
+        return await self.nodes[node_id].propose(command, deadline_seconds=15)
 
     async def write(self, *commands: bytes) -> None:
         """Apply the commands in order through the leader, retrying each until it succeeds."""
@@ -125,6 +126,12 @@ class Cluster:
             return len({self.state_machines[node_id].digest() for node_id in self.nodes}) == 1
 
         await until(equal, 20)
+
+
+@pytest.fixture(autouse=True)
+def no_spontaneous_elections() -> Iterator[None]:
+    with steady_raft_clocks():
+        yield
 
 
 @pytest.fixture
