@@ -36,10 +36,18 @@ def random_file(path: Path, size_bytes: int) -> Path:
 
 
 def read(directory: Path) -> dict[str, bytes]:
-    """Return the contents of all files below a directory, by relative path."""
+    """Return the contents of all files below a directory, by relative path.
+
+    A daemon may be changing the directory, so a file that disappears before it is read is left out.
+    """
     assert directory.is_dir(), f"{directory} is not a directory"
-    paths = (path for path in directory.rglob("*") if not path.is_dir())
-    return {str(path.relative_to(directory)): path.read_bytes() for path in paths}
+    contents = {}
+    for path in (Path(parent, name) for parent, _, files in os.walk(directory) for name in files):
+        try:
+            contents[str(path.relative_to(directory))] = path.read_bytes()
+        except (FileNotFoundError, NotADirectoryError, IsADirectoryError):
+            assert not path.is_symlink(), f"{path} is a dangling link"
+    return contents
 
 
 def names(directory: Path) -> set[str]:

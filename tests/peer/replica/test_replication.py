@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from peer.replica import downloads
 from peer.replica.directory import SHARES
 from state_machine import limits
-from testkit.files import corrupt, read, write
+from testkit.files import arrives, corrupt, read, write
 from testkit.peers.devices import fails, fast
 from testkit.peers.replicas import BIG, DAY_MS, DAY_SECONDS, Crew, flip_bit, object_with, stored_contents
 from testkit.waiting import eventually, until
@@ -353,7 +353,7 @@ async def test_orphaned_versions_are_retained_and_can_be_republished(crew: Crew)
     shutil.rmtree(crew.directory / "ana")
     await crew.start("ben")
 
-    await until(lambda: (folder / "model/notes").read_bytes() == b"1")
+    await arrives(folder / "model/notes", b"1")
     crew.advance_clock("ben", 100 * DAY_SECONDS)
     await crew.reconcile("ben")
     orphaned = [(share.name, share.versions) for share in (await crew.report("ben")).orphaned]

@@ -15,7 +15,7 @@ from cluster.client.errors import UnknownOutcome
 from peer.chunks import blake3_digest
 from peer.manifest import FileEntry, Manifest
 from peer.storage.store import Store
-from testkit.files import arrives, names, write
+from testkit.files import arrives, names, read, write
 from testkit.peers.devices import Device, Devices, fails, fast
 from testkit.peers.fake_seeder import fake_seeder
 from testkit.peers.piece_requester import chunks_in
@@ -44,9 +44,7 @@ class Pair:
 
 
 def contents(directory: Path) -> dict[str, str]:
-    return {
-        str(path.relative_to(directory)): path.read_text() for path in directory.rglob("*") if path.is_file()
-    }
+    return {path: data.decode() for path, data in read(directory).items()} if directory.exists() else {}
 
 
 @pytest.fixture
