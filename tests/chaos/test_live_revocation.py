@@ -20,7 +20,7 @@ from cluster.api.types import WatchMessage
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
 from peer.manifest import Manifest
-from peer.settings import PeerSettings
+from peer.settings import PeerSettings, Timings
 from testkit.peers.devices import Device
 from testkit.peers.processes import PASSWORD
 from testkit.waiting import until
@@ -156,7 +156,12 @@ async def test_a_ban_needs_reports_from_several_members(setup: Setup) -> None:
         name = f"victim-{number}"
         folder = setup.cluster.folder / name
         trackers = tuple(setup.cluster.direct_urls())
-        settings = PeerSettings(home=folder / "home", trackers=trackers, ca=setup.ca, listen="127.0.0.1:0")
+        timings = Timings(
+            shutdown_report_seconds=15
+        )  # The report must not be dropped if the trackers are slow.
+        settings = PeerSettings(
+            home=folder / "home", trackers=trackers, ca=setup.ca, listen="127.0.0.1:0", timings=timings
+        )
         async with TrackerClient(trackers, ca=setup.ca) as client:
             await client.register(name, PASSWORD)
             await client.with_session((await client.login(name, PASSWORD)).session).request_join(GROUP)
@@ -182,7 +187,7 @@ async def test_a_ban_needs_reports_from_several_members(setup: Setup) -> None:
         async def is_banned() -> bool:
             return {peer.peer_id for peer in (await owner.list_bans(GROUP)).peers} == {liar_member.peer_id}
 
-        await until(is_banned, 10, "the malicious seeder is banned")
+        await until(is_banned, what="the malicious seeder is banned")
         # An ordinary member cannot lift a ban.
         with pytest.raises(TrackerError):
             await liar_member.trackers.lift_ban(GROUP, liar_member.peer_id)

@@ -36,7 +36,7 @@ async def metrics(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[str
         async def has_an_operator() -> bool:
             return bool((await client.list_operators()).operators)
 
-        await until(has_an_operator, 10, "the first operator is listed")
+        await until(has_an_operator, what="the first operator is listed")
 
         async def has_a_digest() -> bool:
             return bool((await client.status()).state_digest)

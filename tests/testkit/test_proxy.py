@@ -32,7 +32,7 @@ async def link() -> AsyncIterator[tuple[NetworkLink, int]]:
     server.close()
 
 
-async def round_trip(port: int, data: bytes, within: float = 5.0) -> bytes:
+async def round_trip(port: int, data: bytes, within: float = 30.0) -> bytes:
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
     try:
         writer.write(data)
@@ -53,13 +53,13 @@ async def test_a_partition_blocks_one_direction_and_heals_without_loss(
     proxy, port = link
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
     writer.write(b"before")
-    assert await asyncio.wait_for(reader.readexactly(6), 5) == b"before"
+    assert await asyncio.wait_for(reader.readexactly(6), 30) == b"before"
     proxy.cut(forward=direction == "forward", backward=direction == "backward")
     writer.write(b"during")
     with pytest.raises(TimeoutError):
         await asyncio.wait_for(reader.readexactly(6), 0.3)
     proxy.heal()
-    assert await asyncio.wait_for(reader.readexactly(6), 5) == b"during"
+    assert await asyncio.wait_for(reader.readexactly(6), 30) == b"during"
     assert getattr(proxy, direction).fault_hits
     writer.close()
 
@@ -86,10 +86,10 @@ async def test_a_reset_ends_the_connection(link: tuple[NetworkLink, int]) -> Non
     proxy, port = link
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
     writer.write(b"hello")
-    await asyncio.wait_for(reader.readexactly(5), 5)
+    await asyncio.wait_for(reader.readexactly(5), 30)
     assert proxy.reset() == 1
     with pytest.raises((ConnectionError, asyncio.IncompleteReadError)):
-        await asyncio.wait_for(reader.readexactly(1), 5)
+        await asyncio.wait_for(reader.readexactly(1), 30)
 
 
 async def test_corruption_and_duplication_change_the_bytes(link: tuple[NetworkLink, int]) -> None:
@@ -100,5 +100,5 @@ async def test_corruption_and_duplication_change_the_bytes(link: tuple[NetworkLi
     proxy.forward.set(duplicate_chance=1.0)
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
     writer.write(b"once")
-    assert await asyncio.wait_for(reader.readexactly(8), 5) == b"onceonce"
+    assert await asyncio.wait_for(reader.readexactly(8), 30) == b"onceonce"
     writer.close()

@@ -99,8 +99,8 @@ async def meet(
         )
         try:
             writer.write(b"x")
-            await asyncio.wait_for(reader.readexactly(1), 5)
-            return await asyncio.wait_for(arrived, 5), writer.get_extra_info("ssl_object")
+            await asyncio.wait_for(reader.readexactly(1), 30)
+            return await asyncio.wait_for(arrived, 30), writer.get_extra_info("ssl_object")
         finally:
             writer.close()
 

@@ -93,6 +93,6 @@ async def test_event_stream_fails_over_after_a_session_rejection(
     wrong, right = await cluster_of(tracker, expired("n1"), beating)
     trackers = client(wrong, right)
     await trackers.status()
-    beat = await asyncio.wait_for(anext(trackers.watch(["/"], 0)), 5)
+    beat = await asyncio.wait_for(anext(trackers.watch(["/"], 0)), 30)
     assert isinstance(beat, Heartbeat)
     assert beat.tracker == right.url

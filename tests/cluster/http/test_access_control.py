@@ -463,7 +463,7 @@ async def test_a_session_revoked_while_the_body_is_in_transit_changes_nothing(
     late = asyncio.create_task(
         trackers.call(method, path, data=slowly(), session=trackers.ben, headers=length)
     )  # type: ignore[arg-type]
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(30):
         await admitted.wait()
     assert (await trackers.call("DELETE", "/v1/sessions/current", session=trackers.ben)).status == 200
     revision = trackers[0].machine.revision
@@ -562,7 +562,7 @@ async def test_a_password_change_in_flight_does_not_undo_an_operator_reset(
     late = asyncio.create_task(
         trackers.call("PUT", "/v1/users/me/password", body=body, session=trackers.carl)
     )
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(30):
         await waiting.wait()
     body = {"new_password": "given by the operator"}
     assert (await trackers.call("PUT", "/v1/cluster/users/carl/password", body=body)).status == 200

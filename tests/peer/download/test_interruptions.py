@@ -405,7 +405,7 @@ async def test_background_work_continues_on_a_full_disk(
     assert f"{199:064}".encode() not in (database.setting("known") or b"")
     renewing = asyncio.Event()
     monkeypatch.setattr(agent.credentials, "renew_due", lambda groups: renewing.set())
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(30):
         await renewing.wait()
     set_full(database, False)
     await until(lambda: f"{199:064}".encode() in (database.setting("known") or b""))

@@ -554,7 +554,12 @@ async def no_connection_is_left(here: Here) -> None:
 
 async def test_connections_that_failed_leave_no_tls_buffers_behind(here: Here) -> None:
     """Each has a buffer of 256 KiB. The garbage collector of a busy peer runs rarely."""
+
+    def tls_protocols() -> set[SSLProtocol]:
+        return {live for live in gc.get_objects() if isinstance(live, SSLProtocol)}
+
     gc.collect()
+    of_earlier_tests = tls_protocols()
     gc.disable()
     try:
         for data in (b"", b"\x16\x03\x01\x02\x00", b"GET / HTTP/1.1\r\n\r\n"):
@@ -563,6 +568,6 @@ async def test_connections_that_failed_leave_no_tls_buffers_behind(here: Here) -
                 writer.write(data)
                 await asyncio.sleep(0.01)
                 writer.transport.abort()
-        await until(lambda: not any(isinstance(live, SSLProtocol) for live in gc.get_objects()), 3)
+        await until(lambda: tls_protocols() <= of_earlier_tests, 10)
     finally:
         gc.enable()

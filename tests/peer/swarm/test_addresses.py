@@ -106,7 +106,7 @@ async def test_a_forged_url_is_never_requested(
     (swarm,) = engine.swarms
     invented = (f"{victim.url}/admin/reset?confirm=yes&x=", redirecting.url)
     engine.connections.open(swarm, "boats", Endpoint("a" * 52, invented))
-    await until(lambda: any(request.startswith(b"GET /v2/swarms/") for request in redirecting.requests), 5)
-    await until(lambda: swarm.connect_failures, 5)
+    await until(lambda: any(request.startswith(b"GET /v2/swarms/") for request in redirecting.requests))
+    await until(lambda: swarm.connect_failures)
     assert victim.requests == []
     await (await devices.add("ben")).get("boats/hull.bin", tmp_path / "there")

@@ -595,10 +595,10 @@ async def test_set_bandwidth_limits(devices: Devices, browser: Browser) -> None:
     assert (await ana.call(lambda client: client.limits())).up_bytes_per_second == 5 << 19
     await page.get_by_label("Download limit").press_sequentially("25.125", delay=30)
     await page.get_by_role("button", name="Save").click()
+    # The confirmation of the first change may still be visible.
+    expected = Limits(up_bytes_per_second=5 << 19, down_bytes_per_second=201 << 17)
+    await eventually(lambda: ana.call(lambda client: client.limits()), lambda limits: limits == expected)
     await page.get_by_text("Saved").wait_for()
-    assert await ana.call(lambda client: client.limits()) == Limits(
-        up_bytes_per_second=5 << 19, down_bytes_per_second=201 << 17
-    )
 
 
 async def test_removal_and_outages_are_displayed(devices: Devices, browser: Browser, tmp_path: Path) -> None:

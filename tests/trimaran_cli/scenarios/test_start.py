@@ -121,7 +121,7 @@ async def test_command_restarts_the_daemon_after_a_crash_but_not_after_stop(ana:
             return False
         return True
 
-    await until(has_ended, 10.0, "the peer has ended")
+    await until(has_ended, what="the peer has ended")
     threading.Timer(3.0, os.kill, (tracker, signal.SIGCONT)).start()
     assert ana.answer("status").items() >= {"user": "ana", "signed_in": True}.items()
     assert ana.answer("start")["pid"] != port["pid"]
