@@ -66,7 +66,11 @@ async def expect(probes: dict[str, Probe], denied: set[str], when: str, *, at_on
 
 
 @pytest.mark.parametrize(("act", "state"), ALL if os.environ.get("TRIMARAN_FULL") else SAMPLE)
-async def test_an_action_revokes_exactly_what_the_matrix_says(world: World, act: str, state: str) -> None:
+async def test_an_action_revokes_exactly_what_the_matrix_says(
+    world: World, monkeypatch: pytest.MonkeyPatch, act: str, state: str
+) -> None:
+    # The tracker stays up. A peer that took a slow response for an outage would serve by its stale permissions.
+    monkeypatch.setattr("peer.tracker.agent.SILENCE_SECONDS_MAX", 300)
     ended = {kind for kind, row in TABLE.items() if {act, state} & set(row.ends)}
     paused = {kind for kind, row in TABLE.items() if {act, state} & set(row.pauses)}
     probes = {kind: await KINDS[kind](world) for kind in TABLE}
