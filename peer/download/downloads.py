@@ -102,18 +102,24 @@ class Downloads:
         If no tracker is reachable, this falls back to the cached group view, but only for the newest version.
         Raises `TrimaranError`.
         """
-        agent = self._context.agent
+        context, agent = self._context, self._context.agent
+
+        def cached_version() -> t.FileView | None:
+            view = agent.views.by_name(group)
+            head = view.by_name(name) if view is not None else None
+            return head if head is not None and number in (None, head.version) else None
+
         try:
             await agent.ensure_token(group)
-            return (await quick_client(self._context).show_file(group, name, version=number)).file
+            # Trackers that seem unreachable may only be slow, so give up early only if the cache can answer.
+            client = quick_client(context) if cached_version() else context.client
+            return (await client.show_file(group, name, version=number)).file
         except TrackerError as error:
             if not is_unreachable_or_unknown(error):
                 raise translate_tracker_error(error) from error
             if agent.credentials.token(group) is None:
                 raise errors.no_token(group, group in agent.permissions.tokens, error) from error
-            view = agent.views.by_name(group)
-            cached = view.by_name(name) if view is not None else None
-            if cached is None or number not in (None, cached.version):
+            if (cached := cached_version()) is None:
                 raise errors.file_unknown() from error
             return cached
 

@@ -9,6 +9,8 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
 
+import pytest
+
 from testkit.files import random_file
 from testkit.peers.devices import Device, Devices, fails
 from testkit.trackers.in_memory import Trackers, reachable, unreachable
@@ -40,6 +42,25 @@ async def test_a_new_download_starts_from_the_cache(devices: Devices, tmp_path: 
         assert report.received_bytes == 3 << 20
     # The cache has only files that exist in the group.
     assert {file.name for file in await ben.ls("boats")} == {"before.bin", "after.bin", "small.bin"}
+
+
+async def test_a_slow_tracker_is_awaited_if_the_cache_cannot_answer(
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ada, ben = await devices.add("ada"), await devices.add("ben")
+    await ada.share(random_file(tmp_path / "hull.bin", 1000), "boats")
+    # The daemon takes the trackers for unreachable, and they miss its short deadline, as after a slow start.
+    agent = ben.internals.engine.agent
+    monkeypatch.setattr("peer.sharing.fetcher.UNREACHABLE_SECONDS_MAX", 0.0)
+    ensure_token = agent.ensure_token
+
+    async def get_token_slowly(group: str) -> str:
+        token = await ensure_token(group)
+        agent.trackers_unreachable = True
+        return token
+
+    monkeypatch.setattr(agent, "ensure_token", get_token_slowly)
+    assert (await ben.get("boats/hull.bin", tmp_path / "there")).received_bytes == 1000
 
 
 async def test_whoami_responds_quickly_without_trackers(devices: Devices) -> None:
