@@ -50,6 +50,9 @@ CREATE TABLE IF NOT EXISTS manifest_charges (
     account TEXT, manifest_id TEXT, size INT, PRIMARY KEY (account, manifest_id)) WITHOUT ROWID;
 """
 _FULL = (sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR_SHMSIZE)
+# Types that are decoded in threads need a decoder from the start: msgspec's first use of a type is not thread-safe.
+_copy_decoder = msgspec.msgpack.Decoder(WorkingCopy)
+_folder_decoder = msgspec.msgpack.Decoder(FolderConfig)
 
 
 class StateDatabase:
@@ -122,7 +125,7 @@ class StateDatabase:
     def copies(self) -> list[WorkingCopy]:
         """Return the working copies of all users of the home."""
         rows = self.read("SELECT body FROM copies", ())
-        return [msgspec.msgpack.decode(body, type=WorkingCopy) for (body,) in rows]
+        return [_copy_decoder.decode(body) for (body,) in rows]
 
     def put_folder(self, user: str, folder: FolderConfig) -> None:
         values = user, str(folder.group), folder.path, msgspec.msgpack.encode(folder)
@@ -134,7 +137,7 @@ class StateDatabase:
 
     def folders(self, user: str) -> list[FolderConfig]:
         rows = self.read("SELECT body FROM folders WHERE user=? ORDER BY group_key, path", (user,))
-        return [msgspec.msgpack.decode(body, type=FolderConfig) for (body,) in rows]
+        return [_folder_decoder.decode(body) for (body,) in rows]
 
     # --- idempotency keys of pending writes -------------------------------------------------------
 

@@ -60,9 +60,12 @@ class OfferedManifest(Struct, kw_only=True, eq=False):
         return self.group, self.manifest_id
 
 
+_offer_decoder = msgspec.msgpack.Decoder(OfferedManifest)
+
+
 def load_offered(database: StateDatabase, user: str) -> list[OfferedManifest]:
     rows = database.read("SELECT body FROM held WHERE user=?", (user,))
-    return [msgspec.msgpack.decode(body, type=OfferedManifest) for (body,) in rows]
+    return [_offer_decoder.decode(body) for (body,) in rows]
 
 
 def save_offered(

@@ -63,3 +63,32 @@ def test_invalid_setting_is_named_in_the_error(tmp_path: Path) -> None:
     (tmp_path / "config.toml").write_text("insecure = 'very'")
     with pytest.raises(UsageError, match="very"):
         client.status()
+
+
+FIRST_RESULTS_IN_THREADS = """
+import sys, threading, msgspec
+from concurrent.futures import ThreadPoolExecutor
+from trimaran.rpc.method import Routing, RpcMethod
+
+sys.setswitchinterval(1e-6)
+together = threading.Barrier(4)
+
+def decode(method):
+    together.wait()
+    return method.decode_result({"inner": {"names": []}, "size": 1}).size
+
+with ThreadPoolExecutor(4) as threads:
+    for _ in range(300):
+        inner = msgspec.defstruct("Inner", [("names", "list[str]")])
+        outer = msgspec.defstruct("Outer", [("inner", inner), ("size", int)])
+        def declaration() -> outer: ...
+        method = RpcMethod("example", declaration, False, Routing.GROUP)
+        assert list(threads.map(decode, [method] * 4)) == [1] * 4
+"""
+
+
+def test_threads_can_receive_the_first_result_of_a_type_at_the_same_time() -> None:
+    """The failure is a segmentation fault, so this runs in another process."""
+    subprocess.run(
+        [sys.executable, "-c", FIRST_RESULTS_IN_THREADS], cwd=Path(__file__).parents[2], check=True
+    )

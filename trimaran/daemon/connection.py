@@ -164,7 +164,7 @@ def _exchange(
                     callback(method.decode_event(response.callback, response.value))
             response = _receive(sock)
     if isinstance(response, Result):
-        return msgspec.convert(response.result, method.types["return"])
+        return method.decode_result(response.result)
     if response is not None:  # A `Failure`.
         raise response.to_error(response.exit_code)
     if not was_accepted:  # The connection closed before the call began, so it is safe to retry.

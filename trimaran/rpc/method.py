@@ -17,6 +17,7 @@ import functools
 import inspect
 import os
 import re
+import threading
 from collections.abc import Callable
 from dataclasses import dataclass
 from enum import Enum, auto
@@ -30,6 +31,18 @@ from trimaran.errors import not_utf8_error, usage_error
 
 AnyPath: TypeAlias = str | os.PathLike[str]
 Method = TypeVar("Method", bound=Callable[..., Any])
+
+# msgspec 0.22 analyses a struct type on its first use, and a second thread that uses the type meanwhile crashes the
+# interpreter. A fork waits for the lock, so that the child inherits neither a held lock nor such a type.
+_convert_lock: Final = threading.Lock()
+os.register_at_fork(
+    before=_convert_lock.acquire, after_in_parent=_convert_lock.release, after_in_child=_convert_lock.release
+)
+
+
+def _convert(value: Any, value_type: Any) -> Any:
+    with _convert_lock:
+        return msgspec.convert(value, value_type)
 
 
 class Routing(Enum):
@@ -86,7 +99,11 @@ class RpcMethod:
         """Convert an event's payload to the argument type of the named callback."""
         function = get_args(self.types[callback])[0]  # The annotation is `Callable[[Value], None] | None`.
         (value_type,), _ = get_args(function)
-        return msgspec.convert(value, value_type)
+        return _convert(value, value_type)
+
+    def decode_result(self, value: Any) -> Any:
+        """Convert a result's payload to the method's return type."""
+        return _convert(value, self.types["return"])
 
 
 class RpcTransport(Protocol):
