@@ -100,7 +100,13 @@ class Hasher:
         tick_ns = _TICK_NS if seen.ctime_ns % 1_000_000_000 else _COARSE_TICK_NS
         # If the timestamp is too recent to trust, -1 makes the file watcher hash the file again.
         ctime_ns = seen.ctime_ns if abs(started_ns - seen.ctime_ns) > tick_ns else -1
-        self.rows[path] = Row(chunks.file_hash, seen.signature, seen.executable, ctime_ns=ctime_ns)
+        self.rows[path] = Row(
+            chunks.file_hash,
+            seen.signature,
+            seen.executable,
+            ctime_ns=ctime_ns,
+            is_dereferenced=seen.is_dereferenced,
+        )
         return chunks
 
     def _add_progress(self, size_bytes: int) -> None:

@@ -117,6 +117,8 @@ class Row(Struct, frozen=True, gc=False):
     # The inode change time if the entry was shared from this device, and 0 if it was downloaded. -1 matches no
     # file, so the file is hashed again.
     ctime_ns: int = 0
+    # The file was published through a symlink, with `--dereference`. Only such a row is read through symlinks.
+    is_dereferenced: bool = False
 
 
 class TrashReason(StrEnum):
@@ -163,6 +165,7 @@ class ContentLocation(Struct, frozen=True, gc=False):
     copy_id: int | None
     path: str
     status: FileStatus
+    is_dereferenced: bool = False  # See `Row`.
 
 
 class Index:
@@ -190,18 +193,24 @@ class Index:
     def _rows_where(self, condition: str, *values: object) -> list[tuple[str, Row]]:
         """`values` are the id of a working copy, whether the rows are pending, and the condition's parameters."""
         sql = (
-            "SELECT path, content, size, mtime, inode, executable, status, scope, ctime FROM files "  # noqa: S608
+            "SELECT path, content, size, mtime, inode, executable, status, scope, ctime, is_dereferenced FROM files "  # noqa: S608
             f"WHERE copy=? AND is_pending=? AND {condition}"
         )
         statuses, scopes = tuple(FileStatus), tuple(ContentScope)
         rows = []
-        for path, content, size, mtime, inode, executable, status, scope, ctime in self._database.read(
-            sql, values
-        ):
+        found = self._database.read(sql, values)
+        for path, content, size, mtime, inode, executable, status, scope, ctime, is_dereferenced in found:
             signature = Signature(size, mtime, inode)
-            rows.append(
-                (path, Row(content, signature, executable > 0, statuses[status], scopes[scope], ctime))
+            row = Row(
+                content,
+                signature,
+                executable > 0,
+                statuses[status],
+                scopes[scope],
+                ctime,
+                is_dereferenced > 0,
             )
+            rows.append((path, row))
         return rows
 
     def content_at(self, copy: WorkingCopy, path: str) -> tuple[bytes, FileStatus] | None:
@@ -305,8 +314,10 @@ class Index:
     def locations(self, group: GroupKey, file_hashes: Iterable[bytes]) -> dict[bytes, list[ContentLocation]]:
         """Return candidate locations by file hash, unmodified files first. Unknown hashes are omitted."""
         found: dict[bytes, list[ContentLocation]] = {}
-        for file_hash, copy_id, path, status in self._in_batches(_LOCATIONS_BY_HASH, group, file_hashes):
-            found.setdefault(file_hash, []).append(ContentLocation(copy_id, path, FileStatus(status)))
+        rows = self._in_batches(_LOCATIONS_BY_HASH, group, file_hashes)
+        for file_hash, copy_id, path, status, is_dereferenced in rows:
+            place = ContentLocation(copy_id, path, FileStatus(status), is_dereferenced > 0)
+            found.setdefault(file_hash, []).append(place)
         return found
 
     def withdrawn_locations(self, copy: WorkingCopy) -> dict[bytes, list[ContentLocation]]:
@@ -322,7 +333,7 @@ class Index:
     def statuses(self, group: GroupKey, file_hashes: Iterable[bytes]) -> dict[bytes, int]:
         """Return the best (lowest) `FileStatus` of each file that has a known location."""
         best: dict[bytes, int] = {}
-        for file_hash, _, _, status in self._in_batches(_LOCATIONS_BY_HASH, group, file_hashes):
+        for file_hash, _, _, status, _ in self._in_batches(_LOCATIONS_BY_HASH, group, file_hashes):
             best.setdefault(file_hash, status)  # The query returns the lowest status first.
         return best
 
@@ -475,15 +486,15 @@ class Index:
             yield from self._database.read(sql.replace("{}", placeholders), (str(group), *batch))
 
 
-_PUT_ROW: Final = "INSERT OR REPLACE INTO files VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
-# Selects (file hash, working copy id, path, status) for the files of `GROUP` scope, lowest status first. The first
+_PUT_ROW: Final = "INSERT OR REPLACE INTO files VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
+# Selects a file hash and the fields of `ContentLocation` for the files of `GROUP` scope, lowest status first. The first
 # half covers working copies. It includes pending rows, with status `CHANGED`, so that a file can be found while an
 # update moves it into place. The second half covers the trash, with no id and an absolute path.
 _LOCATIONS_BY_HASH: Final = """
-SELECT content, copy, path, max(status, is_pending) FROM files INDEXED BY files_by_content
+SELECT content, copy, path, max(status, is_pending), is_dereferenced FROM files INDEXED BY files_by_content
     CROSS JOIN copies ON copies.id=copy
     WHERE content IN ({}) AND group_key=?1 AND scope=1 AND status<2
-UNION ALL SELECT content, NULL, folder || '/.trimaran/trash/' || stored, 0
+UNION ALL SELECT content, NULL, folder || '/.trimaran/trash/' || stored, 0, 0
     FROM trash INDEXED BY trash_by_content
     WHERE content IN ({}) AND group_key=?1 AND scope=1
 ORDER BY 4"""
@@ -495,7 +506,7 @@ def _values(
     """Yield the parameters of `_PUT_ROW` for each row that is not None."""
     for path, row in rows.items():
         if row is not None:
-            flags = row.executable, row.status, row.scope
+            flags = row.executable, row.status, row.scope, row.is_dereferenced
             yield copy.id, is_pending, path, row.content, *astuple(row.signature), row.ctime_ns, *flags
 
 

@@ -48,14 +48,18 @@ class ScannedFile(Struct, frozen=True, gc=False):
     ctime_ns: int
     executable: bool = False
     target: str | None = None
+    is_dereferenced: bool = False  # It was reached through a symlink that leaves the share.
 
     @classmethod
-    def from_stat(cls, status: os.stat_result, target: str | None = None) -> ScannedFile:
+    def from_stat(
+        cls, status: os.stat_result, target: str | None = None, *, is_dereferenced: bool = False
+    ) -> ScannedFile:
         return cls(
             Signature.from_stat(status),
             status.st_ctime_ns,
             not target and bool(status.st_mode & stat.S_IXUSR),
             target,
+            is_dereferenced,
         )
 
 
@@ -139,6 +143,7 @@ class _Walk:
         self._subtrees_and_ancestors = set(with_ancestors(self._subtrees))
         self._excluded = Patterns([*DEFAULT_IGNORES, *options.exclude])
         self._allowed_secrets = Patterns(options.allow_secrets)
+        self._dereferenced: set[str] = set()  # The paths of the symlinks that were followed.
 
     def add_folder(self, location: str, folder: str, *ancestors: tuple[int, int]) -> None:
         """Scan the directory at the absolute path `location`, whose path in the scan is `folder`. Raises OSError.
@@ -189,6 +194,7 @@ class _Walk:
             if reason := self._dereference_problem(Path(entry.path), status, ancestors):
                 raise PathError(relative, reason)
             status = entry.stat()
+            self._dereferenced.add(path)
         is_folder = stat.S_ISDIR(status.st_mode)
         if target is None and not is_folder and not stat.S_ISREG(status.st_mode):
             raise PathError(relative, "a special file (socket, pipe or device)")
@@ -203,7 +209,8 @@ class _Walk:
         elif is_folder:
             self.add_folder(entry.path, path, *ancestors, (status.st_dev, status.st_ino))
         else:
-            self.scan.files[path] = ScannedFile.from_stat(status, target)
+            is_dereferenced = bool(self._dereferenced and covering_path(path, self._dereferenced))
+            self.scan.files[path] = ScannedFile.from_stat(status, target, is_dereferenced=is_dereferenced)
 
     def _skip(self, path: str, issue: PathIssue) -> None:
         self.scan.issues[_encodable(path)] = PathIssue(issue.code, _encodable(issue.message))

@@ -1,9 +1,9 @@
 """The content-addressed read path: finds a group's content by hash in working copies, the trash, staging
 folders and replicas.
 
-Every chunk is verified when it is read, so a modified file or a swapped path
-cannot leak bytes that the group does not already know. Uploads, public links and deduplicating downloads all
-read through `Store`, from any thread.
+Every chunk is verified when it is read, so a modified file cannot leak bytes that the group does not already
+know. Verification alone would still confirm a guess, so symlinks are not followed (see `open_in_copy`). Uploads,
+public links and deduplicating downloads all read through `Store`, from any thread.
 
 A *working copy* (`Copy`) holds the files of a share in the user's own folders, and a *staging folder* those
 of an unfinished download. A version's *manifest* lists its files, and a file's *chunk list* gives the hash of
@@ -19,8 +19,10 @@ import stat
 import threading
 from collections import OrderedDict, deque
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, suppress
 from typing import Final, Generic, Protocol, TypeVar
+
+from msgspec.structs import replace
 
 from peer.bitfield import PieceSet, full_mask, mask_from_indices, without
 from peer.chunks import (
@@ -51,6 +53,7 @@ _SOURCES_MAX: Final = 4  # The maximum number of other files to try for one chun
 
 # O_NONBLOCK avoids hanging if the file was replaced by a FIFO.
 _READ: Final = os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC
+_DIRECTORY: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 # Updating the access time can block on the file system's journal and delay all readers.
 _NO_ATIME: Final = getattr(os, "O_NOATIME", 0)
 # These errors concern the process, and say nothing about the file.
@@ -208,8 +211,8 @@ class Store:
             for place in list(places):
                 copy = self._copies.get(place.copy_id) if place.copy_id is not None else None
                 if copy and place.status is FileStatus.CHANGED and copy.staging:
-                    path = f"{copy.folder}/{copy.staging}/{NEW_TREE}/{place.path}"
-                    places.append(ContentLocation(None, path, FileStatus.CHANGED))
+                    path = f"{copy.staging}/{NEW_TREE}/{place.path}"
+                    places.append(ContentLocation(copy.id, path, FileStatus.CHANGED))
         if (replica := self.replicas.get(group)) is not None:
             for file_hash, place in replica.locate(wanted, for_reading=True):
                 found.setdefault(file_hash, []).append(place)
@@ -241,9 +244,9 @@ class Store:
             # The working copy belongs to another user of this home.
             if copy is None and place.copy_id is not None:
                 continue
-            path = place.path if copy is None else f"{copy.path.rpartition('/')[0]}/{place.path}"
+            path = place.path
             try:
-                with open_regular_file(path) as descriptor:
+                with _open_location(copy, place) as descriptor:
                     chunks = _read_chunks(descriptor, chunks, buffer, base)
                 if chunks and not may_lack and path.rpartition("/")[0] in self.stagings:
                     self.suspect_files.add(path)
@@ -253,7 +256,7 @@ class Store:
             if not chunks:
                 break
             if copy is not None and place.status is FileStatus.UNCHANGED:
-                self._on_suspect(copy.id, place.path)
+                self._on_suspect(copy.id, path)
             elif place.status is FileStatus.UNCHANGED:
                 for replica in list(self.replicas.values()):
                     replica.mark_suspect(path)
@@ -284,7 +287,7 @@ class Store:
                 buffer = memoryview(bytearray(chunk.length))
                 # Use status `CHANGED`, so that a failed read does not cast doubt on the source file. A
                 # hostile chunk list may claim a wrong length for the hash.
-                hints = [ContentLocation(place.copy_id, place.path, FileStatus.CHANGED) for place in source]
+                hints = [replace(place, status=FileStatus.CHANGED) for place in source]
                 if not self.read(hints, [chunk._replace(offset=offset)], buffer, may_lack=True):
                     yield chunk, buffer
                     break
@@ -333,9 +336,18 @@ def existing_locations(places: Iterable[ContentLocation]) -> list[ContentLocatio
     return [place for place in places if place.copy_id is not None or os.path.lexists(place.path)]
 
 
-@contextmanager
-def open_regular_file(path: str, *, folder: int | None = None, flags: int = 0) -> Iterator[int]:
-    """Open a regular file for reading, and yield its descriptor. Raises OSError for any other file type."""
+class _OpenFile(int):
+    """A file descriptor that closes itself at the end of a `with` block."""
+
+    def __enter__(self) -> int:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        os.close(self)
+
+
+def open_regular_file(path: str, *, folder: int | None = None, flags: int = 0) -> AbstractContextManager[int]:
+    """Open a regular file for reading, for use in a `with` statement. Raises OSError for any other file type."""
     try:
         descriptor = os.open(path, _READ | _NO_ATIME | flags, dir_fd=folder)
     except PermissionError:  # Only the file's owner may use O_NOATIME.
@@ -343,9 +355,42 @@ def open_regular_file(path: str, *, folder: int | None = None, flags: int = 0) -
     try:
         if not stat.S_ISREG(os.fstat(descriptor).st_mode):
             raise OSError(errno.EINVAL, "it is not a file", path)
-        yield descriptor
-    finally:
+    except OSError:
         os.close(descriptor)
+        raise
+    return _OpenFile(descriptor)
+
+
+def open_in_copy(copy: WorkingCopy, path: str, *, is_dereferenced: bool) -> AbstractContextManager[int]:
+    """Open the file of a working copy's row, like `open_regular_file`.
+
+    A member chooses both the content of a row and the targets of symlinks, and could combine them to guess a private
+    file byte by byte. So no symlink after the first component of `path` is followed, unless the row `is_dereferenced`.
+    The first component is the working copy's root, which only the user can make a link.
+    """
+    parent = copy.path.rpartition("/")[0]
+    if is_dereferenced or "/" not in path:
+        return open_regular_file(f"{parent}/{path}")
+    # O_NOFOLLOW applies only to the last component, so the root is followed without a system call of its own. That
+    # makes this walk cheaper than a `Tree` on the upload path.
+    top, name, *below = path.split("/")
+    name, folder = f"{parent}/{top}/{name}", None
+    try:
+        for next_name in below:
+            previous, folder = folder, os.open(name, _DIRECTORY, dir_fd=folder)
+            if previous is not None:
+                os.close(previous)
+            name = next_name
+        return open_regular_file(name, folder=folder, flags=os.O_NOFOLLOW)
+    finally:
+        if folder is not None:
+            os.close(folder)
+
+
+def _open_location(copy: WorkingCopy | None, place: ContentLocation) -> AbstractContextManager[int]:
+    if copy is None:
+        return open_regular_file(place.path, flags=os.O_NOFOLLOW)
+    return open_in_copy(copy, place.path, is_dereferenced=place.is_dereferenced)
 
 
 def _read_chunks(descriptor: int, chunks: Sequence[Chunk], buffer: memoryview, base: int) -> list[Chunk]:

@@ -37,7 +37,7 @@ from msgspec.structs import replace
 from cluster.api.durable_files import sync_open_folder
 from peer.home.records import PathIssue, WorkingCopy
 from peer.manifest import FileEntry
-from peer.paths import conflict_copy_path, conflict_label, fold_case, with_ancestors
+from peer.paths import conflict_copy_path, conflict_label, covering_path, fold_case, with_ancestors
 from peer.patterns import DEFAULT_IGNORES, Patterns
 from peer.storage.atomic import (
     PROCESS_UMASK,
@@ -280,8 +280,17 @@ class Updater:
             # This comes last, to catch as many late writes through an open descriptor as possible.
             for row in list(outcome.trashed):
                 self._check_trashed(row, tree, trash, set_aside)
+        self._delete_rows_below_links()
         _discard_unused_trash(self._trashed.values(), self._store)
         return outcome
+
+    def _delete_rows_below_links(self) -> None:
+        """Delete the rows below each new link. The plan leaves those that are blocked or excluded."""
+        rows = self._outcome.rows
+        if links := {path for path, row in rows.items() if row and link_target(row.content)}:
+            rows |= dict.fromkeys(
+                path for path in self._rows if covering_path(path.rpartition("/")[0], links)
+            )
 
     def _run_step(self, step: Step, action: Callable[..., None], *arguments: object) -> None:
         """Run one step, and record an error that affects only its path as an issue."""

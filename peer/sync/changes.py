@@ -32,7 +32,7 @@ from peer.storage.plan import FOLDER_ROW, Selector
 from peer.storage.scanner import Scan, ScannedFile, ScanOptions, scan
 from peer.storage.secret_files import KEY_SUFFIXES, secret_reason
 from peer.storage.staging import file_system_id
-from peer.storage.store import NO_RESOURCES, Store, open_regular_file
+from peer.storage.store import NO_RESOURCES, Store, open_in_copy
 from peer.storage.threads import OnRead
 from peer.storage.untracked import untracked
 from peer.sync.choices import choices_of
@@ -134,6 +134,12 @@ class Comparison:
         signature, status = row.signature, FileStatus.MISSING
         with suppress(OSError):
             signature, status = Signature.from_stat(os.stat(location)), FileStatus.CHANGED  # noqa: PTH116 - faster
+        is_as_recorded = (
+            signature == row.signature and row.status is FileStatus.UNCHANGED and path not in self.suspect
+        )
+        # The status is announced to the group, so it must reveal nothing about the target of a member's symlink.
+        if not (is_as_recorded or row.is_dereferenced) and is_behind_link(self.copy, path):
+            status = FileStatus.MISSING
         if status is FileStatus.MISSING or signature.size_bytes != row.signature.size_bytes:
             pass  # Hashing cannot change that.
         elif signature == row.signature and row.status is not FileStatus.MISSING and path not in self.suspect:
@@ -145,7 +151,7 @@ class Comparison:
         elif self.on_read is None:
             # Hashing is not allowed, so the row stays as it is until a later scan.
             found.has_unread, status, signature = True, row.status, row.signature
-        elif self._has_content(location, row, self.on_read):
+        elif self._has_content(path, row, self.on_read):
             status = FileStatus.UNCHANGED
         else:
             found.hashed[path] = signature
@@ -159,10 +165,10 @@ class Comparison:
             found.modified[path] = row
         return row
 
-    def _has_content(self, location: str, row: Row, on_read: OnRead) -> bool:
+    def _has_content(self, path: str, row: Row, on_read: OnRead) -> bool:
         """Hash a file, and return whether it matches its row. An unreadable file does not match."""
         try:
-            with open_regular_file(location) as file:
+            with open_in_copy(self.copy, path, is_dereferenced=row.is_dereferenced) as file:
                 return self.store.has_content(
                     self.copy.group, file, row.content, row.signature.size_bytes, on_read
                 )
@@ -266,6 +272,12 @@ def nearest_directory(path: Path) -> Path:
     return path if path.is_dir() else path.parent
 
 
+def is_behind_link(copy: WorkingCopy, path: str) -> bool:
+    """Whether a path, or a directory between it and the working copy's root, is a symlink."""
+    parent = copy.path.rpartition("/")[0]
+    return any(os.path.islink(f"{parent}/{part}") for part in with_ancestors([path]) if "/" in part)  # noqa: PTH114 - faster
+
+
 def _check_single_file(scanned: Scan, options: ScanOptions) -> None:
     """Add an issue to the scan of a single file if the file looks secret."""
     path = scanned.path
@@ -298,6 +310,7 @@ def _differences(scanned: Scan, rows: Mapping[str, Row]) -> dict[str, Change]:
         if (
             row is None
             or (row.signature, row.executable) != (file.signature, file.executable)
+            or (row.is_dereferenced != file.is_dereferenced and file.target is None)
             or (row.ctime_ns not in (0, file.ctime_ns) and file.target is None)
         ):
             changes[path] = file

@@ -18,7 +18,7 @@ from peer.home.records import WorkingCopy
 from peer.sharing.context import SharingContext
 from peer.storage.atomic import remove_tree
 from peer.storage.index import Row, Signature, TrashRow, disk_bytes, is_file
-from peer.storage.store import open_regular_file
+from peer.storage.store import open_in_copy, open_regular_file
 from peer.storage.trash import Origin, as_snapshot, location, make_trash
 
 FILE_BYTES_MAX: Final = 1 << 20  # Files that never settle may be larger.
@@ -63,7 +63,7 @@ def _snapshot(context: SharingContext, copy: WorkingCopy, path: str, row: Row) -
     with suppress(OSError):
         make_trash(origin.folder)
         with (
-            open_regular_file(str(copy.folder / path)) as descriptor,
+            open_in_copy(copy, path, is_dereferenced=row.is_dereferenced) as descriptor,
             open(descriptor, "rb", closefd=False) as source,
         ):
             target.write_bytes(source.read(snapshot.size_bytes))

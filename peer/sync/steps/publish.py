@@ -14,6 +14,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, Literal
 
+from msgspec.structs import replace
+
 from cluster.api import types as t
 from cluster.api.device import device_name
 from cluster.api.tasks import cancel_and_wait, finish_even_if_cancelled, finish_in_thread
@@ -29,6 +31,7 @@ from peer.storage.scanner import Scan, ScannedFile, raise_for_issues
 from peer.storage.staging import sync_new_files
 from peer.storage.update import recover
 from peer.sync import errors
+from peer.sync.changes import is_behind_link
 from peer.sync.context import SyncContext
 from peer.sync.copies import LiveCopy
 from peer.sync.planning import merge
@@ -184,9 +187,14 @@ async def confirm(context: SyncContext, live: LiveCopy, situation: Situation, st
 
     def rebased_rows() -> merge.RowUpdates:
         old = tree_from_manifest(parent, copy) if parent is not None else None
-        return merge.rebase(
+        rows = merge.rebase(
             store.index.rows(copy), old, tree_from_manifest(manifest, copy), ContentScope.GROUP
         )
+        # No update has run since this device published these files, so a link in their path is the user's own.
+        for path, row in rows.items():
+            if row is not None and is_file(row.content) and is_behind_link(copy, path):
+                rows[path] = replace(row, is_dereferenced=True)
+        return rows
 
     updates = await asyncio.to_thread(rebased_rows)
     await record_version(context, live, step.version, manifest, updates, is_whole=parent is None)

@@ -17,7 +17,7 @@ from cluster.client.errors import Unavailable, UnknownOutcome
 from peer import chunks
 from peer.storage import hasher
 from peer.sync.scanner import Scanner
-from testkit.files import names, paused_hashing
+from testkit.files import names, paused_hashing, read, write
 from testkit.peers.devices import Device, Devices, fails
 from testkit.waiting import eventually, until
 from trimaran.reports import State, Transfer
@@ -261,3 +261,17 @@ async def test_an_open_database_causes_a_warning(devices: Devices, tmp_path: Pat
     assert "lab.db-wal" in (await ada.send_only(tmp_path / "lab.db")).warnings[0]
     await until_row(ada, lambda row: "lab.db-wal" in row.reason)
     database.close()
+
+
+async def test_dereferenced_links_are_served(devices: Devices, tmp_path: Path) -> None:
+    ana, ben = await devices.add("ana"), await devices.add("ben")
+    outside = write(tmp_path / "outside", {"file": "1", "folder/deep/file": "2"})
+    site = write(tmp_path / "site", {"moved/file": "3"})
+    for name in ("file", "folder"):
+        (site / name).symlink_to(outside / name)
+    await ana.send_only(site, dereference=True)
+    # This changes neither the signature nor the ctime of the file.
+    (site / "moved").symlink_to((site / "moved").rename(outside / "moved"))
+    await ana.restart()
+    await ben.get("boats/site", tmp_path / "there")
+    assert read(tmp_path / "there/site") == {"file": b"1", "folder/deep/file": b"2", "moved/file": b"3"}
