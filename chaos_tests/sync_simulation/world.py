@@ -344,23 +344,26 @@ class World:
         return False
 
     def _replace_vanished_head(self) -> bool:
-        """Follow the backup guide if a restored head had been pruned, so that every device has deleted its manifest.
+        """Follow the backup guide if a restore has brought back a version that no device has any more.
 
-        Return False if the head is not such a version.
+        Its manifest is gone if it was pruned, and a file is gone if it was overwritten without a snapshot.
+        Return False if the head has neither problem.
         """
-        history, device = self.trackers.history, self.devices[0]
-        if (
-            not history
-            or history[-1] not in self.trackers.ever_pruned
-            or device.can_fetch_manifest(history[-1])
-        ):
+        trackers, device = self.trackers, self.devices[0]
+        history, head = trackers.history, trackers.head
+        if head is None:
+            return False
+        lacks_manifest = head in trackers.ever_pruned and not device.can_fetch_manifest(head)
+        restored = [self._contents(version) for version in history if version.era < trackers.era]
+        if not lacks_manifest and device.collect(self._contents(head) & set().union(*restored)):
             return False
         self.counts["vanished heads"] += 1
         for other in self.devices:
             suggested = re.search(r"@(\d+)", other.status().message)
             if suggested and int(suggested[1]) not in [version.version for version in history]:
                 raise ViolationError("false status", f"{other.name} suggests a version that is not listed")
-        if reachable := [version for version in history if device.can_fetch_manifest(version)]:
+        reachable = [version for version in history if device.can_fetch_manifest(version)]
+        if lacks_manifest and reachable:
             self._publish_revert(device, reachable[-1], reachable[-1])
         else:
             device.replace_head()
@@ -407,6 +410,15 @@ class World:
             entry.file_hash != old.file_hash and entry.mtime_ns in self._ancestors[old.mtime_ns]
             for entry in self.manifests[version.manifest_id].files
             if (old := before.get(entry.path)) is not None
+            and not self._has_returned(entry.path, previous, version)
+        )
+
+    def _has_returned(self, path: str, previous: t.FileView, version: t.FileView) -> bool:
+        """Whether a file was deleted since a lost version, and has come back as the lost work of another device."""
+        return any(
+            f"{TOP}/{path}" not in self.tree(between.manifest_id)
+            for between in (*self.trackers.history, *self.trackers.pruned)
+            if between.era > previous.era and between.recovered_id and between.version < version.version
         )
 
     def _check_status(self, device: Device, state: SyncState) -> None:

@@ -49,6 +49,8 @@ def test_devices_converge_and_lose_no_edit() -> None:
         pytest.param(2555, id="a publish outlasts a restore that reuses the id of its parent"),
         pytest.param(4177, id="a recreated share lacks a skipped version"),
         pytest.param(4417, id="the restored head had been pruned, so nobody has its manifest"),
+        pytest.param(16468, id="one device deletes a file that another is about to republish"),
+        pytest.param(16550, id="the restored head has a file that was overwritten everywhere"),
     ],
 )
 def test_a_run_that_once_failed(seed: int) -> None:
