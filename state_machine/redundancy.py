@@ -184,5 +184,5 @@ def _weak_view(
         is_current=severity.is_current,
         holder=copy_counter.holder_view(holders[0], name, version),
         last_held=last_held,
-        off=[copy_counter.holder_view(peer_id, name, version) for peer_id in offline[:NAMES_SHOWN_MAX]],
+        offline=[copy_counter.holder_view(peer_id, name, version) for peer_id in offline[:NAMES_SHOWN_MAX]],
     )

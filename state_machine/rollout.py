@@ -6,7 +6,7 @@ that was published after that revision counts as still to be downloaded, so a re
 group changes. A device that has a later version also counts as done.
 
 An *access key* lets a fleet of servers sync one group without accounts, and the parameter `key` is the name
-of such a key. A device is "off" while it has no lease, and a file is "unwanted" if the device does not sync
+of such a key. A device is "offline" while it has no lease, and a file is "unwanted" if the device does not sync
 it.
 """
 
@@ -32,7 +32,7 @@ SYNCING_PEERS_SHOWN_MAX: Final = 100
 LONG_OFF_MS: Final = 3_600_000
 _KEY_EXPIRED: Final = "its access key has expired, and it cannot sync until it has a new one"
 # Devices that need attention come first.
-_ORDER: Final = ("failed", "off", "fetching", "long_offline", "done", "unwanted")
+_ORDER: Final = ("failed", "offline", "fetching", "long_offline", "done", "unwanted")
 
 
 def summarize(
@@ -56,13 +56,15 @@ def summarize(
     expired = {
         row.key_user for row in state.invites_in_scope(KeyGrant, group).values() if row.has_expired(now_ms)
     }
-    for peer_id, sync_status, why in sync_statuses(state, group, name, version, key):
+    for peer_id, sync_status, reason in sync_statuses(state, group, name, version, key):
         if sync_status != "unwanted" and copy_counter.peer(peer_id).user in expired:
-            sync_status, why = "failed", _KEY_EXPIRED
-        is_long_off = sync_status == "off" and copy_counter.offline_ms(peer_id) >= LONG_OFF_MS
+            sync_status, reason = "failed", _KEY_EXPIRED
+        is_long_off = sync_status == "offline" and copy_counter.offline_ms(peer_id) >= LONG_OFF_MS
         kind = "long_offline" if is_long_off and not is_locked_out(peer_id) else sync_status
         counts[kind] += 1
-        rows.append((_ORDER.index(kind), not why, copy_counter.peer(peer_id).name, peer_id, sync_status, why))
+        rows.append(
+            (_ORDER.index(kind), not reason, copy_counter.peer(peer_id).name, peer_id, sync_status, reason)
+        )
     return RolloutResponse(
         group=group,
         name=name,
@@ -71,17 +73,17 @@ def summarize(
         done=counts["done"],
         fetching=counts["fetching"],
         failed=counts["failed"],
-        off=counts["off"] + counts["long_offline"],
+        offline=counts["offline"] + counts["long_offline"],
         long_offline=counts["long_offline"],
         unwanted=counts["unwanted"],
         is_list_full=is_list_full(state, group, key),
-        followers=[
+        devices=[
             SyncStatusView(
                 **copy_counter.device_fields(peer_id),
                 sync_status=sync_status,
-                why=why,
+                reason=reason,
             )
-            for *_, peer_id, sync_status, why in heapq.nsmallest(SYNCING_PEERS_SHOWN_MAX, rows)
+            for *_, peer_id, sync_status, reason in heapq.nsmallest(SYNCING_PEERS_SHOWN_MAX, rows)
         ],
     )
 
@@ -106,7 +108,7 @@ def is_list_full(state: State, group: str, key: str = "") -> bool:
 
 def sync_statuses(
     state: State, group: str, name: str, version: File, key: str = ""
-) -> Iterator[tuple[str, SyncStatus | Literal["off"], str]]:
+) -> Iterator[tuple[str, SyncStatus | Literal["offline"], str]]:
     """Yield (peer id, sync status, reason) for each syncing device, or only for those of the access key `key`."""
     versions = [listed for listed in state.history(group, name) if listed.number >= version.number]
     revisions = [max(listed.revision, listed.renamed_revision or 0) for listed in versions]
@@ -117,14 +119,16 @@ def sync_statuses(
         if (peer := state.peers.get(peer_id)) is None or peer.user not in members:
             continue  # The device is filtered out, or its access key was revoked.
         if peer_id not in state.leases:
-            yield peer_id, "off", ""
+            yield peer_id, "offline", ""
         elif seen := bisect_right(revisions, follower.report.seen_revision):
             latest = versions[seen - 1]
             swarm_entry = state.swarm_entry(swarm_key(group, name, latest.manifest_id), peer_id)
             is_part = follower.report.has_patterns and latest.kind == "folder"
             is_held = swarm_entry is not None and (swarm_entry.complete or is_part)
-            sync_status, why = _reported_status(follower.report, name, latest.first_revision, is_held=is_held)
-            yield peer_id, sync_status, why
+            sync_status, reason = _reported_status(
+                follower.report, name, latest.first_revision, is_held=is_held
+            )
+            yield peer_id, sync_status, reason
         else:
             yield peer_id, "fetching", ""
 
@@ -132,10 +136,10 @@ def sync_statuses(
 def _reported_status(report: SyncReport, name: str, file_id: int, *, is_held: bool) -> tuple[SyncStatus, str]:
     for note in report.notes:
         if note.name == name:
-            return note.sync_status, note.why
+            return note.sync_status, note.reason
     for span in report.spans:
         if span.first_file_id <= file_id <= span.last_file_id:
             return span.sync_status, ""
     if report.others == "unwanted" and is_held:
         return "done", ""
-    return report.others, report.why
+    return report.others, report.reason

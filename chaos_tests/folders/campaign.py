@@ -275,7 +275,7 @@ class Folders(RuleBasedStateMachine):
             why = self.why_behind(report)
             if not why:
                 break
-            if self.is_full and any(skipped.why for skipped in report.skipped):
+            if self.is_full and any(skipped.reason for skipped in report.skipped):
                 return
             assert time.monotonic() < deadline, f"{why}; {report}; {self.ben.transfers.list()}"
             time.sleep(0.05)
@@ -288,7 +288,7 @@ class Folders(RuleBasedStateMachine):
         """Return the reason why Ben's folder is not up to date, or "" if it is."""
         rows = [row for row in self.ben.transfers.list() if row.path == str(self.synced_folder)]
         current = self.ana.files.info(f"{self.group}/{self.name}").manifest_id
-        if report.here != 1 or [row.manifest_id for row in rows] != [current]:
+        if report.present != 1 or [row.manifest_id for row in rows] != [current]:
             return "the version has not arrived"
         on_disk = contents(self.synced_folder)
         for path in on_disk.keys() | self.published.keys():

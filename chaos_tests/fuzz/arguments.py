@@ -269,7 +269,7 @@ _SOURCES: Final[dict[str, Source]] = {
     "public_key": _one_of(b"a" * 32, b"b" * 32),
     "machine": _one_of("m1", "m2", "m3", "m4"),
     "address addresses raft http": _one_of(*_ADDRESSES),
-    "message why who added_through": _one_of("", "text"),
+    "message reason who added_through": _one_of("", "text"),
     "action": _one_of("set_policy", "other"),
     "with_reporters": _one_of(True, False),
     "cluster_version": _one_of(CLUSTER_VERSION_MAX),
@@ -301,7 +301,7 @@ _SOURCES: Final[dict[str, Source]] = {
     "ChangeClaims.peer_id AcceptReplica.peer_id": _key_in_group("replicas", _PEERS),
     "SwarmUpdate.name ReportPeer.name RevertFile.name": _key_in_group("files", _NAMES),
     "RestoreFile.name PurgeFile.name": lambda draw: draw.pick(draw.removed_names() or _NAMES),
-    "SwarmUpdate.kept": _one_of(True, True, False),
+    "SwarmUpdate.is_in_replica": _one_of(True, True, False),
 }
 _SOURCE_BY_FIELD: Final = {field: source for fields, source in _SOURCES.items() for field in fields.split()}
 

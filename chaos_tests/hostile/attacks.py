@@ -245,7 +245,7 @@ class RepeatedReleases(Attack):
         async def add_replica(held: list[tuple[str, str]]) -> Device:
             device = await retry_throttled(Device().register, owner)
             await retry_throttled(owner.put_replica, "releases", device.peer_id)
-            await retry_throttled(device.announce, "releases", held, kept=True)
+            await retry_throttled(device.announce, "releases", held, is_in_replica=True)
             assert (
                 await retry_throttled(owner.change_claims, "releases", device.peer_id, claim)
             ).claimed == ["f"]
@@ -258,7 +258,7 @@ class RepeatedReleases(Attack):
         self.replica, self.versions = replicas[0], versions
 
     async def attack_once(self) -> int:
-        await self.replica.announce("releases", self.versions, kept=True)  # This renews its lease.
+        await self.replica.announce("releases", self.versions, is_in_replica=True)  # This renews its lease.
         names = ("f",) * limits.CLAIMS_PER_REQUEST_MAX
         release = partial(self.replica.client.change_claims, "releases", self.replica.peer_id, releases=names)
         responses = await concurrently([release] * CONCURRENCY)
@@ -310,7 +310,7 @@ class NestedJson(Attack):
         item = b"[[[[[[[[]]]]]]]],"
         items = BY_NAME["announce"].body_bytes_max // len(item) - 1
         self.allowed, self.oversized = (
-            b'{"facts":[' + item * count + b"[]]}" for count in (items, 2 * items)
+            b'{"updates":[' + item * count + b"[]]}" for count in (items, 2 * items)
         )
 
     async def attack_once(self) -> int:
@@ -318,7 +318,7 @@ class NestedJson(Attack):
         problem = await self._post(tracker, self.oversized)
         assert problem["code"] == "too-large", problem
         problem = await self._post(tracker, self.allowed)
-        assert (problem["code"], problem["field"]) == ("invalid", "facts[0]"), problem
+        assert (problem["code"], problem["field"]) == ("invalid", "updates[0]"), problem
         return 1
 
     async def _post(self, tracker: str, body: bytes) -> Any:

@@ -66,16 +66,18 @@ class Device:
             return create(ca, certificate, key)
 
     async def announce(
-        self, group: str, versions: Iterable[tuple[str, str]], *, port: int = 9, kept: bool = False
+        self, group: str, versions: Iterable[tuple[str, str]], *, port: int = 9, is_in_replica: bool = False
     ) -> None:
         """Claim to have exactly these versions, given as (name, manifest id). Nothing listens on the default port."""
-        facts = [
-            t.SwarmUpdateBody(group=group, name=name, manifest_id=manifest_id, complete=True, kept=kept)
+        updates = [
+            t.SwarmUpdateBody(
+                group=group, name=name, manifest_id=manifest_id, complete=True, is_in_replica=is_in_replica
+            )
             for name, manifest_id in versions
         ]
         machine = self.peer_id.encode().hex()[:32]
         body = t.AnnounceBody(
-            addresses=[f"https://127.0.0.1:{port}"], facts=facts, whole=True, machine=machine
+            addresses=[f"https://127.0.0.1:{port}"], updates=updates, whole=True, machine=machine
         )
         await self.client.announce(self.peer_id, body)
 

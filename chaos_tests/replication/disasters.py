@@ -173,7 +173,7 @@ class Run:
         response = await self._site.admin.list_copies(
             GROUP, version.name, version=await self._version_number(version)
         )
-        ids = {holder.peer_id for holder in response.holders if holder.kept}
+        ids = {holder.peer_id for holder in response.holders if holder.is_in_replica}
         return [
             replica
             for replica in self._site.replicas.values()

@@ -468,7 +468,7 @@ class Replica:
             pending=len(pending),
             is_full=bool(downloads.too_large),
             skipped=[
-                SkippedShare(name=name, code=problem.code, why=problem.message)
+                SkippedShare(name=name, code=problem.code, reason=problem.message)
                 for name, problem in sorted(skipped.items())
             ],
             export_only=[record.name for record in current if not record.plain.is_complete],

@@ -595,7 +595,9 @@ class Offers:
         for share_key, held in offered.items():
             # A replica's copy keeps counting while another download of its version runs.
             is_kept = self._is_replicated(held)
-            context.agent.announcer.announce(share_key, complete=swarm.is_whole or is_kept, kept=is_kept)
+            context.agent.announcer.announce(
+                share_key, complete=swarm.is_whole or is_kept, is_in_replica=is_kept
+            )
         for name in dropped_names:
             context.agent.announcer.withdraw(ShareKey(group.name, name, manifest_id))
         if dropped_names:

@@ -96,8 +96,12 @@ class Shares:
                         await finish_even_if_cancelled(self._forget_if_unused(live))
             warnings = await self._drop_queued(group, share_name, keep=live)
         has_other_name = name is None and share_name != unicodedata.normalize("NFC", path.name)
-        kept = (*result.kept, f"--name={share_name}") if has_other_name else result.kept
-        return replace(result, kept=kept, warnings=(*result.warnings, *warnings))
+        inherited = (
+            (*result.inherited_options, f"--name={share_name}")
+            if has_other_name
+            else result.inherited_options
+        )
+        return replace(result, inherited_options=inherited, warnings=(*result.warnings, *warnings))
 
     def queued_outcome(self, group: str, name: str) -> asyncio.Future[Any] | None:
         """Return the future result or error of a queued request.

@@ -51,7 +51,7 @@ class Offered(Struct, frozen=True, gc=False):
     """The announced state of one file version."""
 
     complete: bool
-    kept: bool = False  # True if this peer stores the complete version as a replica.
+    is_in_replica: bool = False  # True if this peer stores the complete version as a replica.
 
 
 class Announcer:
@@ -107,7 +107,7 @@ class Announcer:
         """Stop announcing. With `leaving`, make a best-effort attempt to withdraw this peer from all swarms."""
         await cancel_and_wait(self._task)
         if leaving and self._may_be_listed:
-            goodbye = t.AnnounceBody(addresses=[], facts=[], whole=True, leaving=True)
+            goodbye = t.AnnounceBody(addresses=[], updates=[], whole=True, leaving=True)
             with contextlib.suppress(TrackerError, TimeoutError):
                 async with asyncio.timeout(GOODBYE_SECONDS_MAX):
                     await self._client.with_timeout(GOODBYE_SECONDS_MAX).announce(self._peer_id, goodbye)
@@ -157,9 +157,9 @@ class Announcer:
 
     # --- what is offered ------------------------------------------------------------------------
 
-    def announce(self, key: ShareKey, *, complete: bool, kept: bool = False) -> None:
+    def announce(self, key: ShareKey, *, complete: bool, is_in_replica: bool = False) -> None:
         """Queue a share for the next announcement, unless its state is unchanged."""
-        offered = Offered(complete, kept)
+        offered = Offered(complete, is_in_replica)
         if self._offered.get(key) != offered:
             self._offered[key] = offered
             self._changed.add(key)
@@ -271,9 +271,12 @@ class Announcer:
             batch = keys[start : start + batch_size]
             is_last_batch = start + batch_size >= len(keys)
             until = swarm_key(*batch[-1]) if is_full_list and not is_last_batch else ""
-            facts = [_fact(key, self._offered.get(key)) for key in batch]
+            updates = [_fact(key, self._offered.get(key)) for key in batch]
             body = t.AnnounceBody(
-                addresses=self.addresses, facts=facts, whole=is_full_list and start == 0, machine=self.machine
+                addresses=self.addresses,
+                updates=updates,
+                whole=is_full_list and start == 0,
+                machine=self.machine,
             )
             response = await self._client.announce(self._peer_id, body, after=after, until=until)
             after = until
@@ -297,7 +300,7 @@ def _fact(key: ShareKey, offered: Offered | None) -> t.SwarmUpdateBody:
         manifest_id=manifest_id,
         complete=offered is not None and offered.complete,
         gone=offered is None,
-        kept=offered is not None and offered.kept,
+        is_in_replica=offered is not None and offered.is_in_replica,
     )
 
 

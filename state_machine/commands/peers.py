@@ -86,7 +86,7 @@ class SwarmUpdate(msgspec.Struct, frozen=True, array_like=True):
     manifest_id: str
     complete: bool
     gone: bool = False
-    kept: bool = False  # The version is complete in a replica folder.
+    is_in_replica: bool = False  # The version is complete in a replica folder.
 
 
 class Announcement(msgspec.Struct, frozen=True, array_like=True):

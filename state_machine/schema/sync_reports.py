@@ -22,7 +22,7 @@ class SyncNote(Struct, frozen=True, array_like=True, gc=False):
 
     name: str  # The file name.
     sync_status: SyncStatus
-    why: str  # A reason to show to users, such as an error message.
+    reason: str  # A reason to show to users, such as an error message.
 
 
 class SyncSpan(Struct, frozen=True, array_like=True, gc=False):
@@ -41,11 +41,11 @@ class SyncReport(Struct, frozen=True, array_like=True, gc=False):
     # The status of the files that no note or span covers. With "unwanted", a file that the device has still
     # counts as done.
     others: SyncStatus = "done"
-    why: str = ""  # The reason for `others`.
+    reason: str = ""  # The reason for `others`.
     has_patterns: bool = False  # The device filters by path, so it may sync only part of a folder.
     spans: tuple[SyncSpan, ...] = ()
 
 
 def notes_bytes(notes: Iterable[tuple[str, str]]) -> int:
     """Return the total size in UTF-8 of (file name, reason) pairs."""
-    return sum(len((name + why).encode("utf-8", "surrogatepass")) for name, why in notes)
+    return sum(len((name + reason).encode("utf-8", "surrogatepass")) for name, reason in notes)

@@ -22,7 +22,7 @@ class CopyCount(Struct, frozen=True, kw_only=True):
 
     - `all`: every such device, online or not.
     - `online`: the devices that are online.
-    - `kept`: the devices that store the version as a replica.
+    - `replicas`: the devices that store the version as a replica.
     - `wanted`: the number of replicas that should store it.
     - `at_risk`: fewer than two of the devices were online within the last day.
 
@@ -31,7 +31,7 @@ class CopyCount(Struct, frozen=True, kw_only=True):
 
     all: int
     online: int
-    kept: int
+    replicas: int
     wanted: int
     at_risk: bool
     uncounted: int = 0
@@ -104,11 +104,11 @@ class HolderView(DeviceView, frozen=True, kw_only=True):
     """A peer that stores a complete copy of a version.
 
     `counts` says whether the copy counts towards redundancy. It does not if the peer has been offline for a day,
-    can no longer sign in, or is banned. `kept` is true if the peer is a replica whose copy counts.
+    can no longer sign in, or is banned. `is_in_replica` is true if the peer is a replica whose copy counts.
     """
 
     counts: bool
-    kept: bool
+    is_in_replica: bool
 
 
 TrackerState = Literal["", "requested", "approved", "member"]
@@ -131,10 +131,10 @@ class ReplicaView(DeviceView, frozen=True, kw_only=True):
 
 
 class SyncStatusView(DeviceView, frozen=True, kw_only=True):
-    """The state of one version on a syncing device. `why` is free text that the device itself reported."""
+    """The state of one version on a syncing device. `reason` is free text that the device itself reported."""
 
-    sync_status: Literal["done", "fetching", "failed", "unwanted", "off"]
-    why: str
+    sync_status: Literal["done", "fetching", "failed", "unwanted", "offline"]
+    reason: str
 
 
 class MemberView(Struct, frozen=True, kw_only=True):
@@ -261,7 +261,7 @@ class WeakVersion(Struct, frozen=True, kw_only=True):
     is_current: bool
     holder: HolderView | None
     last_held: int = 0  # The newest version of the file that an online peer has, or 0.
-    off: list[HolderView] = []  # Some offline peers that have the version, replicas first.
+    offline: list[HolderView] = []  # Some offline peers that have the version, replicas first.
     is_claimed: bool = False  # There is no holder, but a reader or an access key offers the version.
 
 
@@ -289,7 +289,7 @@ class RolloutResponse(ApiResponse, frozen=True, kw_only=True):
     """The progress of a version across the group's syncing devices.
 
     The counts cover all devices. The list has up to 100 devices, beginning with those that need attention.
-    `long_offline` counts the devices in `off` that have been offline for at least an hour. If `is_list_full` is
+    `long_offline` counts the devices in `offline` that have been offline for at least an hour. If `is_list_full` is
     true, a limit was reached and devices may be missing.
     """
 
@@ -300,11 +300,11 @@ class RolloutResponse(ApiResponse, frozen=True, kw_only=True):
     done: int
     fetching: int
     failed: int
-    off: int
+    offline: int
     long_offline: int
     unwanted: int
     is_list_full: bool
-    followers: list[SyncStatusView]
+    devices: list[SyncStatusView]
 
 
 class RemovedView(Struct, frozen=True, kw_only=True):

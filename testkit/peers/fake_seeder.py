@@ -52,7 +52,7 @@ class FakeSeeder:
         )
         await self._trackers.publish_file(msgspec.structs.replace(version, **fields))
         fact = t.SwarmUpdateBody(group=GROUP, name=name, manifest_id=manifest.id, complete=True)
-        await self._trackers.announce(self._peer_id, t.AnnounceBody(addresses=[self.address], facts=[fact]))
+        await self._trackers.announce(self._peer_id, t.AnnounceBody(addresses=[self.address], updates=[fact]))
 
     async def answer(self, request: web.Request) -> web.Response:
         """Serve a manifest or its chunk lists. Every other request gets 404."""

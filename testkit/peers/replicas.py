@@ -98,7 +98,7 @@ class Crew:
     async def replica_counts(self, name: str) -> list[int]:
         """Return how many replicas hold each version of a share, oldest first."""
         return [
-            version.copies.kept if version.copies else 0
+            version.copies.replicas if version.copies else 0
             for version in await self["ana"].log(f"{GROUP}/{name}")
         ]
 

@@ -189,7 +189,7 @@ class Trackers:
         return peer
 
     async def announce(self, peer: str, session: str, *, node: int = 0, **changes: Any) -> Reply:
-        body = {"addresses": ["http://127.0.0.1:9000"], "facts": []} | changes
+        body = {"addresses": ["http://127.0.0.1:9000"], "updates": []} | changes
         path = f"/v1/peers/{peer}/announce"
         return await self.call("POST", path, body=body, session=session, key="", node=node)
 

@@ -39,7 +39,7 @@ async def session(world: World) -> Probe:
 
 async def announcing(world: World) -> Probe:
     """Only the laptop's own session may announce the laptop."""
-    laptop, body = world.laptop, t.AnnounceBody(addresses=[], facts=[], leaving=True)
+    laptop, body = world.laptop, t.AnnounceBody(addresses=[], updates=[], leaving=True)
 
     async def probe() -> bool:
         assert not await is_accepted(world.client_of(world.ben).announce(laptop.peer_id, body))

@@ -38,7 +38,7 @@ def share_and_replicate(ana: Person, path: Path, text: str) -> None:
 
 
 def wait_for_replica(ana: Person, shared: str) -> None:
-    wait_until(lambda: ana.answer("log", shared)[-1]["copies"]["kept"] == 1, 60, "the replica")
+    wait_until(lambda: ana.answer("log", shared)[-1]["copies"]["replicas"] == 1, 60, "the replica")
 
 
 def test_restore_and_purge(ana: Person, tmp_path: Path) -> None:

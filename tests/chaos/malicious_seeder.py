@@ -38,7 +38,7 @@ class MaliciousSeeder:
         fact = t.SwarmUpdateBody(
             group=self.group, name=self.name, manifest_id=self.manifest.id, complete=True
         )  # fmt: skip
-        body = t.AnnounceBody(addresses=[self.address], facts=[fact], whole=True)
+        body = t.AnnounceBody(addresses=[self.address], updates=[fact], whole=True)
         response = await self.member.trackers.announce(self.member.peer_id, body)
         assert not response.dropped
 

@@ -165,7 +165,7 @@ def test_version_published_from_ci_reaches_every_kind_of_deployment(tmp_path: Pa
             return ana.answer("rollout", "crew/model")
 
         wait_until(lambda: rollout()["done"] == 2, 60, "both hosts to sync", daemons)
-        assert "node-1" in str(rollout()["followers"])
+        assert "node-1" in str(rollout()["devices"])
 
         publisher = FleetHost(tmp_path / "publisher")
         # With a fixed port, another peer could take that port between two jobs.

@@ -31,14 +31,19 @@ class Fleet(World):
     def __init__(self) -> None:
         super().__init__()
         self.now_ms = DAY
-        self.has("mem", M0, kept=False)
+        self.has("mem", M0, is_in_replica=False)
         for user in REPLICAS:
             self.has(user)
             self.ok(c.PutReplica("g", self.peer[user], user, self.now_ms))
         self.ok(c.AcceptReplica("g", self.peer["two"], "own", self.now_ms))
 
-    def has(self, user: str, *manifests: str, kept: bool = True, machine: str = "", name: str = "f") -> None:
-        facts = tuple(c.SwarmUpdate("g", name, manifest_id, True, kept=kept) for manifest_id in manifests)
+    def has(
+        self, user: str, *manifests: str, is_in_replica: bool = True, machine: str = "", name: str = "f"
+    ) -> None:
+        facts = tuple(
+            c.SwarmUpdate("g", name, manifest_id, True, is_in_replica=is_in_replica)
+            for manifest_id in manifests
+        )
         announcement = c.Announcement(self.peer[user], user, ("a:1",), facts, True, machine=machine or user)
         self.ok(c.AnnouncePeers((announcement,), self.now_ms))
 
@@ -66,7 +71,7 @@ class Fleet(World):
 
     def replace(self, manifest: str) -> None:
         self.ok(c.PublishVersion("g", "f", "file", 9, 2, 16384, manifest, True, "mem", self.now_ms, 99))
-        self.has("mem", manifest, kept=False)
+        self.has("mem", manifest, is_in_replica=False)
 
     def count(self, name: str = "f") -> CopyCount:
         return CopyCounter(self.state, "g", self.now_ms, DAY).count(name, self.state.files.get("g", name))
@@ -79,7 +84,7 @@ def fleet() -> Fleet:
 
 def test_a_copy_stays_known_while_its_device_is_offline(fleet: Fleet) -> None:
     fleet.off("mem")
-    assert fleet.count() == CopyCount(all=1, online=0, kept=0, wanted=2, at_risk=True)
+    assert fleet.count() == CopyCount(all=1, online=0, replicas=0, wanted=2, at_risk=True)
     assert (fleet.counts(), queries.swarm_peers(fleet.state, "g", "f", M0)) == ((0, 0), [])
     fleet.has("mem")  # The peer has lost the file in the meantime.
     assert fleet.count().all == 0
@@ -90,7 +95,7 @@ def test_copies_on_one_device_count_once(fleet: Fleet) -> None:
     assert fleet.claims("own")
     fleet.has("adm", M0, machine="mem")
     assert fleet.claims("adm")
-    assert fleet.count() == CopyCount(all=1, online=1, kept=1, wanted=2, at_risk=True)
+    assert fleet.count() == CopyCount(all=1, online=1, replicas=1, wanted=2, at_risk=True)
 
 
 @pytest.mark.parametrize("impersonated", ["own", "mem"], ids=["the other replica", "the author"])
@@ -163,9 +168,9 @@ def test_a_locked_out_replica_does_not_count_until_it_signs_in_again(
     fleet.keep("own", "adm")
     fleet.ok(lock)
     fleet.ok(c.EnableUser("adm", 9))
-    assert (fleet.count().kept, fleet.claims("two")) == (1, True)
+    assert (fleet.count().replicas, fleet.claims("two")) == (1, True)
     fleet.ok(c.PutPeer(fleet.peer["adm"], "adm", 9, "s2"))
-    assert fleet.count().kept == 2
+    assert fleet.count().replicas == 2
 
 
 def test_removing_an_offline_replica_drops_its_copies_until_it_returns(
@@ -183,7 +188,7 @@ def test_removing_an_offline_replica_drops_its_copies_until_it_returns(
 def test_only_one_of_two_concurrent_releases_is_granted(fleet: Fleet) -> None:
     fleet.keep(*REPLICAS)
     assert [fleet.releases(user) for user in REPLICAS] == [True, False, False]
-    assert fleet.count().kept == 2
+    assert fleet.count().replicas == 2
 
 
 @pytest.mark.parametrize(
@@ -198,7 +203,7 @@ def test_only_copies_on_online_replicas_permit_a_release(fleet: Fleet, other: st
     if other == "is offline":
         fleet.off("two")
     elif other == "has a working copy":
-        fleet.has("two", M0, M1, kept=False)
+        fleet.has("two", M0, M1, is_in_replica=False)
     elif other == "lacks a version":
         fleet.has("two", M1)
     elif other == "has just returned":  # The replica has not sent a full announcement yet.
@@ -230,7 +235,7 @@ def test_a_members_replica_does_not_count_until_it_is_accepted(fleet: Fleet) -> 
         c.PurgeFile("g", "f", "mem", 9),
     ):
         assert fleet.no(command).describe().code == Code.DENIED
-    assert fleet.count().kept == 0
+    assert fleet.count().replicas == 0
 
 
 @pytest.mark.parametrize(
@@ -256,7 +261,7 @@ def test_claims_follow_a_rename(fleet: Fleet) -> None:
     fleet.keep("own", "adm")
     fleet.off("adm")
     fleet.ok(c.RenameFile("g", "f", "new", "mem", 9))
-    assert fleet.count("new") == CopyCount(all=3, online=2, kept=2, wanted=2, at_risk=False)
+    assert fleet.count("new") == CopyCount(all=3, online=2, replicas=2, wanted=2, at_risk=False)
 
 
 def test_a_restored_file_keeps_its_history_and_reuses_no_version_number(fleet: Fleet) -> None:

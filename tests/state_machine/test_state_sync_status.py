@@ -45,7 +45,7 @@ def test_done_needs_the_report_and_the_lease(fleet: Followers) -> None:
     fleet.has("two", M0, M1)
     assert (fleet.stand(1), fleet.stand(2)) == (["done"], ["fetching"])
     delayed = fleet.put("two")
-    fleet.ok(fleet.put("two", SyncNote("f", "failed", "why")))
+    fleet.ok(fleet.put("two", SyncNote("f", "failed", "reason")))
     assert fleet.ok(delayed) is False
     assert fleet.stand(2) == ["failed"]
     fleet.ok(fleet.put("two"))
@@ -56,7 +56,7 @@ def test_done_needs_the_report_and_the_lease(fleet: Followers) -> None:
     assert fleet.stand(2, "new") == ["fetching"]
     fleet.ok(fleet.put("two"))
     fleet.off("two")
-    assert fleet.stand(3, "new") == ["off"]
+    assert fleet.stand(3, "new") == ["offline"]
 
 
 def test_a_sync_status_is_removed_with_its_membership_or_group(fleet: Followers) -> None:
@@ -76,7 +76,7 @@ def test_the_syncing_devices_of_a_key_are_removed_with_the_key(fleet: Followers)
     )
     fleet.ok(c.PutKeyPeer(peer_id=peer, user=user, name="server", at_ms=9))
     fleet.ok(c.PutSyncReport("g", peer, SyncReport(1), 1, user))
-    assert fleet.stand(1) == ["off"]
+    assert fleet.stand(1) == ["offline"]
     fleet.ok(c.RevokeInvite("key", "ci", "g", actor="own", at_ms=9, token_expiry_ms=99))
     assert fleet.stand(1) == []
     fleet.ok(c.RemoveKeyPeers((peer,), 9))

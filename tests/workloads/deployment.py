@@ -118,7 +118,7 @@ class Device:
         return all(folder["sync_state"] == "up-to-date" for folder in self.cli.answer("sync", "list"))
 
     def is_sync_idle(self) -> bool:
-        return bool(self.cli.answer("sync", "list")[0]["coming"] == 0)
+        return bool(self.cli.answer("sync", "list")[0]["pending"] == 0)
 
     def get(self, name: str, folder: Path) -> None:
         self.cli.answer("get", f"{GROUP}/{name}", "--output", str(folder), "--replace")

@@ -114,7 +114,7 @@ def roll_out(deployment: Deployment, config: bytes, weights: bytes) -> None:
             server.start()
         wait_until(lambda: ana.rollout("model")["failed"] == 4, TIMEOUT_SECONDS, "four failed checks")
         assert ana.try_rollout("model", expect=4) == "rollout-failed"
-        assert all(device["why"].endswith("is not finite") for device in ana.rollout("model")["followers"])
+        assert all(device["reason"].endswith("is not finite") for device in ana.rollout("model")["devices"])
         assert [read(model) for model in models] == [first, first, tuned, tuned]
         with pytest.raises(ProcessLookupError):
             os.kill(check_pid, 0)

@@ -90,7 +90,7 @@ class CopyCount(Struct, frozen=True, kw_only=True):
 
     all: int  # Includes offline devices.
     online: int
-    kept: int  # Copies on replicas.
+    replicas: int  # Copies on replicas.
     wanted: int  # The target number of replicas.
     at_risk: bool  # Whether fewer than two of the devices were online within the last day.
     uncounted: int = 0  # Online seeders of readers and access keys, which the other fields exclude.
@@ -100,7 +100,7 @@ class Holder(Device, frozen=True, kw_only=True):
     """A device that has a complete copy of a version."""
 
     counts: bool  # False after a day offline, and while the device is locked out or banned.
-    kept: bool  # Whether the copy is on a replica that counts towards redundancy.
+    is_in_replica: bool  # Whether the copy is on a replica that counts towards redundancy.
 
 
 class DeletedShare(Struct, frozen=True, kw_only=True):

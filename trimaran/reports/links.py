@@ -47,7 +47,9 @@ class SendResult(Struct, frozen=True, kw_only=True):
     addresses: tuple[str, ...]
     # The number of files and folders that patterns exclude.
     left_out: int
-    kept: tuple[str, ...]  # The CLI options that were inherited from the previous `send` of this path.
+    inherited_options: tuple[
+        str, ...
+    ]  # The CLI options that were inherited from the previous `send` of this path.
 
 
 class TorrentResult(Struct, frozen=True, kw_only=True):

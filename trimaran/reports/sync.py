@@ -2,9 +2,8 @@
 
 A synced folder downloads each new version of a group's shares (its named files and folders) or, in send-only
 mode, publishes one share. The hook is the user's `--exec` command. A rollout sums up what the syncing devices
-(`followers`) have reported to the trackers. The status "off" means offline, and "unwanted" that the device's
-options exclude the share. An access key is a credential that many devices share. A size limit of 0 is
-unlimited.
+have reported to the trackers. The status "unwanted" means that the device's options exclude the share. An
+access key is a credential that many devices share. A size limit of 0 is unlimited.
 """
 
 from __future__ import annotations
@@ -25,7 +24,7 @@ SyncMode = Literal["two-way", "receive-only", "mirror", "send-only"]
 
 
 class SkippedShare(Struct, frozen=True, kw_only=True):
-    """A share that a synced folder or a replica skips. `code` is stable, and `why` is human-readable.
+    """A share that a synced folder or a replica skips. `code` is stable, and `reason` is human-readable.
 
     Codes are those of errors (such as "no-space", "over-quota" and "target-exists"), those of `Progress.reason_code`, and
     "excluded", "not-included", "too-large", "shared-earlier", "deleted-locally", "synced-elsewhere", "pinned", "paused",
@@ -35,7 +34,7 @@ class SkippedShare(Struct, frozen=True, kw_only=True):
 
     name: str
     code: str
-    why: str
+    reason: str
     is_intentional: bool = False  # Whether the user's own options or actions caused the skip.
     since: str | None = None  # When the version was shared. None if `is_intentional`.
 
@@ -55,9 +54,9 @@ class SyncFolder(Struct, frozen=True, kw_only=True):
         SyncState.WAITING
     )  # The worst state among its shares that are not skipped by choice.
     # The number of shares whose current version has arrived.
-    here: int = 0
+    present: int = 0
     # The number of shares that are being downloaded or published.
-    coming: int = 0
+    pending: int = 0
     skipped: list[SkippedShare] = []
     behind_since: str | None = None  # When the oldest missing version was shared.
     conflicts: list[Conflict] = []  # Conflict copies, and paths that cannot be received or published.
@@ -75,10 +74,10 @@ class SyncFolder(Struct, frozen=True, kw_only=True):
 
 
 class DeviceSyncStatus(Device, frozen=True, kw_only=True):
-    """The sync status of one device in a rollout. `why` is untrusted text from that device."""
+    """The sync status of one device in a rollout. `reason` is untrusted text from that device."""
 
-    sync_status: Literal["done", "fetching", "failed", "unwanted", "off"]
-    why: str
+    sync_status: Literal["done", "fetching", "failed", "unwanted", "offline"]
+    reason: str
 
     @property
     def label(self) -> str:
@@ -89,13 +88,13 @@ class DeviceSyncStatus(Device, frozen=True, kw_only=True):
     def description(self) -> str:
         """The status and its reason, in human-readable form."""
         sync_status = "excludes it" if self.sync_status == "unwanted" else self.sync_status
-        return f"{sync_status}: {self.why}" if self.why else sync_status
+        return f"{sync_status}: {self.reason}" if self.reason else sync_status
 
 
 class Rollout(Struct, frozen=True, kw_only=True):
     """The progress of one version across the syncing devices.
 
-    `followers` lists at most 100 devices, starting with those that need attention. The counts include all devices.
+    `devices` lists at most 100 devices, starting with those that need attention. The counts include all devices.
     """
 
     group: str
@@ -105,12 +104,12 @@ class Rollout(Struct, frozen=True, kw_only=True):
     done: int  # Devices that have this version or a later one, and whose hook has succeeded.
     fetching: int  # Devices that are downloading, or whose hook is still running.
     failed: int  # Devices that have failed, or that skip the version because of a problem.
-    off: int
-    long_offline: int  # The subset of `off` that has been offline for an hour or more.
+    offline: int
+    long_offline: int  # The subset of `offline` that has been offline for an hour or more.
     unwanted: int  # Devices whose options exclude the share.
     # Whether the trackers' device limit is reached, so that the counts may be too low.
     is_list_full: bool = False
-    followers: list[DeviceSyncStatus]
+    devices: list[DeviceSyncStatus]
     key: str = ""  # The access key whose devices were counted. Empty if all devices were.
 
     @property
@@ -126,7 +125,7 @@ class Rollout(Struct, frozen=True, kw_only=True):
     @property
     def summary(self) -> str:
         """A one-line summary, such as "prod/model@3: 8 of 10 done, 2 fetching."."""
-        counts = {"fetching": self.fetching, "failed": self.failed, "off": self.off}
+        counts = {"fetching": self.fetching, "failed": self.failed, "offline": self.offline}
         total = self.done + sum(counts.values())
         if total:
             parts = [f"{self.done} of {total}{self.key_phrase} done"]

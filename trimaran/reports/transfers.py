@@ -55,7 +55,7 @@ class ShareResult(Struct, frozen=True, kw_only=True):
     files: int = 1
     left_out: int = 0  # The number of files and folders that patterns exclude.
     ignored: tuple[str, ...] = ()  # The first 100 of their paths.
-    kept: tuple[str, ...] = ()  # The CLI options that were inherited from the previous version.
+    inherited_options: tuple[str, ...] = ()  # The CLI options that were inherited from the previous version.
     warnings: tuple[str, ...] = ()
     is_group_new: bool = False  # Whether this call created the group.
     version: int = 0  # Versions are numbered from 1.
@@ -111,7 +111,7 @@ class Conflict(Struct, frozen=True, kw_only=True):
     """A conflict copy, or a path that is not synced, and why."""
 
     path: str
-    why: str
+    reason: str
     # "conflict" for a conflict copy. Otherwise "unsafe-path", "name-clash", "unwritable", "keeps-changing",
     # "not-shareable", "secrets" or "unreadable".
     code: str = "conflict"

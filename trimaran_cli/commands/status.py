@@ -127,13 +127,15 @@ def _sync(folders: list[SyncFolder]) -> list[str]:
     for folder in folders:
         behind = f"; out of date since {format_time(folder.behind_since)}" if folder.behind_since else ""
         lines.append(folder_summary(folder) + behind)
-        problems += [f"{folder.group}/{failure.name}: {failure.why}" for failure in folder.command_failures]
         problems += [
-            f"{folder.group}/{share.name}: {share.why}"
+            f"{folder.group}/{failure.name}: {failure.reason}" for failure in folder.command_failures
+        ]
+        problems += [
+            f"{folder.group}/{share.name}: {share.reason}"
             for share in folder.skipped
             if not share.is_intentional or share.code == "deleted-locally"
         ]
-        problems += [f"{conflict.path}: {conflict.why}" for conflict in folder.conflicts]
+        problems += [f"{conflict.path}: {conflict.reason}" for conflict in folder.conflicts]
     return lines + abridged(problems, PROBLEMS_SHOWN_MAX, f"see: {command_line('sync list')}")
 
 

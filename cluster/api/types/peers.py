@@ -1,7 +1,7 @@
 """API operations on peers: binding them to users, announcements, swarms and the relay.
 
 A peer is the file-sharing process of one home (a device's state directory), and its id is derived from its
-key. It announces facts, each saying that it has a version of a file, which a manifest id identifies. An
+key. It announces updates, each saying that it has a version of a file, which a manifest id identifies. An
 announcement also renews its lease, the time for which it counts as online. A clone is a copy of a home. The
 trackers detect clones by numbering runs, the lifetimes of the process. A relay is a tracker that forwards
 connections to a peer behind NAT.
@@ -71,7 +71,7 @@ class RemovePeer(Operation[Done]):
 class SwarmUpdateBody(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
     """One entry of an announcement: the peer has all (`complete`) or part of a version of a file.
 
-    `gone` withdraws the entry. `kept` means that a replica has the complete version in its own storage.
+    `gone` withdraws the entry. `is_in_replica` means that a replica has the complete version in its own storage.
     Trackers do not track download progress.
     """
 
@@ -80,13 +80,13 @@ class SwarmUpdateBody(Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     manifest_id: ManifestId
     complete: bool
     gone: bool = False
-    kept: bool = False
+    is_in_replica: bool = False
 
 
 class AnnounceBody(Body, frozen=True, kw_only=True):
     """A peer's addresses, and the files that it offers.
 
-    With `whole`, `facts` is the complete list, and the peer leaves all other swarms. With `leaving`, the peer
+    With `whole`, `updates` is the complete list, and the peer leaves all other swarms. With `leaving`, the peer
     is shutting down and leaves all swarms, but its complete files still count as copies. `machine` is the
     machine id, in 32 hex digits.
 
@@ -96,7 +96,7 @@ class AnnounceBody(Body, frozen=True, kw_only=True):
     """
 
     addresses: Annotated[list[Address], Meta(max_length=limits.ADDRESSES_PER_PEER_MAX)]
-    facts: Annotated[list[SwarmUpdateBody], Meta(max_length=limits.UPDATES_PER_ANNOUNCE_MAX)]
+    updates: Annotated[list[SwarmUpdateBody], Meta(max_length=limits.UPDATES_PER_ANNOUNCE_MAX)]
     whole: bool = False  # On a first page, the list is complete only up to `Announce.until`.
     leaving: bool = False
     machine: MachineId = ""
@@ -139,8 +139,8 @@ class Announce(Operation[AnnounceResponse]):
 
     peer_id: PeerId
     body: AnnounceBody
-    after: Annotated[str, Meta(description="The facts are complete for the swarm keys above this one")] = ""
-    until: Annotated[str, Meta(description="The facts are complete up to this swarm key")] = ""
+    after: Annotated[str, Meta(description="The updates are complete for the swarm keys above this one")] = ""
+    until: Annotated[str, Meta(description="The updates are complete up to this swarm key")] = ""
 
 
 class AddressCheck(Struct, frozen=True, kw_only=True):

@@ -156,11 +156,11 @@ SYNC_STATUS = Literal["done", "fetching", "failed", "unwanted"]
 # `SyncNote`, `SyncSpan` and `SyncReport` are the JSON forms of the compact structs with the same names in
 # `state_machine.schema.sync_reports`. A new field must be added to both.
 class SyncNote(Body, frozen=True, kw_only=True):
-    """The sync status of one file. `why` gives the reason for that status."""
+    """The sync status of one file. `reason` explains that status."""
 
     name: FileName
     sync_status: SYNC_STATUS
-    why: Message = ""
+    reason: Message = ""
 
 
 class SyncSpan(Body, frozen=True, kw_only=True):
@@ -175,14 +175,14 @@ class SyncReport(Body, frozen=True, kw_only=True):
     """A device's sync status for the files that its group had at `seen_revision`.
 
     The status of a file comes from its entry in `notes`, or else from `spans`, or else from `others` and
-    `why`. In `others`, `unwanted` does not apply to files that the peer has announced. With `has_patterns`,
+    `reason`. In `others`, `unwanted` does not apply to files that the peer has announced. With `has_patterns`,
     the device may sync only part of a folder.
     """
 
     seen_revision: Revision
     notes: Annotated[list[SyncNote], Meta(max_length=limits.SYNC_NOTES_MAX)] = []
     others: SYNC_STATUS = "done"
-    why: Message = ""
+    reason: Message = ""
     has_patterns: bool = False
     spans: Annotated[list[SyncSpan], Meta(max_length=limits.SYNC_SPANS_MAX)] = []
 

@@ -225,9 +225,9 @@ async def announce(service: Service, request: Request, args: t.Announce) -> t.An
     service.check_session(request)  # The session may have been revoked while the body was in transit.
     body = args.body
     addresses = validate_addresses(service, body.addresses)
-    facts = msgspec.convert(body.facts, tuple[SwarmUpdate, ...], from_attributes=True)
+    updates = msgspec.convert(body.updates, tuple[SwarmUpdate, ...], from_attributes=True)
     announcement = Announcement(
-        peer_id, request.user, addresses, facts, body.whole, body.leaving, body.machine
+        peer_id, request.user, addresses, updates, body.whole, body.leaving, body.machine
     )
     span = KeyRange(args.after, args.until)
     has_span = any(span)  # The announcement is one page of the peer's complete list.

@@ -6,7 +6,7 @@ Raft majority. This module also implements `share --wait`, which blocks until a 
 
 The trackers store the file list and compute the counts; this module words them. `machine` identifies the
 physical device, on which several peers may run. A replica or holder `counts` unless it is unapproved, banned,
-unable to log in or offline for a day. `kept` refers to copies in a replica's storage, as opposed to a user's
+unable to log in or offline for a day. `is_in_replica` refers to copies in a replica's storage, as opposed to a user's
 working copy. `weak` is a version that online replicas store on fewer than two devices. An *orphaned*
 ("forgotten") share is one that a replica has but the trackers no longer know, as after they were restored
 from a backup.
@@ -245,7 +245,7 @@ async def reject_last_copy(host: Host, group: str, name: str) -> None:
     with suppress(TrimaranError):
         async with host.account() as account:
             holders = (await account.trackers.with_timeout(RISK_SECONDS_MAX).list_copies(group, name)).holders
-    is_shared_here = any(holder.peer_id == own and not holder.kept for holder in holders)
+    is_shared_here = any(holder.peer_id == own and not holder.is_in_replica for holder in holders)
     if is_shared_here and not any(holder.counts for holder in holders if holder.peer_id != own):
         raise ConflictError(
             f"This device has the last copy of {name} in {group}.",
@@ -413,12 +413,12 @@ def _file_problem(group: str, risk: t.RiskResponse) -> _Fault | None:
     fault = f"fewer than 2 online replicas have {what}{more}"
     # The other replicas download the version from any online holder, unless they are waiting for an offline replica
     # that still counts.
-    awaited = {peer.peer_id for peer in weak.off if peer.kept or holder.offline_since}
+    awaited = {peer.peer_id for peer in weak.offline if peer.is_in_replica or holder.offline_since}
     if off := [replica for replica in risk.replicas if replica.accepted and replica.peer_id in awaited]:
         return _Fault(fault, _start_or_remove_hint(group, off))
     if holder.offline_since:
-        lost = "If it is permanently lost" if len(weak.off) < 2 else "If they are all permanently lost"
-        names = format_names(sorted(map(_name, weak.off or [holder])))
+        lost = "If it is permanently lost" if len(weak.offline) < 2 else "If they are all permanently lost"
+        names = format_names(sorted(map(_name, weak.offline or [holder])))
         return _Fault(fault, f"Start {names}. {lost}, an admin can {_give_up_hint(group, weak)}")
     if len({replica.machine for replica in counting if not replica.full and not replica.offline_since}) >= 2:
         return _Fault(
@@ -521,7 +521,7 @@ async def wait_for_replicas(
                 with suppress(UnavailableError):
                     answer = await host.read(t.ListCopies(group, name, version=shared.version))
                     if _is_replicated(shared, answer, engine.agent.announcer.machine):
-                        return msgspec.structs.replace(shared, replicas=answer.copies.kept)
+                        return msgspec.structs.replace(shared, replicas=answer.copies.replicas)
                     waiting = await _progress(host, shared, answer)
                 on_progress(waiting)
                 pause_seconds = min(pause_seconds * 1.1, WAIT_SECONDS_MAX)
@@ -566,9 +566,9 @@ def _is_replicated(shared: r.ShareResult, answer: t.CopiesResponse, machine: str
             code="source-changed",
             hint="Share it again with --replace and --wait while nothing writes to it.",
         )
-    if copies.kept < copies.wanted:
+    if copies.replicas < copies.wanted:
         return False
-    if not any(holder.kept and holder.machine != machine for holder in answer.holders):
+    if not any(holder.is_in_replica and holder.machine != machine for holder in answer.holders):
         raise ConflictError(
             f"{name} is shared, but no replica on another device holds it.",
             code="no-replica",
@@ -583,21 +583,21 @@ async def _progress(host: Host, shared: r.ShareResult, answer: t.CopiesResponse)
     Raises `ConflictError` if every replica has the version, but they report too few distinct devices.
     """
     group, name, copies = shared.group, shared.name, answer.copies
-    done = {holder.peer_id for holder in answer.holders if holder.kept}
+    done = {holder.peer_id for holder in answer.holders if holder.is_in_replica}
     others = [
         replica
         for replica in (await replicas(host, group)).replicas
         if replica.counts and replica.peer_id not in done
     ]
-    if not others and len(done) > copies.kept:
+    if not others and len(done) > copies.replicas:
         raise ConflictError(
             f"{group}/{name} is shared, but some of its replicas report the same device, so they count as "
-            f"{copies.kept} of {copies.wanted}.",
+            f"{copies.replicas} of {copies.wanted}.",
             code="same-device",
             hint=f"Keep this device on, and leave one replica per device: {command_line('replica list', group)}",
         )
-    has = "has" if copies.kept == 1 else "have"
-    notes = [f"{copies.kept} of {format_count(copies.wanted, 'replica')} {has} it"]
+    has = "has" if copies.replicas == 1 else "have"
+    notes = [f"{copies.replicas} of {format_count(copies.wanted, 'replica')} {has} it"]
     notes += [f"{_name(replica)} is full" for replica in others if replica.full]
     notes += [
         f"{_name(replica)} is offline since {format_time(replica.offline_since)}"
@@ -608,7 +608,7 @@ async def _progress(host: Host, shared: r.ShareResult, answer: t.CopiesResponse)
         group=group,
         name=name,
         state=r.State.WAITING,
-        done_bytes=round(shared.size_bytes * copies.kept / copies.wanted),
+        done_bytes=round(shared.size_bytes * copies.replicas / copies.wanted),
         size_bytes=shared.size_bytes,
         message="; ".join(notes),
     )

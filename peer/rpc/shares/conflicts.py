@@ -29,7 +29,7 @@ class SyncIssue(Struct, frozen=True, kw_only=True):
 
     name: str  # The name of the share.
     path: str  # Starts with the name of the share on disk.
-    why: str
+    reason: str
     # "choose": call `resolve_conflict`. "replace": download again, and move what is in the way to the trash. "resume": resume
     # the paused download. Empty if the web UI cannot help.
     remedy: Literal["choose", "replace", "resume", ""] = ""
@@ -67,23 +67,23 @@ def _conflict_issue(report: SyncFolder, conflict: Conflict, *, may_change: bool)
     name, path = locate(report, conflict.path)
     name = report.name or conflict_original_path(name) or name
     if conflict.code == "unsafe-path" and may_change:  # The download will list the paths and ask for consent.
-        return SyncIssue(name=name, path=path, why="contains an unsafe path", remedy="replace")
+        return SyncIssue(name=name, path=path, reason="contains an unsafe path", remedy="replace")
     can_choose = conflict.code == "conflict" and report.mode != "mirror"
     return SyncIssue(
-        name=name, path=path, why=conflict.why, remedy="choose" if can_choose else "", is_here=True
+        name=name, path=path, reason=conflict.reason, remedy="choose" if can_choose else "", is_here=True
     )
 
 
 def _skipped_issue(share: SkippedShare, *, may_change: bool) -> SyncIssue:
     name = share.name
     if share.code == "paused":
-        return SyncIssue(name=name, path=name, why=share.why, remedy="resume")
+        return SyncIssue(name=name, path=name, reason=share.reason, remedy="resume")
     if may_change and share.code == "pinned":
-        return SyncIssue(name=name, path=name, why="pinned to a specific version", remedy="replace")
+        return SyncIssue(name=name, path=name, reason="pinned to a specific version", remedy="replace")
     if may_change and share.code == "unsafe-path":
-        return SyncIssue(name=name, path=name, why="contains an unsafe path", remedy="replace")
+        return SyncIssue(name=name, path=name, reason="contains an unsafe path", remedy="replace")
     is_in_the_way = may_change and share.code == "target-exists"
-    return SyncIssue(name=name, path=name, why=share.why, remedy="replace" if is_in_the_way else "")
+    return SyncIssue(name=name, path=name, reason=share.reason, remedy="replace" if is_in_the_way else "")
 
 
 async def find_conflict(host: Host, group: str, name: str, path: str) -> LiveCopy:

@@ -217,7 +217,7 @@ async def _restore_path(
     }
     await _collect(engine, earlier, restored)
     # A replica of the current version completes the new one, provided that it finds this device in the swarm.
-    is_replicated = (await host.read(t.ListCopies(group, name, version=head.version))).copies.kept > 0
+    is_replicated = (await host.read(t.ListCopies(group, name, version=head.version))).copies.replicas > 0
     if not (is_replicated and restored):
         await _collect(engine, head, {entry.file_hash for entry in manifest.files})
     key = engine.agent.credentials.require_group(group)

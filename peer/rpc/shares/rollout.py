@@ -2,8 +2,8 @@
 
 With `wait`, it polls the trackers until all of them have the version, the rollout fails, or the timeout expires.
 
-Each syncing device reports its status to the trackers, which count the devices ("followers") that are `done`,
-`fetching`, `failed` or `off` (offline). `long_offline` is the part of `off` that has been offline for an
+Each syncing device reports its status to the trackers, which count the devices that are `done`,
+`fetching`, `failed` or `offline`. `long_offline` is the part of `offline` that has been offline for an
 hour, and is not waited for. `key` restricts the count to the devices of one access key, a group's credential
 for unattended devices; "" counts all devices.
 """
@@ -96,7 +96,7 @@ def _has_ended(report: r.Rollout, expect: int) -> bool:
     if report.fetching:
         return False
     if report.failed:
-        names = [device.label for device in report.followers if device.sync_status == "failed"]
+        names = [device.label for device in report.devices if device.sync_status == "failed"]
         # The trackers count these devices, but do not list them.
         names += [""] * (report.failed - len(names))
         raise ConflictError(
@@ -105,7 +105,7 @@ def _has_ended(report: r.Rollout, expect: int) -> bool:
             details=_details(report),
             hint=f"Downloads and --exec commands are retried, but a version that --check has rejected needs a new one. Undo any local change, pause or pinned version on that device, then check again: {_again(report)}",
         )
-    if report.off > report.long_offline or report.done < expect:
+    if report.offline > report.long_offline or report.done < expect:
         return False
     if report.is_list_full:
         raise ConflictError(
@@ -124,9 +124,9 @@ def _has_ended(report: r.Rollout, expect: int) -> bool:
 
 
 def _details(report: r.Rollout) -> tuple[str, ...]:
-    behind = [device for device in report.followers if device.sync_status not in ("done", "unwanted")]
+    behind = [device for device in report.devices if device.sync_status not in ("done", "unwanted")]
     lines = [f"{device.label}: {device.description}" for device in behind[:NAMED_MAX]]
-    more = report.failed + report.fetching + report.off - len(lines)
+    more = report.failed + report.fetching + report.offline - len(lines)
     return (*lines, f"and {more} more") if more else tuple(lines)
 
 

@@ -162,7 +162,7 @@ async def send(
                     files=shared.files,
                     addresses=link.addresses,
                     left_out=shared.left_out,
-                    kept=shared.kept,
+                    inherited_options=shared.inherited_options,
                 )
             )
             await session.serve()

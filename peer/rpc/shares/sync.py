@@ -212,7 +212,9 @@ async def _add_send_only(
     report = replace(await folder_report(engine, folder), warnings=result.warnings)
     if result.is_waiting:
         return replace(report, reason="no tracker is reachable")
-    return replace(report, here=1, reason_code="", reason="") if report.reason_code == "starting" else report
+    return (
+        replace(report, present=1, reason_code="", reason="") if report.reason_code == "starting" else report
+    )
 
 
 async def _publish_first_version(engine: Engine, folder: FolderConfig) -> tuple[str, ...]:

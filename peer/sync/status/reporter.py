@@ -63,7 +63,7 @@ class ShareStatus(NamedTuple):
     version: int  # The head's version number.
     # "done", "fetching", "failed", or "unwanted" if this device does not sync the share.
     sync_status: t.SYNC_STATUS
-    why: str = ""  # The reason for the status, or "". Other members of the group can read it.
+    reason: str = ""  # The reason for the status, or "". Other members of the group can read it.
     file_id: int = 0  # The share's id, which spans refer to.
     shared_by: str = ""  # The member who published the head.
     # The revision of the share's last change. It is never sent, but makes a share that was deleted and
@@ -71,12 +71,12 @@ class ShareStatus(NamedTuple):
     modified_revision: int = 0
 
     @classmethod
-    def from_file(cls, head: t.FileView, sync_status: t.SYNC_STATUS, why: str) -> ShareStatus:
+    def from_file(cls, head: t.FileView, sync_status: t.SYNC_STATUS, reason: str) -> ShareStatus:
         return cls(
             head.shared_at,
             head.version,
             sync_status,
-            why,
+            reason,
             head.file_id,
             head.shared_by,
             head.modified_revision,
@@ -98,7 +98,7 @@ class GroupSyncStatus(Struct, frozen=True):
         Spans and `others` cover the remaining shares.
         """
         if self.failure:
-            return t.SyncReport(seen_revision=self.seen_revision, others="failed", why=_line(self.failure))
+            return t.SyncReport(seen_revision=self.seen_revision, others="failed", reason=_line(self.failure))
         behind = [name for name, file in self.files.items() if file.sync_status in ("fetching", "failed")]
         unwanted = [name for name, file in self.files.items() if file.sync_status == "unwanted"]
         names = self._newest(behind, limits.SYNC_NOTES_MAX)
@@ -116,18 +116,18 @@ class GroupSyncStatus(Struct, frozen=True):
         reasons = dict.fromkeys(names, "")
         # Add the reasons in order of priority. A note whose reason does not fit is sent without it.
         for name in names:
-            with_reason = reasons | {name: _line(self.files[name].why)}
+            with_reason = reasons | {name: _line(self.files[name].reason)}
             if notes_bytes(with_reason.items()) <= limits.SYNC_NOTES_BYTES_MAX:
                 reasons = with_reason
         notes = [
-            t.SyncNote(name=name, sync_status=self.files[name].sync_status, why=reasons[name])
+            t.SyncNote(name=name, sync_status=self.files[name].sync_status, reason=reasons[name])
             for name in sorted(names)
         ]
         return t.SyncReport(
             seen_revision=self.seen_revision,
             notes=notes,
             others=others,
-            why="too many files to report this one" if others == "fetching" else "",
+            reason="too many files to report this one" if others == "fetching" else "",
             has_patterns=self.has_patterns,
             spans=spans,
         )
@@ -152,7 +152,7 @@ class GroupSyncStatus(Struct, frozen=True):
                 is_new_version = before is None or before.version != file.version
                 # The trackers can infer neither a change to a known version, nor any other status of a new
                 # version.
-                if not is_new_version or (file.sync_status, file.why) != ("fetching", ""):
+                if not is_new_version or (file.sync_status, file.reason) != ("fetching", ""):
                     return True
                 is_fetching_new = True
         # A newer revision is worth reporting even if no status has changed, because the trackers show a share

@@ -304,7 +304,7 @@ def folder_shares(context: SyncContext, folder: FolderConfig) -> Iterator[Folder
 async def folder_report(context: SyncContext, folder: FolderConfig) -> SyncFolder:
     """Return a synced folder's entry for `sync list`.
 
-    `here` counts the shares that are on this device, and `coming` counts those that are on their way.
+    `present` counts the shares that are on this device, and `pending` counts those that are on their way.
     `behind_since` is the publication time of the oldest head that is wanted and has not arrived.
     """
     unavailable = await context.folders.unavailable_reason(folder)
@@ -317,18 +317,22 @@ async def folder_report(context: SyncContext, folder: FolderConfig) -> SyncFolde
         unlisted_reason=context.rollout.reporter.rejection(folder.group.name),
     )
     if (problem := _folder_problem(context, folder, unavailable)) is not None:
-        here = sum(live.copy.base is not None for live in context.copies.in_folder(folder))
+        present = sum(live.copy.base is not None for live in context.copies.in_folder(folder))
         # After a loss of access, the files are still on disk. With any other problem, none are counted.
-        here = here if problem.code == "access-lost" else 0
+        present = present if problem.code == "access-lost" else 0
         return replace(
-            report, sync_state=problem.state, here=here, reason_code=problem.code, reason=problem.message
+            report,
+            sync_state=problem.state,
+            present=present,
+            reason_code=problem.code,
+            reason=problem.message,
         )
 
-    here, coming, states = 0, 0, set()
+    present, pending, states = 0, 0, set()
     missing_since: list[str] = []
     for name, issue in context.folders.rejected.get(folder, {}).items():
         report.conflicts.append(
-            Conflict(path=str(Path(folder.path, name)), why=issue.message, code=issue.code)
+            Conflict(path=str(Path(folder.path, name)), reason=issue.message, code=issue.code)
         )
         states.add(SyncState.BLOCKED)
     for name, head, live, status, has_arrived in folder_shares(context, folder):
@@ -353,21 +357,21 @@ async def folder_report(context: SyncContext, folder: FolderConfig) -> SyncFolde
         since = head.shared_at if head is not None and not is_intentional and not has_arrived else None
         missing_since += filter(None, [since])
         entry = SkippedShare(
-            name=name, code=status.code, why=status.message, is_intentional=is_intentional, since=since
+            name=name, code=status.code, reason=status.message, is_intentional=is_intentional, since=since
         )
         is_here = has_arrived or status.code == "synced-elsewhere"
-        is_coming = status.state is SyncState.SYNCING or status.code in ("scanning", "starting", "no-share")
-        here += is_here
-        coming += is_coming and not is_here
+        is_pending = status.state is SyncState.SYNCING or status.code in ("scanning", "starting", "no-share")
+        present += is_here
+        pending += is_pending and not is_here
         if status.code == "hook-failed":
             report.command_failures.append(entry)
-        elif status.code not in _LISTED_ELSEWHERE and not is_coming:
+        elif status.code not in _LISTED_ELSEWHERE and not is_pending:
             report.skipped.append(entry)
     return replace(
         report,
         sync_state=next((state for state in _WORST_FIRST if state in states), SyncState.UP_TO_DATE),
-        here=here,
-        coming=coming,
+        present=present,
+        pending=pending,
         skipped=sorted(report.skipped, key=lambda skipped: skipped.name),
         behind_since=min(missing_since, default=None),
         conflicts=sorted(report.conflicts, key=lambda conflict: conflict.path),
@@ -387,8 +391,8 @@ def saved_folder_reports(database: StateDatabase, user: str) -> list[SyncFolder]
         paths = (
             copy.path if folder.name else str(copy.folder) for copy in copies if copy.group == folder.group
         )
-        here = sum(path == folder.path for path in paths)
-        reports.append(replace(_empty_report(folder), here=here, reason="the daemon is not running"))
+        present = sum(path == folder.path for path in paths)
+        reports.append(replace(_empty_report(folder), present=present, reason="the daemon is not running"))
     return reports
 
 
@@ -456,7 +460,7 @@ def _read_folder(context: SyncContext, folder: FolderConfig) -> tuple[list[index
 def _conflict_copy(path: Path, original: str) -> Conflict:
     return Conflict(
         path=str(path),
-        why=f"a conflicting version of {original.rpartition('/')[2]}; merge it, and delete this file",
+        reason=f"a conflicting version of {original.rpartition('/')[2]}; merge it, and delete this file",
     )
 
 
@@ -468,8 +472,8 @@ def _conflicts(context: SyncContext, live: LiveCopy, folder: FolderConfig) -> It
         if "/" in path and os.path.lexists(copy.folder / path):
             yield _conflict_copy(copy.folder / path, conflict_original_path(path) or path)
     for path, issue in (*copy.issues.items(), *live.local.disk.issues.items()):
-        yield Conflict(path=str(copy.folder / path), why=issue.message, code=issue.code)
+        yield Conflict(path=str(copy.folder / path), reason=issue.message, code=issue.code)
     # A mirror treats some working copies as receive-only, so their local changes are not reverted.
     is_spared = folder.mode == "mirror" and context.copies.effective_folder(live) != folder
     if is_spared and (live.local.disk.changes or live.local.disk.added):
-        yield Conflict(path=copy.path, why=NOT_MIRRORED, code="local-changes")
+        yield Conflict(path=copy.path, reason=NOT_MIRRORED, code="local-changes")

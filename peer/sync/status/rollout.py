@@ -116,9 +116,10 @@ class Rollout:
         if view is None or view.lost_reason or not folders:
             self.reporter.set_report(group, None)
             return
-        if why := next(filter(None, map(context.folders.unavailable.get, folders)), ""):
+        if reason := next(filter(None, map(context.folders.unavailable.get, folders)), ""):
             self.reporter.set_report(
-                group, GroupSyncStatus(view.revision, {}, failure=f"the synced folder is unavailable ({why})")
+                group,
+                GroupSyncStatus(view.revision, {}, failure=f"the synced folder is unavailable ({reason})"),
             )
             return
 
@@ -131,10 +132,10 @@ class Rollout:
                     found[head.file_id] = min(known, summary, key=lambda pair: _PRECEDENCE.index(pair[0]))
         shares = {}
         for head in view.shares.values():
-            sync_status, why = found.get(head.file_id, ("unwanted", "it syncs other shares"))
+            sync_status, reason = found.get(head.file_id, ("unwanted", "it syncs other shares"))
             if sync_status == "fetching":
-                why = self._lasting_reason(group, head, why, earlier_waits)
-            shares[head.name] = ShareStatus.from_file(head, sync_status, why)
+                reason = self._lasting_reason(group, head, reason, earlier_waits)
+            shares[head.name] = ShareStatus.from_file(head, sync_status, reason)
         has_patterns = any(folder.include or folder.exclude for folder in folders)
         self.reporter.set_report(group, GroupSyncStatus(view.revision, shares, has_patterns))
 
@@ -144,18 +145,18 @@ class Rollout:
         Every member of the group can read the reason, so it must not reveal private paths.
         """
         _, _, live, status, has_arrived = share
-        why = status.message.replace(folder.path, "FOLDER")
+        reason = status.message.replace(folder.path, "FOLDER")
         if status.code == "deleted-locally":
             return "failed", "deleted on that device"
         if status.code == "synced-elsewhere":
             return "unwanted", "it shares this version itself"
         if status.state is SyncState.SKIPPED:
-            return "unwanted", why
+            return "unwanted", reason
 
         if status.code in ("secrets", "not-shareable", "unreadable"):  # The message names a private file.
             return ("done", "") if has_arrived else ("failed", "a local file is in the way")
         if status.state is SyncState.BLOCKED:
-            return "failed", why
+            return "failed", reason
         if live is not None and isinstance(live.step, RunHook):
             is_running = live.copy in self._context.hooks.running
             return (
@@ -166,7 +167,7 @@ class Rollout:
         is_publishing = live is not None and (isinstance(live.step, Publish) or status.code == "unpublished")
         if status.state is SyncState.UP_TO_DATE or (is_publishing and has_arrived):
             return "done", ""
-        return "fetching", "" if is_publishing else why
+        return "fetching", "" if is_publishing else reason
 
     def _lasting_reason(
         self, group: str, head: t.FileView, reason: str, earlier: dict[int, DebouncedReason]

@@ -90,7 +90,7 @@ async def scan_source(
             pieces=0,
             files=len(found.files),
             left_out=len(found.ignored),
-            kept=tuple(inherited),
+            inherited_options=tuple(inherited),
             warnings=tuple(found.warnings),
             ignored=tuple(sorted(path.partition("/")[2] for path in found.ignored)[:IGNORED_NAMED_MAX]),
         )

@@ -95,7 +95,7 @@ function localOf({ group, name }, row) {
   );
   const failure = documents
     .get(`synced/${group}`)
-    ?.command_failures.find((failed) => failed.name === name)?.why;
+    ?.command_failures.find((failed) => failed.name === name)?.reason;
   const { issues = [], unpublished = [] } = documents.get(`unsynced/${group}`) ?? {};
   // The conflict copy of a whole share is a share of its own.
   const conflicts = issues.filter(

@@ -109,19 +109,19 @@ function Copies({ file, row }) {
 /** The sync status of this version on the devices that sync the group. The trackers list at most 100. */
 function Rollout({ file }) {
   const rollout = useQuery("client.rollout", { shared: versionRef(file) }, null, ROLLOUT_POLL_MS).data;
-  const behind = rollout ? rollout.fetching + rollout.failed + rollout.off : 0;
+  const behind = rollout ? rollout.fetching + rollout.failed + rollout.offline : 0;
   if (!rollout || !(rollout.done + behind)) {
     return null;
   }
-  const listed = rollout.followers
+  const listed = rollout.devices
     .filter((device) => !["done", "unwanted"].includes(device.sync_status))
     .slice(0, NAMES_MAX);
-  const statusText = { off: "is offline", fetching: "is downloading it", failed: "failed to sync it" };
+  const statusText = { offline: "is offline", fetching: "is downloading it", failed: "failed to sync it" };
   return html`<${Fact} label="Rollout">
     ${rollout.done.toLocaleString("en")} of ${(rollout.done + behind).toLocaleString("en")} ${rollout.done === 1 ? "has" : "have"} it
     <ul class="quiet">${listed.map(
       (device) => html`<li key=${device.peer_id} class=${device.sync_status === "failed" ? "state bad" : ""}>
-        <bdi>${device.user}/${device.device}</bdi> ${statusText[device.sync_status]}${device.why && html`: <bdi>${device.why}</bdi>`}</li>`,
+        <bdi>${device.user}/${device.device}</bdi> ${statusText[device.sync_status]}${device.reason && html`: <bdi>${device.reason}</bdi>`}</li>`,
     )}
       ${behind > listed.length && html`<li>and ${pluralize(behind - listed.length, "other")}</li>`}
       ${rollout.is_list_full && html`<li>There may be more devices. The trackers' list is full.</li>`}</ul><//>`;

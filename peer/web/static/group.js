@@ -301,7 +301,7 @@ function SyncDialog({ group, synced, mode, onMode, onChoose, onClose }) {
         .slice(0, SKIPPED_SHOWN)
         .map(
           (entry) =>
-            html`<li key=${entry.name}><${SafeName}>${entry.name}<//>: <span class="quiet">${highlightCommands(entry.why)}</span></li>`,
+            html`<li key=${entry.name}><${SafeName}>${entry.name}<//>: <span class="quiet">${highlightCommands(entry.reason)}</span></li>`,
         )}</ul>`
     }
     ${error && html`<${ErrorNote} error=${error}/>`}

@@ -3,7 +3,7 @@
 //
 // A replica is a device that stores the group's files and their history. It `counts` towards redundancy once
 // an admin has `accepted` it, unless it is banned, cannot log in or has been offline for a day. A rollout
-// lists the syncing devices (`followers`). In the dry run `groups.impact`, "remove-replica" means removing a replica.
+// lists the syncing devices. In the dry run `groups.impact`, "remove-replica" means removing a replica.
 
 import { html, useState } from "/preact.js";
 import { callAction } from "/api.js";
@@ -123,7 +123,7 @@ function syncStatus(device) {
   if (device.offline_since) {
     return `Offline since ${formatTime(device.offline_since)}`;
   }
-  return device.sync_status === "failed" ? warningText(`Failed: ${device.why}`) : "Online";
+  return device.sync_status === "failed" ? warningText(`Failed: ${device.reason}`) : "Online";
 }
 
 export function GroupDevices({ group, me }) {
@@ -136,9 +136,14 @@ export function GroupDevices({ group, me }) {
   const rollout = useQuery(newest && "client.rollout", { shared: `${name}/${newest}` }, changes).data;
   const localReplicas = useQuery("replicas.local", {}, changes).data;
   const localReplica = localReplicas?.find((replica) => replica.group === name);
-  const syncingDevices = new Map((rollout?.followers || []).map((device) => [device.peer_id, device]));
+  const syncingDevices = new Map((rollout?.devices || []).map((device) => [device.peer_id, device]));
   const unlisted = rollout
-    ? rollout.done + rollout.fetching + rollout.failed + rollout.off + rollout.unwanted - syncingDevices.size
+    ? rollout.done +
+      rollout.fetching +
+      rollout.failed +
+      rollout.offline +
+      rollout.unwanted -
+      syncingDevices.size
     : 0;
   const replicaRows = listing?.replicas.map((replica) => {
     // A device that is a replica and also syncs gets only one row.

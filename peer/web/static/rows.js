@@ -169,7 +169,7 @@ export const removeShare = (file) => callAction("client.rm", { shared: shareRef(
 
 export function confirmRemoval(group, files) {
   const isOne = files.length === 1;
-  const unreplicated = files.filter((file) => !file.copies?.kept).map((file) => file.name);
+  const unreplicated = files.filter((file) => !file.copies?.replicas).map((file) => file.name);
   const undo = unreplicated.length
     ? html`<strong>No replica has ${isOne ? "it" : formatList(unreplicated)}, so there may be no undo.</strong>
       ${" "}An admin can restore it for 30 days, but only while a member's device has it.`
@@ -353,8 +353,8 @@ export function Cells({ item, local, group, onOpen }) {
 }
 
 /** The number of copies. Entries in a folder show the share's count, but only the share's row warns. */
-function Copies({ all, online, kept, wanted, at_risk, uncounted, isMarked }) {
-  const warning = at_risk ? "Too few copies" : kept < wanted && "Under-replicated";
+function Copies({ all, online, replicas, wanted, at_risk, uncounted, isMarked }) {
+  const warning = at_risk ? "Too few copies" : replicas < wanted && "Under-replicated";
   const others = uncounted ? `, and ${uncounted} of readers or access keys` : "";
   const title = `${pluralize(all, "device has", "devices have")} it, ${online} online${others}`;
   if (!warning || !isMarked) {

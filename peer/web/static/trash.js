@@ -177,7 +177,7 @@ export function Conflicts({ group, unsynced }) {
 }
 
 /** One conflict. `remedy` selects its buttons: "choose" a side, "replace" the local file, or "resume". */
-function Conflict({ group, name, path, why, remedy, is_here }) {
+function Conflict({ group, name, path, reason, remedy, is_here }) {
   const [busy, error, run, clearError] = useAction();
   const [isDone, setDone] = useState(false);
   const shared = shareRef({ group, name });
@@ -203,7 +203,7 @@ function Conflict({ group, name, path, why, remedy, is_here }) {
   return html`<li class="row"><span class="grow"><strong><bdi>${path}</bdi></strong>: ${
     remedy === "choose"
       ? "a conflict copy. The file was modified on two devices at once, and the one that you discard goes to the trash."
-      : highlightCommands(remedy ? withoutCommands(why) : why)
+      : highlightCommands(remedy ? withoutCommands(reason) : reason)
   }</span>
     <span class="buttons">${
       remedy === "choose" &&

@@ -193,7 +193,9 @@ def _announced_swarm_entries(
         if is_new:
             added += 1
         announced[key] = (
-            None if fact.gone else SwarmEntry(fact.complete, is_in_replica=fact.kept and fact.complete)
+            None
+            if fact.gone
+            else SwarmEntry(fact.complete, is_in_replica=fact.is_in_replica and fact.complete)
         )
     return announced | given_up
 

@@ -40,12 +40,12 @@ def put_sync_report(state: State, command: PutSyncReport, draft: Draft) -> bool:
         state.sync_reports.discard(group, peer_id)
         return True
     check_range(report.seen_revision, "seen_revision", 0, state.revision)
-    reasons = [report.why, *(note.why for note in report.notes)]
+    reasons = [report.reason, *(note.reason for note in report.notes)]
     if len(report.notes) > limits.SYNC_NOTES_MAX or any(message_error(reason) for reason in reasons):
         raise RuleError(Error.INVALID_SYNC_STATUS, field="notes")
     if len(report.spans) > limits.SYNC_SPANS_MAX:
         raise RuleError(Error.INVALID_SYNC_STATUS, field="spans")
-    if notes_bytes((note.name, note.why) for note in report.notes) > limits.SYNC_NOTES_BYTES_MAX:
+    if notes_bytes((note.name, note.reason) for note in report.notes) > limits.SYNC_NOTES_BYTES_MAX:
         raise RuleError(Error.INVALID_SYNC_STATUS, field="notes")
     for note in report.notes:
         if name_error(note.name, "file name"):

@@ -391,7 +391,7 @@ async def test_a_ban_needs_several_reporters_and_an_admin_can_lift_it(
     trackers: Trackers,
 ) -> None:
     fact = {"group": "boats", "name": "hull", "manifest_id": manifest_id("a"), "complete": True}
-    assert (await trackers.announce(BENS, trackers.ben, whole=True, facts=[fact])).status == 200
+    assert (await trackers.announce(BENS, trackers.ben, whole=True, updates=[fact])).status == 200
     for _ in range(5):
         await report(trackers, "carl")
     await report(trackers, "ben")
@@ -411,7 +411,7 @@ async def test_a_ban_needs_several_reporters_and_an_admin_can_lift_it(
 async def test_an_unreachable_peer_is_hidden_until_it_announces(trackers: Trackers) -> None:
     fact = {"group": "boats", "name": "hull", "manifest_id": manifest_id("a"), "complete": True}
     peer = BENS
-    await trackers.announce(peer, trackers.ben, whole=True, facts=[fact])
+    await trackers.announce(peer, trackers.ben, whole=True, updates=[fact])
     await report(trackers, "carl", "unreachable")
     assert len(await swarm(trackers)) == 1
     await report(trackers, "dora", "stalled")
@@ -437,7 +437,7 @@ class PermissiveAuthority:
         ("POST", "/v1/groups", {"name": "ships"}),
         ("PUT", f"/v1/peers/{peer_id('new')}", {"csr_pem": "x"}),
         ("PUT", f"/v1/peers/{BENS}", {"csr_pem": "x"}),
-        ("POST", f"/v1/peers/{BENS}/announce", {"addresses": ["http://127.0.0.1:1"], "facts": []}),
+        ("POST", f"/v1/peers/{BENS}/announce", {"addresses": ["http://127.0.0.1:1"], "updates": []}),
     ],
 )
 async def test_a_session_revoked_while_the_body_is_in_transit_changes_nothing(

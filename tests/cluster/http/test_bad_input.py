@@ -287,16 +287,16 @@ async def test_an_announcement_with_thousands_of_facts_is_accepted(trackers: Tra
         for n in range(3_000)
     ]
     for whole in (True, True):
-        facts = [fact, *unknown]
-        reply = await trackers.announce(peer, trackers.anna, whole=whole, facts=facts)
+        updates = [fact, *unknown]
+        reply = await trackers.announce(peer, trackers.anna, whole=whole, updates=updates)
         assert reply.status == 200, reply.body[:500]
         assert len(reply.json["dropped"]) == 3_000
         assert not reply.json["needs_full_announcement"]
     swarm = await trackers.call("GET", f"{GROUPS}/boats/files/hull/swarm", session=trackers.anna)
     assert [peer["complete"] for peer in swarm.json["peers"]] == [True]
     too_many = [fact] * (limits.UPDATES_PER_ANNOUNCE_MAX + 1)
-    reply = await trackers.announce(peer, trackers.anna, facts=too_many)
-    assert (reply.status, reply.json["field"]) == (400, "facts")
+    reply = await trackers.announce(peer, trackers.anna, updates=too_many)
+    assert (reply.status, reply.json["field"]) == (400, "updates")
 
 
 async def test_the_longest_announcement_fits_into_a_body(trackers: Trackers) -> None:
@@ -306,10 +306,10 @@ async def test_the_longest_announcement_fits_into_a_body(trackers: Trackers) -> 
         "manifest_id": "0" * 64,
         "complete": False,
         "gone": False,
-        "kept": False,
+        "is_in_replica": False,
     }
     peer = await trackers.peer("p", trackers.anna)
-    reply = await trackers.announce(peer, trackers.anna, facts=[fact] * limits.UPDATES_PER_ANNOUNCE_MAX)
+    reply = await trackers.announce(peer, trackers.anna, updates=[fact] * limits.UPDATES_PER_ANNOUNCE_MAX)
     assert reply.status == 200
 
 

@@ -72,10 +72,12 @@ async def test_unwritten_announcements_are_charged_but_heartbeats_still_pass(
     trackers: Trackers,
 ) -> None:
     peer = await trackers.peer("laptop", trackers.eve)
-    facts = [{"group": "crew", "name": "gone", "manifest_id": MANIFEST, "complete": True}] * 150
+    updates = [{"group": "crew", "name": "gone", "manifest_id": MANIFEST, "complete": True}] * 150
     assert (await trackers.announce(peer, trackers.eve)).status == 200
     logged = trackers[0].service.announcer.logged
-    replies = await asyncio.gather(*(trackers.announce(peer, trackers.eve, facts=facts) for _ in range(10)))
+    replies = await asyncio.gather(
+        *(trackers.announce(peer, trackers.eve, updates=updates) for _ in range(10))
+    )
     assert "overloaded" in {reply.code for reply in replies}
     assert (await trackers.announce(peer, trackers.eve)).status == 200
     assert trackers[0].service.announcer.logged == logged

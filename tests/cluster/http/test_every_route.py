@@ -38,7 +38,7 @@ class Sample:
 
 
 FACT = {"group": "boats", "name": "hull.bin", "manifest_id": manifest_id("a"), "complete": True}
-ANNOUNCEMENT = {"addresses": ["http://h:1"], "facts": []}
+ANNOUNCEMENT = {"addresses": ["http://h:1"], "updates": []}
 
 REPORT = {"name": "hull.bin", "manifest_id": manifest_id("a"), "peer_id": ANNAS, "fault": "bad_piece"}
 JOIN = {"id": "n9", "secret": "guess", "raft": "h:1", "http": "h:2", "csr_pem": "", "peer_ca_csr_pem": ""}
@@ -217,7 +217,7 @@ async def trackers(tmp_path: Path) -> AsyncIterator[Trackers]:
         assert reply.status == 200
         await started.peer("anna's", anna)
         await started.peer("ben's", started.ben)
-        assert (await started.announce(ANNAS, anna, whole=True, facts=[FACT])).status == 200
+        assert (await started.announce(ANNAS, anna, whole=True, updates=[FACT])).status == 200
         assert (await started.call("DELETE", "/v1/groups/boats/members/carl", session=anna)).status == 200
         yield started
 

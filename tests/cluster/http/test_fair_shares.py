@@ -44,7 +44,7 @@ async def status_of(reader: asyncio.StreamReader) -> int:
 
 
 async def test_a_body_of_the_wrong_shape_is_rejected_without_building_it(tmp_path: Path) -> None:
-    nested = b'{"facts":[' + b"[[[[[[[[]]]]]]]]," * (MIB // 17) + b"[]]}"
+    nested = b'{"updates":[' + b"[[[[[[[[]]]]]]]]," * (MIB // 17) + b"[]]}"
     async with running(tmp_path) as trackers:
         ana = await trackers.user("ana")
         path = f"/v1/peers/{await trackers.peer('laptop', ana)}/announce"
@@ -54,7 +54,7 @@ async def test_a_body_of_the_wrong_shape_is_rejected_without_building_it(tmp_pat
             _, peak_bytes = tracemalloc.get_traced_memory()
         finally:
             tracemalloc.stop()
-        assert (reply.status, reply.json["field"]) == (400, "facts[0]")
+        assert (reply.status, reply.json["field"]) == (400, "updates[0]")
         assert peak_bytes < 8 * len(nested)
 
 
@@ -87,7 +87,7 @@ async def test_the_keys_of_one_creator_cannot_exhaust_the_body_memory(tmp_path: 
             writer.write(b" " * (MIB // 4 - 1))
             await writer.drain()
         path = f"/v1/peers/{await trackers.peer('laptop', ana)}/announce"
-        padded = orjson.dumps({"addresses": [], "facts": []}) + b" " * (MIB // 5)
+        padded = orjson.dumps({"addresses": [], "updates": []}) + b" " * (MIB // 5)
         assert (await trackers.call("POST", path, data=padded, session=ana)).status == 200
 
 

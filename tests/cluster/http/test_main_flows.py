@@ -35,7 +35,7 @@ async def test_from_registration_to_a_swarm(trackers: Trackers) -> None:
 
     peer = await trackers.peer("anna's", anna, node=2)
     fact = {"group": "boats", "name": "hull.bin", "manifest_id": manifest_id("a")}
-    reply = await trackers.announce(peer, anna, whole=True, facts=[{**fact, "complete": True}], node=1)
+    reply = await trackers.announce(peer, anna, whole=True, updates=[{**fact, "complete": True}], node=1)
     assert reply.status == 200, reply.body
     assert reply.json["dropped"] == []
     assert not reply.json["needs_full_announcement"]

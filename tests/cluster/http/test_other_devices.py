@@ -16,7 +16,7 @@ from testkit.invites import device_invite
 from testkit.trackers.in_memory import Reply, Trackers, file_body, peer_id, running
 
 ACTS_AS_PEER: dict[str, dict[str, Any] | None] = {
-    "announce": {"addresses": [], "facts": [], "whole": True},
+    "announce": {"addresses": [], "updates": [], "whole": True},
     "put_replica": {},
     "put_sync_report": {"report": {"seen_revision": 1}, "after_revision": 1},
     "list_assignments": {"names": []},

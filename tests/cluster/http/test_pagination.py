@@ -86,17 +86,17 @@ async def test_pages_of_any_size_add_up_to_the_same_lists(
     for name in ("laptop", "desktop"):
         session = await trackers.login("ana")
         peer = await trackers.peer(name, session)
-        facts = [
+        updates = [
             {
                 "group": "boats",
                 "name": file,
                 "manifest_id": manifest_id(file),
                 "complete": True,
-                "kept": True,
+                "is_in_replica": True,
             }
             for file in ("mast", "gone", "lost")
         ]
-        await trackers.announce(peer, session, facts=facts)
+        await trackers.announce(peer, session, updates=updates)
         await client.with_session(session).put_replica("boats", peer)
         claims = (("gone", 1), ("lost", 1))
         await client.with_session(session).change_claims("boats", peer, claims)

@@ -82,7 +82,7 @@ async def test_large_requests_of_one_user_are_limited_and_small_ones_are_not(tmp
             assert (await trackers.call("GET", "/v1/groups/boats/files", session=ann)).status == expected
         fact = {"group": "boats", "name": "f0", "manifest_id": "a" * 64, "complete": True}
         for count, expected in ((300, 503), (3, 200)):
-            body = {"addresses": [], "facts": [fact] * count}
+            body = {"addresses": [], "updates": [fact] * count}
             announced = await trackers.call(
                 "POST", f"/v1/peers/{peer_id('anns')}/announce", body=body, session=ann
             )

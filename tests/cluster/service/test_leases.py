@@ -161,7 +161,7 @@ async def _seeding(trackers: Trackers) -> tuple[str, str]:
     await trackers.call("PUT", "/v1/groups/boats/files/hull", body=file_body(), session=anna)
     peer = await trackers.peer("anna's", anna)
     fact = {"group": "boats", "name": "hull", "manifest_id": manifest_id("a"), "complete": True}
-    assert (await trackers.announce(peer, anna, whole=True, facts=[fact])).status == 200
+    assert (await trackers.announce(peer, anna, whole=True, updates=[fact])).status == 200
     return anna, peer
 
 

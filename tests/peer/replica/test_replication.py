@@ -32,7 +32,12 @@ async def test_after_share_wait_all_versions_survive_the_loss_of_the_publisher(c
     assert await crew.fetch("model") == second
     (file,) = await crew["eve"].ls("boats")
     assert file.copies is not None
-    assert (file.copies.all, file.copies.online, file.copies.kept, file.copies.at_risk) == (3, 1, 2, False)
+    assert (file.copies.all, file.copies.online, file.copies.replicas, file.copies.at_risk) == (
+        3,
+        1,
+        2,
+        False,
+    )
 
 
 async def test_the_wait_needs_a_replica_on_another_device(crew: Crew) -> None:

@@ -42,14 +42,14 @@ async def test_all_options_are_kept(devices: Devices, course: Path, tmp_path: Pa
     (course / ".env").write_text("new")
     report = await publish(ana, course)
     assert (report.name, report.files) == (name, 2)
-    assert {"--exclude=solutions", "--allow-secret=/.env", "--dereference"} <= set(report.kept)
+    assert {"--exclude=solutions", "--allow-secret=/.env", "--dereference"} <= set(report.inherited_options)
 
 
 async def test_options_change_only_when_the_user_overrides_them(devices: Devices, course: Path) -> None:
     ana = await devices.add("ana")
     await publish(ana, course, exclude=("solutions",))
     assert (await publish(ana, course, exclude=("*.tmp",))).files == 1
-    assert (await publish(ana, course)).kept == ("--exclude=solutions", "--exclude=*.tmp")
+    assert (await publish(ana, course)).inherited_options == ("--exclude=solutions", "--exclude=*.tmp")
     assert (await publish(ana, course, exclude=("!solutions",))).files == 2
 
 

@@ -165,7 +165,7 @@ async def test_the_old_version_stays_without_atomic_exchange(
 
     await ben.sync.add("boats", model.parent, mode="mirror")
     await until(lambda: not (model / "weights/b").exists())
-    await ben.until_sync(lambda report: report.here == 1)
+    await ben.until_sync(lambda report: report.present == 1)
     assert read(model) == SECOND
 
 

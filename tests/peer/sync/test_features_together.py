@@ -135,7 +135,7 @@ async def test_an_incomplete_copy_does_not_remove_files_from_the_group(
     await arrives(crew / "plan/one", "1")
     write(crew / "plan", docs="Ben's file is in the place of a directory")
     await ana.share(write(plan, {"docs/a": "a"}), replace=True)
-    await ben.until_sync(lambda report: report.conflicts and not report.coming)
+    await ben.until_sync(lambda report: report.conflicts and not report.pending)
     # Ben's file has become a conflict copy, so the directory of the group has arrived.
     assert (crew / "plan/docs/a").read_text() == "a"
     await fails("conflict", ben.share(write(crew / "plan", one="ben's"), replace=True))
@@ -152,7 +152,7 @@ async def test_a_synced_copy_can_be_published_unless_it_is_partial(
     write(tmp_path, {"note": "1", "plan/one": "1", "run/one": "1", "run/a.log": "1"})
     for name in ("note", "plan", "run"):
         await ana.share(tmp_path / name)
-    await ben.until_sync(lambda report: report.here == 3)
+    await ben.until_sync(lambda report: report.present == 3)
     write(crew, dict.fromkeys(("note", "plan/one", "run/one"), "ben's"))
     for name in ("note", "plan"):
         assert (await ben.share(crew / name, replace=True)).version == 2
@@ -168,7 +168,7 @@ async def test_a_conflict_is_not_published_and_ends_when_the_conflict_copy_is_go
     await arrives(crew / "plan/one", "1")
     copy = write(crew / "plan", one="ben's")
     await ana.share(write(plan, one="ana's"), replace=True)
-    await ben.until_sync(lambda report: report.conflicts and not report.coming)
+    await ben.until_sync(lambda report: report.conflicts and not report.pending)
     await until_idle(ben)
     await fails("conflict", ben.share(copy, replace=True))
     (conflict_copy,) = copy.glob("one.conflict-*")
@@ -191,7 +191,7 @@ async def test_a_file_that_is_excluded_later_blocks_nothing(
     await ben.sync.add("boats", crew, mode="receive-only", exclude=["log"])
     await ana.share(write(run, log="2", result="2"), replace=True)
     await arrives(crew / "run/result", "2")
-    await ben.until_sync(lambda report: (report.here, report.coming) == (1, 0))
+    await ben.until_sync(lambda report: (report.present, report.pending) == (1, 0))
 
 
 async def test_a_new_share_arrives_under_a_name_that_the_user_once_deleted(
@@ -199,7 +199,7 @@ async def test_a_new_share_arrives_under_a_name_that_the_user_once_deleted(
 ) -> None:
     await ben.sync.add("boats", crew, mode="receive-only")
     await ana.share(write(tmp_path, report="old") / "report")
-    await ben.until_sync(lambda report: report.here)
+    await ben.until_sync(lambda report: report.present)
     (crew / "report").unlink()
     await ana.rm("boats/report")
     await ana.share(write(tmp_path, report="new") / "report")
@@ -257,7 +257,7 @@ async def test_the_trash_follows_a_rename_and_reports_what_it_does_not_restore(
     await ana.share(write(plan, one="2", two=None, three=None), replace=True, allow_mass_deletion=True)
     await arrives(crew / "plan/one", "2")
     await ana.mv("boats/plan", "final")
-    await ben.until_sync(lambda report: report.here and (crew / "final").exists())
+    await ben.until_sync(lambda report: report.present and (crew / "final").exists())
     with tempfile.TemporaryDirectory(dir="/dev/shm" if Path("/dev/shm").is_dir() else None) as other_disk:
         await ben.trash.restore(crew / "final/three", other_disk)
         assert names(Path(other_disk)) == {"three"}
@@ -317,7 +317,7 @@ async def test_a_rename_moves_and_fills_only_what_came_from_the_group(
     for name in ("gone", "taken"):
         await mal.share(write(tmp_path / name, readme=name))
         await arrives(crew / name / "readme", name)
-    await vic.until_sync(lambda report: report.here == 2)
+    await vic.until_sync(lambda report: report.present == 2)
     for name in ("gone", "taken"):
         shutil.rmtree(crew / name)
     for name in ("mine", "taken"):

@@ -49,7 +49,7 @@ async def becomes(directory: Path, files: dict[str, str]) -> None:
 async def until_conflicts(device: Device, *paths: Path) -> None:
     await device.until_sync(
         lambda report: (
-            report.here >= 1 and {conflict.path for conflict in report.conflicts} == set(map(str, paths))
+            report.present >= 1 and {conflict.path for conflict in report.conflicts} == set(map(str, paths))
         )
     )
 
@@ -141,7 +141,7 @@ async def test_a_local_change_fails_the_rollout_only_if_it_cannot_be_reverted(
     async def until_sync_status(sync_status: str) -> None:
         await eventually(
             lambda: ana.rollout("boats/model"),
-            lambda report: [device.sync_status for device in report.followers] == [sync_status],
+            lambda report: [device.sync_status for device in report.devices] == [sync_status],
         )
 
     await ana.share(write(tmp_path / "model", MODEL))

@@ -60,7 +60,7 @@ async def test_a_new_version_replaces_the_old_one_which_goes_to_the_trash(
         plan.write_text(text)
         await ana.share(plan, replace=True)
         await arrives(crew / "plan.odt", text)
-    await ben.until_sync(lambda report: (report.here, report.coming, report.skipped) == (1, 0, []))
+    await ben.until_sync(lambda report: (report.present, report.pending, report.skipped) == (1, 0, []))
     assert await in_trash(ben) == ["first", "second"]
 
 
@@ -74,7 +74,7 @@ async def test_local_edits_and_deletions_are_preserved(
     await ben.sync.add("boats", crew, mode="receive-only")
     await arrives(crew / "plan.odt", "first")
     await arrives(crew / "other.odt", "first")
-    await ben.until_sync(lambda report: report.here == 2)
+    await ben.until_sync(lambda report: report.present == 2)
 
     write(crew, {"plan.odt": "mine!", "other.odt": None})
     for path in (plan, other):
@@ -88,7 +88,7 @@ async def test_local_edits_and_deletions_are_preserved(
     assert not (crew / "other.odt").exists()
 
     Path(conflict.path).unlink()  # Ben accepts the group's version.
-    await ben.until_sync(lambda report: (report.here, report.conflicts) == (1, []))
+    await ben.until_sync(lambda report: (report.present, report.conflicts) == (1, []))
 
 
 async def test_an_unrelated_file_with_the_same_name_is_preserved(
@@ -119,7 +119,7 @@ async def test_an_unmounted_directory_gets_nothing(
     await ana.share(plan)
     await ben.sync.add("boats", crew, mode="receive-only")
     await arrives(crew / "plan.odt", "first")
-    await ben.until_sync(lambda report: report.here == 1)
+    await ben.until_sync(lambda report: report.present == 1)
     disk = crew.rename(tmp_path / "disk")
     crew.mkdir()
     plan.write_text("second")
@@ -162,7 +162,7 @@ async def test_only_changed_files_are_written_and_added_files_stay(
     assert [(crew / "trip" / path).stat().st_ino for path in ("", "day", "film")] == inodes
     assert names(crew / "trip") == {"film", "day", "__pycache__"}
     await ben.until_sync(
-        lambda report: (report.here, report.old_versions, report.behind_since) == (1, 4, None)
+        lambda report: (report.present, report.old_versions, report.behind_since) == (1, 4, None)
     )
     assert await in_trash(ben) == ["1", "2", "day/note", "photo"]
 
@@ -202,7 +202,7 @@ async def test_an_unavailable_file_does_not_block_the_rest_of_its_share(
     for name in ("a", "log", "z"):
         await arrives(crew / "run" / name, name)
     (held,) = (await ben.until_skipped("run", "missing-pieces")).skipped
-    assert "state" in held.why and held.since
+    assert "state" in held.reason and held.since
     await ana.share(run, replace=True)
     await arrives(crew / "run/state", "STATE")
 
@@ -215,7 +215,7 @@ async def test_patterns_apply_inside_directories(devices: Devices, crew: Path, t
     await ana.share(write_paths(tmp_path / "texts", "a.txt"))
     await ben.sync.add("boats", crew, mode="receive-only", include=["*.jpg"], exclude=["draft*"])
     await ben.until_skipped("texts", "not-included")
-    await ben.until_sync(lambda report: report.here == 1)
+    await ben.until_sync(lambda report: report.present == 1)
     found = {str(path.relative_to(crew)) for path in crew.glob("[!.]*/**/*")}
     assert found == {"shoot/a.jpg", "shoot/day", "shoot/day/b.jpg"}
     await ben.sync.add("boats", crew, mode="receive-only")
@@ -232,15 +232,15 @@ async def test_replaced_files_are_evicted_for_the_quota_and_deleted_files_are_no
     for text in "12345":
         await ana.share(write(data, table=text * size), replace=True)
         await arrives(crew / "data/table", text * size)
-    await ben.until_sync(lambda report: report.here == 1)
+    await ben.until_sync(lambda report: report.present == 1)
     assert [text[0] for text in await in_trash(ben)] == ["1", "4"]
 
     for old, new in (("table", "a"), ("a", "b"), ("b", "c")):
         await ana.share(write(data, {old: None, new: new * size}), replace=True)
         if new == "a":
-            await ben.until_sync(lambda report: report.here == 1 and (crew / "data/a").exists())
+            await ben.until_sync(lambda report: report.present == 1 and (crew / "data/a").exists())
     (held,) = (await ben.until_skipped("data", "over-quota")).skipped
-    assert "trimaran trash list" in held.why
+    assert "trimaran trash list" in held.reason
     assert "5" * size in await in_trash(ben)
     await ben.trash.empty()
     await arrives(crew / "data/c", "c" * size)
@@ -279,7 +279,7 @@ async def test_the_trash_expires_only_by_both_clocks(
         plan.write_text(text)
         await ana.share(plan, replace=True)
         await arrives(crew / "plan.odt", text)
-    await ben.until_sync(lambda report: (report.here, report.old_versions) == (1, 1))
+    await ben.until_sync(lambda report: (report.present, report.old_versions) == (1, 1))
     days = days_later if left else 31
     ben.internals.engine.trash.delete_expired(time.time() + (0 if left else 31 * 86_400))
     assert [path.read_text() for path in crew.glob(".trimaran/trash/*")] == left
@@ -301,9 +301,9 @@ async def test_unsafe_paths_arrive_only_on_request(devices: Devices, crew: Path,
     report = await ben.until_sync(
         lambda report: [skipped.code for skipped in report.skipped] == ["unsafe-path"] * 5
     )
-    assert all("trimaran get" in skipped.why for skipped in report.skipped)
+    assert all("trimaran get" in skipped.reason for skipped in report.skipped)
     await arrives(crew / "code/main.py", "main.py")
-    await ben.until_sync(lambda report: report.coming == 0)
+    await ben.until_sync(lambda report: report.pending == 0)
     arrived = {str(path.relative_to(crew)) for path in crew.rglob("*") if path.is_file()}
     assert arrived == {f"code/{path}" for path in shares["code"]}
     await ben.get("boats/deep", crew)

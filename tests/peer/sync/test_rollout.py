@@ -71,8 +71,8 @@ async def test_the_hook_runs_for_each_version_and_the_next_version_waits(
     await until_rollout(ana, lambda report: report.fetching)
     await ben.until_sync(lambda report: report.command_runs_for == "plan.odt")
     await publish(ana, plan, "second")
-    await ben.until_sync(lambda report: report.coming == 1)
-    await until_rollout(ana, lambda report: report.followers[0].why == "the command is still running")
+    await ben.until_sync(lambda report: report.pending == 1)
+    await until_rollout(ana, lambda report: report.devices[0].reason == "the command is still running")
     assert len((await fails("timeout", wait(ana, seconds=0.001))).details) == 1
     go.touch()
     assert (await wait(ana)).done == 1
@@ -129,7 +129,7 @@ async def test_a_failed_hook_is_reported_and_retried_and_does_not_block_the_next
     assert error.exit_code == 5
     assert "ben/" in error.message and error.details[0].endswith(exit_code_and_last_line)
     (failure,) = (await ben.until_sync(lambda report: report.command_failures)).command_failures
-    assert failure.code == "hook-failed" and failure.why.endswith(exit_code_and_last_line)
+    assert failure.code == "hook-failed" and failure.reason.endswith(exit_code_and_last_line)
     assert (await ben.status()).synced_folders[0].command_failures
     assert any(
         record.levelno == logging.INFO and "boats/plan.odt@1" in record.message for record in caplog.records
@@ -214,7 +214,7 @@ async def test_neither_waiting_shares_nor_a_lost_leader_disturb_a_rollout(
         for skipped in (await ben.until_skipped("junk32", "no-peers")).skipped
         if skipped.name == "junk32"
     )
-    await until_rollout(ana, lambda report: report.followers[0].why == held.why, "junk32")
+    await until_rollout(ana, lambda report: report.devices[0].reason == held.reason, "junk32")
 
 
 async def test_a_device_beyond_the_trackers_list_limit_still_syncs_and_seeds(
@@ -260,10 +260,10 @@ def test_a_rollout_costs_one_report_of_a_bounded_size() -> None:
     assert not sent.report().notes
     assert not GroupSyncStatus(2, files | {"f1": ShareStatus("10000", 2, "fetching")}).adds_to(sent)
     assert GroupSyncStatus(2, files | {"f1": ShareStatus("10000", 2, "done")}).adds_to(sent)
-    failed = {name: file._replace(sync_status="failed", why="x" * 999) for name, file in files.items()}
+    failed = {name: file._replace(sync_status="failed", reason="x" * 999) for name, file in files.items()}
     for failures in (failed, {name.ljust(255, "n"): failed[name] for name in list(failed)[:20]}):
         report = GroupSyncStatus(2, failures).report()
-        assert sum(len(note.name + note.why) for note in report.notes) <= limits.SYNC_NOTES_BYTES_MAX
+        assert sum(len(note.name + note.reason) for note in report.notes) <= limits.SYNC_NOTES_BYTES_MAX
         assert [span.sync_status for span in report.spans] == ["failed"]
 
 

@@ -341,7 +341,7 @@ async def test_a_secret_at_the_top_of_a_group_folder_is_reported_only_to_its_own
         tmp_path / "anas", {"passwords.kdbx": "secret", "project/.env": "A=1", "project/readme": "hello"}
     )
     await ana.sync.add("boats", anas)
-    report = await ana.until_sync(lambda report: len(report.conflicts) == 2 and report.here == 1)
+    report = await ana.until_sync(lambda report: len(report.conflicts) == 2 and report.present == 1)
     assert [each.code for each in report.conflicts] == ["secrets", "secrets"]
     assert (await ana.rollout("boats/project", wait=True, timeout_seconds=30)).done == 1
 

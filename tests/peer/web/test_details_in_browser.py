@@ -191,7 +191,7 @@ async def test_restore_versions_and_resolve_conflicts(
             return False
 
     async def is_replicated() -> bool:
-        return bool((copies := (await ana.files.info("boats/notes.txt")).copies) and copies.kept)
+        return bool((copies := (await ana.files.info("boats/notes.txt")).copies) and copies.replicas)
 
     await publish("notes.txt", {"notes.txt": "the good text"})
     await publish("plans", {"plans/a.txt": "a1", "plans/b.txt": "b1"})

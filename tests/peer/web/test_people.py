@@ -183,7 +183,7 @@ async def test_controls_depend_on_the_role_and_redundancy_tracks_the_replicas(
     await confirm(anas, "Approve")
 
     async def is_replicated() -> bool:
-        return [file.copies and file.copies.kept for file in await ana.log("boats/model")] == [2]
+        return [file.copies and file.copies.replicas for file in await ana.log("boats/model")] == [2]
 
     await until(is_replicated)
 

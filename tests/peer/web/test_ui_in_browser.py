@@ -127,7 +127,7 @@ async def add_two_replicas(devices: Devices, owner: Device) -> None:
         await owner.replicas.approve("boats", f"{user}/{user}")
 
     async def is_replicated() -> bool:
-        return all(file.copies and file.copies.kept == 2 for file in await owner.ls("boats"))
+        return all(file.copies and file.copies.replicas == 2 for file in await owner.ls("boats"))
 
     await until(is_replicated)
 
@@ -455,7 +455,7 @@ async def test_rows_show_working_copies_and_ignore_the_local_replica(
     await ana.share(make_file(tmp_path, "poster", 10), "boats")
 
     async def is_replicated() -> bool:
-        return all(file.copies and file.copies.kept for file in await ana.ls("boats"))
+        return all(file.copies and file.copies.replicas for file in await ana.ls("boats"))
 
     await until(is_replicated)
     await ben.mv("boats/N", "N2")

@@ -54,7 +54,7 @@ def test_hook_runs_for_every_version_despite_kills(
         kill_peer()
         share("two")
         server.answer("start")
-        wait_until(lambda: server.answer("sync", "list")[0]["coming"] == 1, 60, "version 2 to be pending")
+        wait_until(lambda: server.answer("sync", "list")[0]["pending"] == 1, 60, "version 2 to be pending")
         assert ana.rejection("rollout", "fleet/model@1", "--wait", "--timeout", "1s")[0] == 7
         (tmp_path / "go-1").touch()
         logs("begin 1", "end one", "begin 2")
@@ -80,5 +80,5 @@ def test_hook_runs_for_every_version_despite_kills(
     share("four")
     assert ana.answer("rollout", "fleet/model", "--wait", "--timeout", "60s")["done"] == 1
     server.answer("stop")
-    wait_until(lambda: ana.answer("rollout", "fleet/model")["off"] == 1, 60, "the end of its lease")
+    wait_until(lambda: ana.answer("rollout", "fleet/model")["offline"] == 1, 60, "the end of its lease")
     assert ana.answer("rollout", "fleet/model")["done"] == 0

@@ -39,22 +39,22 @@ async def test_synced_folder_survives_updates_restarts_and_removal(
 
         await until(is_reported, 30.0, "the report is right")
 
-    await reported(lambda report: report["here"] == 1)
+    await reported(lambda report: report["present"] == 1)
 
     # Each version is published while the previous one is still downloading, and the daemon restarts in between.
     ben.answer("config", "limit_download", "200K")
     old, new = os.urandom(8 << 20), os.urandom(8 << 20)
     share(film, old)
-    await reported(lambda report: report["coming"] == 1)
+    await reported(lambda report: report["pending"] == 1)
     share(film, os.urandom(8 << 20))
-    await reported(lambda report: report["coming"] == 1)
+    await reported(lambda report: report["pending"] == 1)
     ben.answer("stop")
     share(film, new)
     (crew / "notes.txt").write_text("mine")
     share(notes, b"second")
     ben.answer("start")
     ben.answer("config", "limit_download", "0")
-    await reported(lambda report: (report["here"], len(report["conflicts"])) == (2, 1))
+    await reported(lambda report: (report["present"], len(report["conflicts"])) == (2, 1))
     (conflict_copy,) = crew.glob("notes.conflict-*.txt")
     assert conflict_copy.read_text() == "mine"
     assert (crew / "film.mkv").read_bytes() == new

@@ -1,7 +1,7 @@
 """The `ls` command: the shares of a group, the files in a share, deleted shares, and the peers of a share.
 
 A share is a named, versioned file or folder in a group. Peers are the online devices in its swarm, whereas
-holders are all devices with a complete copy, including offline ones. `kept` marks copies on replicas, the
+holders are all devices with a complete copy, including offline ones. `is_in_replica` marks copies on replicas, the
 devices that store a group's files for redundancy. `as_of` is set only if no tracker was reachable and the
 data comes from the daemon's cache. The docstring of `ls` is its `--help` text.
 """
@@ -149,10 +149,10 @@ def _print_peers(out: Output, share: FileInfo) -> None:
         ("Swarm", f"{format_count(share.seeders, 'seeder')}, {format_count(share.leechers, 'leecher')}"),
     ]
     if share.copies is not None:
-        replicas = f"{share.copies.kept} of {format_count(share.copies.wanted, 'replica')}"
+        replicas = f"{share.copies.replicas} of {format_count(share.copies.wanted, 'replica')}"
         rows.append(("Copies", f"{format_copies(share.copies)}; {replicas}"))
-    holders = sorted(share.holders, key=lambda holder: not holder.kept)
-    devices = [format_device(holder) + (", replica" if holder.kept else "") for holder in holders]
+    holders = sorted(share.holders, key=lambda holder: not holder.is_in_replica)
+    devices = [format_device(holder) + (", replica" if holder.is_in_replica else "") for holder in holders]
     rows += [("Devices", line) for line in abridged(devices, HOLDERS_SHOWN_MAX, "--json lists all")]
     out.labelled(rows)
     out.lines("")

@@ -1,9 +1,9 @@
 """The `rollout` command, which shows the progress of a version across the syncing devices.
 
 Each device that syncs a group reports its status to the trackers, which count the reports.
-`Rollout.followers` lists those devices, and has nothing to do with Raft. `off` counts offline devices, and
-`unwanted` those whose options exclude the share. An access key is a secret that a fleet of servers uses
-instead of accounts. The docstring of `rollout` is its `--help` text.
+`Rollout.devices` lists those devices, and `unwanted` counts those whose options exclude the share. An access
+key is a secret that a fleet of servers uses instead of accounts. The docstring of `rollout`
+is its `--help` text.
 """
 
 from __future__ import annotations
@@ -79,11 +79,11 @@ def rollout(
 
 def _print_report(out: Output, report: Rollout) -> None:
     out.lines(report.summary)
-    shown = report.followers[:SHOWN_MAX]
+    shown = report.devices[:SHOWN_MAX]
     for device in shown:
         since = f" since {format_time(device.offline_since)}" if device.offline_since else ""
         out.lines(f"  {device.label}: {device.description}{since}")
-    total = report.done + report.fetching + report.failed + report.off + report.unwanted
+    total = report.done + report.fetching + report.failed + report.offline + report.unwanted
     more = total - len(shown)
     if more:
         out.lines(f"  and {more} more")

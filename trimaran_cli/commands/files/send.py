@@ -1,7 +1,7 @@
 """The `send` command, which serves a file or folder to anyone with its link, without accounts or trackers.
 
 The daemon of this device's home (its state directory) does the serving, for as long as `client.send` blocks.
-The link contains the secret that authorizes recipients. `SendResult.kept` lists the options that were
+The link contains the secret that authorizes recipients. `SendResult.inherited_options` lists the options that were
 inherited from the last `send` of the same path. The docstring of `send` is its `--help` text.
 """
 
@@ -154,8 +154,8 @@ def _as_file(path: Path, name: str | None, home: Path, display: ProgressDisplay)
 
 
 def _print_link(out: Output, report: SendResult) -> None:
-    if report.kept:
-        out.note(f"Options inherited from the previous send: {shell_line(*report.kept)}")
+    if report.inherited_options:
+        out.note(f"Options inherited from the previous send: {shell_line(*report.inherited_options)}")
     size = f"{format_count(report.files, 'file')}, {format_size(report.size_bytes)}"
     lines = (
         f"Send this link to the recipients of {report.name} ({size}):",

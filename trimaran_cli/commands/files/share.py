@@ -201,8 +201,8 @@ def _print_share(out: Output, report: ShareResult) -> None:
         out.note(f"This is version {report.version}.")
     if report.replicas and not out.json:
         out.note(f"Stored on {format_count(report.replicas, 'replica')}.")
-    if report.kept:
-        out.note(f"Options inherited from the previous version: {shell_line(*report.kept)}")
+    if report.inherited_options:
+        out.note(f"Options inherited from the previous version: {shell_line(*report.inherited_options)}")
     if report.left_out:
         out.note(
             f"Ignored {format_count(report.left_out, 'path')} by pattern: {format_names(report.ignored)}"

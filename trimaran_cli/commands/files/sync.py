@@ -1,8 +1,8 @@
 """The `sync` commands: folders that stay in sync with a group.
 
 The daemon, Trimaran's background process, does the syncing; these commands only configure it and print its
-state. A share is a named, versioned file or folder in a group. In a `SyncFolder`, `here` counts the shares
-that are up to date and `coming` the pending ones, and `reason` is empty unless syncing is stalled. A size of
+state. A share is a named, versioned file or folder in a group. In a `SyncFolder`, `present` counts the shares
+that are up to date and `pending` those in progress, and `reason` is empty unless syncing is stalled. A size of
 0 is unlimited. The docstrings of the commands are their `--help` text.
 """
 
@@ -263,9 +263,9 @@ def folder_summary(report: SyncFolder) -> str:
     if report.reason:
         parts[0] += f" ({report.reason})"
     if not report.name:
-        parts.append(f"{format_count(report.here, 'share')} present")
-        if report.coming:
-            parts.append(f"{report.coming} in progress")
+        parts.append(f"{format_count(report.present, 'share')} present")
+        if report.pending:
+            parts.append(f"{report.pending} in progress")
         if report.skipped:
             parts.append(f"{len(report.skipped)} skipped")
     if report.conflicts:
@@ -293,9 +293,9 @@ def _print_folders(out: Output, reports: list[SyncFolder]) -> None:
             size = format_size(report.old_versions_bytes)
             details.append(f"trash: {format_count(report.old_versions, 'file')}, {size}")
         for problems in (
-            [f"exec failed: {failure.name}: {failure.why}" for failure in report.command_failures],
-            [f"{conflict.code}: {conflict.path}: {conflict.why}" for conflict in report.conflicts],
-            [f"skipped: {share.name}: {share.why}" for share in report.skipped],
+            [f"exec failed: {failure.name}: {failure.reason}" for failure in report.command_failures],
+            [f"{conflict.code}: {conflict.path}: {conflict.reason}" for conflict in report.conflicts],
+            [f"skipped: {share.name}: {share.reason}" for share in report.skipped],
         ):
             details += abridged(problems, SHOWN_MAX, "--json lists all")
         out.lines(folder_summary(report), *(f"  {line}" for line in details))
