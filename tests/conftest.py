@@ -52,13 +52,19 @@ QUICK_DIRECTORIES = {
     "trimaran_cli",
 }
 
-ONE_WORKER = (  # real processes, set up once for the file
+# A file whose path starts with one of these runs on one worker, because its tests share processes. Otherwise every
+# worker would start its own.
+ONE_WORKER = (
     "tests/blackbox/links/test_stock_clients.py",
+    "tests/blackbox/test_",
     "tests/chaos/test_live_revocation.py",
+    "tests/cluster/node/test_local_trackers.py",
     "tests/deploy/test_monitoring.py",
+    "tests/peer/torrent/test_torrents.py",
     "tests/trimaran/test_filesystem.py",
+    "tests/trimaran/test_pipes.py",
     "tests/trimaran/test_programs.py",
-    "tests/trimaran_cli/scenarios/test_join.py",
+    "tests/trimaran_cli/scenarios/",
 )
 
 
@@ -168,7 +174,7 @@ class Scheduling(LoadScopeScheduling):
 
     def _split_scope(self, nodeid: str) -> str:
         path = nodeid.partition("::")[0]
-        return path if path in ONE_WORKER else nodeid
+        return path if path.startswith(ONE_WORKER) else nodeid
 
 
 @pytest.hookimpl(optionalhook=True)
