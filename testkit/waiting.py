@@ -11,7 +11,13 @@ from typing import TypeVar
 T = TypeVar("T")
 
 
-async def until(condition: Callable[[], object], seconds: float = 30.0, what: str = "the condition") -> float:
+async def until(
+    condition: Callable[[], object],
+    seconds: float = 30.0,
+    what: str = "the condition",
+    *,
+    poll_seconds: float = 0.005,
+) -> float:
     """Poll a function or coroutine function until it returns a true value. Return the elapsed seconds.
 
     Raises `TimeoutError` after `seconds`. The default is generous, so that tests pass on a slow machine.
@@ -26,7 +32,7 @@ async def until(condition: Callable[[], object], seconds: float = 30.0, what: st
             return waited
         if waited > seconds:
             raise TimeoutError(f"{what}: not within {seconds:g} s")
-        await asyncio.sleep(0.005)
+        await asyncio.sleep(poll_seconds)
 
 
 async def eventually(

@@ -21,6 +21,7 @@ from testkit.waiting import until
 
 PROGRAM = ("-m", "cluster.node.node")
 READY_SECONDS = 30.0
+POLL_SECONDS = 0.1  # Each poll is a TLS handshake, which costs both sides several milliseconds.
 
 
 class Tracker:
@@ -138,7 +139,7 @@ class Trackers:
             status = await self.status(node_id)
             return status is not None and status.ready
 
-        await until(is_ready, seconds, f"{node_id} is ready")
+        await until(is_ready, seconds, f"{node_id} is ready", poll_seconds=POLL_SECONDS)
 
     async def leader(self) -> str:
         """Wait until a majority of the nodes agrees on a leader, and return the leader's id."""
@@ -154,7 +155,7 @@ class Trackers:
             found = next((vote for vote in votes if vote and votes.count(vote) * 2 > len(self.nodes)), "")
             return bool(found)
 
-        await until(agreed, READY_SECONDS, "a leader")
+        await until(agreed, READY_SECONDS, "a leader", poll_seconds=POLL_SECONDS)
         return found
 
     def kill(self, *node_ids: str) -> None:

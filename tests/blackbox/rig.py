@@ -191,12 +191,14 @@ class Person:
 
 def wait_for(condition: Callable[[], Any], what: str, seconds: float = 30.0) -> Any:
     """Poll until the condition returns a true value, and return that value."""
-    deadline = time.monotonic() + seconds
+    started_at = time.monotonic()
     while True:
         if found := condition():
             return found
-        assert time.monotonic() < deadline, f"waited {seconds} s for {what}"
-        time.sleep(0.1)
+        waited = time.monotonic() - started_at
+        assert waited < seconds, f"waited {seconds} s for {what}"
+        # Most conditions run a command, which takes the CPU from what the test is waiting for.
+        time.sleep(min(0.1 + waited / 10, 0.5))
 
 
 def move_leader(node_id: str, environment: dict[str, str]) -> Done:
