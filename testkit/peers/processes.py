@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import os
 import signal
+import subprocess
 import sys
+import tempfile
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
@@ -53,8 +54,7 @@ class Peer:
         self.process: Process | None = None
         self.peer_id = ""
         self.address = ""
-        self.commands: set[asyncio.subprocess.Process] = set()  # CLI commands that are still running.
-        self._kills = 0
+        self.commands: set[subprocess.Popen[bytes]] = set()  # CLI commands that are still running.
         self._program, self._prefix = program, prefix
         self._common = ["--home", str(home), "--trackers", ",".join(trackers), "--json"]
         self._common += ["--insecure"] if ca is None else ["--ca", str(ca)]
@@ -66,25 +66,24 @@ class Peer:
 
     async def run(self, *words: str, seconds: float = 60.0) -> Any:
         """Run a `trimaran` command in this home, and return its parsed JSON output. Raises `CommandFailed`."""
-        kills = self._kills
-        process = await asyncio.create_subprocess_exec(
-            *self._prefix, sys.executable, *PROGRAM, *words, *self._common, stdin=asyncio.subprocess.DEVNULL,
-            stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.PIPE, cwd=ROOT, env=_environment(),
-        )  # fmt: skip
-        self.commands.add(process)
-        # The peer was killed while this command was starting, so the command must die too.
-        if self._kills != kills:
-            process.kill()
+        command = [*self._prefix, sys.executable, *PROGRAM, *words, *self._common]
         description = f"{self.name}: trimaran {' '.join(words)}"
-        try:
-            out, err = await asyncio.wait_for(process.communicate(), seconds)
-        except TimeoutError:
-            raise CommandFailed(f"{description}: timed out after {seconds:.0f} s", -1) from None
-        finally:
-            self.commands.discard(process)
-            if process.returncode is None:
+        with tempfile.TemporaryFile() as stdout, tempfile.TemporaryFile() as stderr:
+            process = Process.spawn(
+                command, stdin=subprocess.DEVNULL, stdout=stdout, stderr=stderr, cwd=ROOT, env=_environment()
+            )
+            self.commands.add(process)
+            try:
+                await until(lambda: process.poll() is not None, seconds, poll_seconds=0.01)
+            except TimeoutError:
+                raise CommandFailed(f"{description}: timed out after {seconds:.0f} s", -1) from None
+            finally:
+                self.commands.discard(process)
                 process.kill()
-                await process.wait()
+                process.wait()
+            stdout.seek(0)
+            stderr.seek(0)
+            out, err = stdout.read(), stderr.read()
         if process.returncode:
             raise CommandFailed(
                 f"{description}: exit {process.returncode}: {err.decode().strip()}", process.returncode
@@ -97,10 +96,9 @@ class Peer:
         Running commands are killed first, because they may use an on-demand daemon that this daemon replaces.
         """
         for _ in range(START_ATTEMPTS):
-            for command in list(self.commands):
-                if command.returncode is None:
-                    command.kill()
-                    await command.wait()
+            for command in self.commands:
+                command.kill()
+                command.wait()
             if await self._start_once(options, environment or {}):
                 return
         raise RuntimeError(f"{self.name} failed to start: {self.log.read_text(errors='replace')[-500:]}")
@@ -130,10 +128,8 @@ class Peer:
 
     def kill(self) -> None:
         """Kill the daemon and all running commands with SIGKILL."""
-        self._kills += 1
         for command in self.commands:
-            with contextlib.suppress(ProcessLookupError):
-                command.kill()
+            command.kill()
         if self.process is not None:
             self.process.kill()
         kill_daemon(self.home)  # A command may have started an on-demand daemon.

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -30,28 +29,15 @@ async def until_command_started(peer: Peer) -> None:
             await asyncio.sleep(0.01)
 
 
-@pytest.mark.parametrize("dies_while", ["the command begins", "it runs"])
-async def test_no_command_outlives_its_peer(
-    peer: Peer, monkeypatch: pytest.MonkeyPatch, dies_while: str
-) -> None:
+async def test_no_command_outlives_its_peer(peer: Peer) -> None:
     """A surviving command would lock the home that the restarted peer needs."""
-    started: list[asyncio.subprocess.Process] = []
-    start = asyncio.create_subprocess_exec
-
-    async def starting(*words: Any, **more: Any) -> asyncio.subprocess.Process:
-        started.append(await start(*words, **more))
-        if dies_while == "the command begins":
-            peer.kill()
-        return started[0]
-
-    monkeypatch.setattr(asyncio, "create_subprocess_exec", starting)
     command = asyncio.create_task(peer.run("get"))
-    if dies_while == "it runs":
-        await until_command_started(peer)
-        peer.kill()
+    await until_command_started(peer)
+    (process,) = peer.commands
+    peer.kill()
     with pytest.raises(CommandFailed):
         await command
-    assert started[0].returncode == -9
+    assert process.returncode == -9
 
 
 async def test_starting_a_peer_kills_commands_that_began_while_it_was_down(peer: Peer) -> None:
