@@ -22,7 +22,8 @@ def own_page_port(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture
 async def browser() -> AsyncIterator[Browser]:
-    chromium = shutil.which("chromium")
+    # The headless shell is Chromium without the browser's own user interface, and needs half the CPU time.
+    chromium = shutil.which("chromium-headless-shell") or shutil.which("chromium")
     if chromium is None:
         pytest.skip("chromium is not installed")
     if not AXE.exists():
