@@ -71,7 +71,7 @@ def test_it_finds_a_rejection_that_is_not_rolled_back(seed: int, monkeypatch: py
         fuzz(seed, Coverage(), focus=[c.RegisterUser])
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_it_finds_swarm_counts_that_outlive_the_bans_of_a_deleted_group(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -86,7 +86,7 @@ def test_it_finds_swarm_counts_that_outlive_the_bans_of_a_deleted_group(
     assert "cached swarm count" in str(first_failure(c.ReportPeer, c.AnnouncePeers))
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_it_finds_a_rule_that_depends_on_the_order_of_rows(monkeypatch: pytest.MonkeyPatch) -> None:
     for module in (permissions, swarms, users):
         monkeypatch.setattr(module, "sorted", lambda items, key=None: list(items), raising=False)

@@ -15,6 +15,7 @@ async def test_replicated_versions_survive_all_disasters(tmp_path: Path) -> None
     await run(tmp_path.resolve(), 1, SHORT)
 
 
+@pytest.mark.long
 async def test_the_checks_detect_replicas_that_delete_old_versions(tmp_path: Path) -> None:
     with pytest.raises(Violation, match="the last copy is gone"):
         await run(tmp_path.resolve(), 1, [Run.share_two_versions], "deletes-history")

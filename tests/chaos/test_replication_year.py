@@ -10,6 +10,7 @@ from state_machine.copies import CopyCounter
 from state_machine.state.rows import File
 
 
+@pytest.mark.long
 def test_a_year_of_server_replicas_loses_nothing_and_needs_little_repair() -> None:
     stats = Year(TEAMS["servers"], seed=2).run()
     assert stats.waited > 100

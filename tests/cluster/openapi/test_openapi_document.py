@@ -78,7 +78,10 @@ async def populate(trackers: Trackers) -> dict[str, str]:
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(
     "caller",
-    ["user", *(pytest.param(caller, marks=pytest.mark.long) for caller in ("anonymous", "operator"))],
+    [
+        "user, briefly",
+        *(pytest.param(caller, marks=pytest.mark.long) for caller in ("user", "anonymous", "operator")),
+    ],
 )
 async def test_the_tracker_conforms_to_its_openapi_document(
     trackers: Trackers, tmp_path: Path, caller: str
@@ -113,6 +116,11 @@ async def test_the_tracker_conforms_to_its_openapi_document(
         await run(routes(Access.OPEN, Access.INVITE))
         await run(
             routes(Access.SESSION, Access.OPERATOR), "--phases=fuzzing", "--mode=positive", "--max-examples=1"
+        )
+    elif caller == "user, briefly":
+        header = f"--header=Authorization: Bearer {variables['SESSION']}"
+        await run(
+            routes(Access.SESSION) - STREAMS - {"logout"}, header, "--phases=fuzzing", "--max-examples=4"
         )
     elif caller == "user":
         header = f"--header=Authorization: Bearer {variables['SESSION']}"

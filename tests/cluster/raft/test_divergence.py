@@ -107,7 +107,7 @@ def test_success_wins_a_tie(choose: Any) -> None:
 
 
 @pytest.mark.parametrize(
-    "seed", [*range(6), *(pytest.param(n, marks=pytest.mark.long) for n in range(6, 300))]
+    "seed", [*range(3), *(pytest.param(n, marks=pytest.mark.long) for n in range(3, 300))]
 )
 @pytest.mark.slow
 def test_random_internal_errors_under_faults(seed: int) -> None:

@@ -580,7 +580,7 @@ def test_a_download_with_many_connections_opens_further_ones_one_at_a_time() -> 
     assert [len(of(ev.Connect, download.actions(now))) for now in (0.0, 0.1, 0.3, 0.6)] == [1, 0, 1, 1]
 
 
-@pytest.mark.parametrize("connections", [CONNECTIONS_MAX, 256])
+@pytest.mark.parametrize("connections", [CONNECTIONS_MAX, pytest.param(256, marks=pytest.mark.long)])
 @pytest.mark.parametrize("is_silent", [False, True])
 def test_idle_seeders_cannot_block_a_download(is_silent: bool, connections: int) -> None:
     """The seeders occupy all connections, and either respond with "busy" or never respond."""

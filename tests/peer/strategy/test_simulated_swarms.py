@@ -336,7 +336,7 @@ def test_fleet_finishes_within_one_and_a_half_times_the_lower_bound(seed: int) -
     assert last <= 1.5
 
 
-@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("changed_pieces", [4, 32])
 def test_publisher_uploads_a_change_about_once_for_16_devices(changed_pieces: int, seed: int) -> None:
     swarm = fleet(16, seed, changed_pieces)
