@@ -54,6 +54,11 @@ class FakeSeeder:
         fact = t.SwarmUpdateBody(group=GROUP, name=name, manifest_id=manifest.id, complete=True)
         await self._trackers.announce(self._peer_id, t.AnnounceBody(addresses=[self.address], updates=[fact]))
 
+    async def leave(self) -> None:
+        """Leave all swarms, as a daemon does when it stops."""
+        goodbye = t.AnnounceBody(addresses=[], updates=[], whole=True, leaving=True)
+        await self._trackers.announce(self._peer_id, goodbye)
+
     async def answer(self, request: web.Request) -> web.Response:
         """Serve a manifest or its chunk lists. Every other request gets 404."""
         manifest_id, resource = request.match_info["manifest_id"], request.match_info["resource"]

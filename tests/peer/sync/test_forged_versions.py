@@ -28,6 +28,7 @@ async def forge_head(devices: Devices, notes: Path, **fields: Any) -> Device:
     async with fake_seeder(devices, "mal") as mal:
         await mal.publish("notes", Manifest.of("folder", [], ["other"]))
         await mal.publish("notes", Manifest.decode(encoded, first.manifest_id), is_watch=True, **fields)
+        await mal.leave()  # `restore NAME@N` does not skip a version whose seeder is still listed.
     await ana.start()
     return ana
 
