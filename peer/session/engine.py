@@ -8,10 +8,10 @@ All components run in one event loop. Blocking work goes to two thread pools: `p
 single pieces, and `file_threads` runs long jobs such as hashing a share, so that they do not delay pieces.
 
 The *home* is the directory with the device's keys and database. The trackers store groups and file versions,
-and issue a *token* per group, which other peers verify offline. The *catalog* tracks this device's working
-copies, the *follower* syncs groups to folders, a *replica* stores a group's files for redundancy, and
-*readings* are streaming reads. Components read each other from the engine, so the order of construction,
-start and stop matters.
+and issue a *token* per group, which other peers verify offline. `copies` holds this device's working copies,
+which `reconciler` keeps in sync. A *replica* stores a group's files for redundancy, and *readings* are
+streaming reads. Components read each other from the engine, so the order of construction, start and stop
+matters.
 """
 
 from __future__ import annotations

@@ -9,7 +9,7 @@ Synced folders also keep snapshots of the files that they publish here. Those ar
 A relative symlink stays inside its share only at its original depth. A link, or a folder that may contain
 links, is therefore stored under its full path inside a wrapper folder (see `Origin.entry`).
 
-A *working copy* (`Copy`) holds the files of a share, a named file or folder in a group, and an *update*
+A *working copy* holds the files of a share, a named file or folder in a group, and an *update*
 brings it to another version. A *replica* is a device that stores a group's files for redundancy. A row with
 empty `content` is a local change. Rows with a hash can still be served to the group, if their `scope`
 allows it.

@@ -1,8 +1,9 @@
 """The reconcile loop: plans every working copy whose situation may have changed, and runs its next step.
 
-A working copy runs at most one step at a time, and only that step changes its files and its index rows.
-Everything else, such as an event from the trackers, a scan or a command, changes a fact and marks the working
-copy as dirty. A step that fails is recorded as a `Failure`, and the planner skips it until its backoff has
+A working copy runs at most one step at a time. Steps change its files and its merge base, and a command that
+must change them takes `WorkingCopies.suspended` or `LiveCopy.lock`. A scan updates only the status and the
+signature of index rows. Events from the trackers, scans and commands mark the working copy as dirty, so that it
+is planned again. A step that fails is recorded as a `Failure`, and the planner skips it until its backoff has
 passed.
 """
 

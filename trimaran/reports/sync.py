@@ -1,9 +1,10 @@
 """Result types for synced folders, and for the progress of a rollout.
 
-A synced folder downloads each new version of a group's shares (its named files and folders) or, in send-only
-mode, publishes one share. The hook is the user's `--exec` command. A rollout sums up what the syncing devices
-have reported to the trackers. The status "unwanted" means that the device's options exclude the share. An
-access key is a credential that many devices share. A size limit of 0 is unlimited.
+A synced folder has one share (a named file or folder of a group) or all shares of a group. Depending on its
+mode, it downloads new versions, publishes local changes, or does both. The hook is the user's `--exec` command.
+A rollout sums up what the syncing devices have reported to the trackers. The status "unwanted" means that the
+device's options exclude the share. An access key is a credential that many devices share. A size limit of 0 is
+unlimited.
 """
 
 from __future__ import annotations
@@ -50,9 +51,8 @@ class SyncFolder(Struct, frozen=True, kw_only=True):
     exclude: tuple[str, ...] = ()
     max_size_bytes: int = 0
     quota_bytes: int = 0
-    sync_state: SyncState = (
-        SyncState.WAITING
-    )  # The worst state among its shares that are not skipped by choice.
+    # The worst state among its shares that are not skipped by choice.
+    sync_state: SyncState = SyncState.WAITING
     # The number of shares whose current version has arrived.
     present: int = 0
     # The number of shares that are being downloaded or published.

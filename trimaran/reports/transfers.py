@@ -164,7 +164,7 @@ class Transfer(Struct, frozen=True, kw_only=True):
     peers: int = 0
     manifest_id: str = ""
     path: str = ""
-    # As in `Progress`. For a watched folder with unpublished changes: an error code, or "unpublished". For a queued
+    # As in `Progress`. For a working copy that publishes automatically: the code of its sync status. For a queued
     # share: "share-pending". For a failed download or share: an error code. For a copy that may not be seeded:
     # "session-ended" or "banned".
     reason_code: str = ""

@@ -54,14 +54,14 @@ class DiskState(Struct, frozen=True, kw_only=True):
 
 
 class Get(Struct, frozen=True):
-    """Carry out a `get` by updating the working copy to this version."""
+    """Execute a `get` by updating the working copy to this version."""
 
     request: GetRequest
     version_id: int
 
 
 class Share(Struct, frozen=True):
-    """Carry out a `share` by publishing the whole working copy."""
+    """Execute a `share` by publishing the whole working copy."""
 
     request: ShareRequest
 

@@ -278,13 +278,13 @@ class Reporter:
             async with asyncio.timeout(FLUSH_SECONDS_MAX):
                 await self._send(group)
 
-    async def run_report_loop(self, followed: Iterable[str]) -> None:
+    async def run_report_loop(self, synced_groups: Iterable[str]) -> None:
         """Send reports as they become due, until cancelled.
 
-        `followed` names the groups that this device receives at startup. Reports that an earlier daemon left
-        for any other group are deleted.
+        `synced_groups` names the groups that this device receives at startup. Reports that an earlier daemon
+        left for any other group are deleted.
         """
-        for group in self._listed.difference(followed):
+        for group in self._listed.difference(synced_groups):
             self._rows.setdefault(group, _Row())
         while True:
             self._changed.clear()

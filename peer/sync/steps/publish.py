@@ -134,9 +134,9 @@ def _apply_guarded(
     rows: dict[str, Row],
     changes: dict[str, Row | None],
 ) -> tuple[merge.Tree, merge.RowUpdates]:
-    """Apply the changes to the head, except for a mass deletion.
+    """Apply the changes to the head, and hold back a mass deletion unless the folder allows it.
 
-    Raises `TrimaranError` if only that is left.
+    The other changes are still applied. Raises `TrimaranError` if there are none.
     """
     tree, updates = merge.apply_changes(head, rows, changes)
     # The entries that this device does not have must not dilute a loss of those that it has.
