@@ -188,6 +188,14 @@ class PendingPublish(Struct, frozen=True, kw_only=True):
     recovered: t.FileView | None = None
 
 
+class PendingSwitch(Struct, frozen=True):
+    """A write-ahead record of a checked version that is about to replace a working copy in one rename."""
+
+    version: t.FileView
+    selection: Selection
+    inode: int  # The rename has happened if the working copy's path has this inode.
+
+
 class WorkingCopy(Struct, kw_only=True, eq=False):
     """The saved state of one share at one local path. Instances are mutable, and are compared by identity.
 
@@ -243,6 +251,7 @@ class WorkingCopy(Struct, kw_only=True, eq=False):
     # The name of the hidden folder next to the working copy in which a download collects its files, or "". It
     # is saved before the folder is created, so that a crash cannot leak the folder.
     staging: str = ""
+    switch: PendingSwitch | None = None  # It is cleared together with `staging`.
     # Identifies the staging folder's file system, so that an unmounted disk is not mistaken for a deletion.
     file_system: str = ""
     done_bytes: int = 0  # The progress of an unfinished download when it last stopped.

@@ -24,6 +24,7 @@ import errno
 import os
 import shutil
 import stat
+import time
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from contextlib import ExitStack, suppress
 from functools import partial
@@ -45,6 +46,7 @@ from peer.storage.atomic import (
     Tree,
     exchange,
     make_folder,
+    remove_tree,
     rename_in_use,
     rename_new,
     sync_file_system,
@@ -219,12 +221,18 @@ class Updater:
         self._claimed: set[str] = set()  # Staged files that are already assigned to a target path.
 
     def apply_plan(
-        self, plan: Plan, is_trusted: Callable[[bytes], bool], *, is_atomic: bool = False
+        self,
+        plan: Plan,
+        is_trusted: Callable[[bytes], bool],
+        *,
+        is_atomic: bool = False,
+        before_switch: Callable[[int], None] = lambda inode: None,
     ) -> Outcome:
         """Execute the plan. `is_trusted(file_hash)` says whether content is known to belong to the group.
 
         With `is_atomic`, all paths change in one rename, or none does and TrimaranError is raised. After that error or
-        an OSError, the caller must call `recover`.
+        an OSError, the caller must call `recover`. Just before that rename, `before_switch` is called with the inode
+        that the working copy is about to have.
         """
         outcome = self._outcome
         outcome.issues |= plan.issues
@@ -271,7 +279,7 @@ class Updater:
                 self._run_step(step, self._put, target, trash, set_aside)
             self._sync(target)
             if is_atomic:
-                self._switch(target, tree)
+                self._switch(target, tree, before_switch)
             elif target is not tree:
                 rename_new(target.at(self._copy.top), tree.at(self._copy.top))
                 sync_open_folder(tree.root)
@@ -515,22 +523,15 @@ class Updater:
             and not os.path.lexists(self._copy.path)
         )
 
-    def _switch(self, assembled: Tree, live: Tree) -> None:
+    def _switch(self, assembled: Tree, live: Tree, before_switch: Callable[[int], None]) -> None:
         """Exchange the working copy with the assembled tree, unless a step has failed."""
         top = self._copy.top
         for path, issue in self._outcome.issues.items():
             raise cannot_switch(f"{path}: {issue.message}")
+        before_switch(Signature.from_stat(assembled.at(top).status()).inode)
         switch(assembled.at(top), live.at(top))
         sync_open_folder(live.root)
-        # The old tree is deleted with the staging folder. A file without a second link was created there just now.
-        with Tree(assembled.root) as old:
-            for path, status in walk(old, top):
-                if status.st_nlink == 1 and stat.S_ISREG(status.st_mode):
-                    found = DiskEntry(OTHER, Signature.from_stat(status))
-                    row = self._trash_row(Step(path, None, found, TrashReason.CHANGED), found)
-                    make_trash(self._copy.folder)
-                    self._store.index.put_trash([row])
-                    rename_new(old.at(path), live.at(f"{TRASH}/{row.stored}"))
+        _discard_assembled_tree(self._copy, self._store, self._now)
 
     def _sync(self, tree: Tree) -> None:
         if len(self._changed_folders) > SYNC_EACH_MAX and sync_file_system(tree.root):
@@ -538,6 +539,24 @@ class Updater:
         for folder in self._changed_folders:
             with suppress(FileNotFoundError, NotADirectoryError), Tree(tree.root) as fresh:
                 sync_open_folder(fresh.at(f"{folder}/.".lstrip("/")).folder)
+
+
+def _discard_assembled_tree(copy: WorkingCopy, store: Store, now: float) -> None:
+    """Delete the tree in the staging folder, if there is one. After a switch, that is the old tree. Raises OSError.
+
+    A file without a second link was created in the old tree during the switch, so it goes to the trash.
+    """
+    assembled = f"{copy.staging}/{NEW_TREE}"
+    if not copy.staging or not os.path.lexists(copy.folder / assembled):
+        return
+    with Tree(copy.folder) as tree, Tree(tree.root) as trash:
+        for path, status in walk(tree, assembled):
+            if status.st_nlink == 1 and stat.S_ISREG(status.st_mode):
+                row = Origin.of(copy).entry(path.removeprefix(f"{assembled}/"), Signature.from_stat(status))
+                make_trash(copy.folder)
+                store.index.put_trash([replace(row, trashed_at=now)])
+                rename_new(tree.at(path), trash.at(f"{TRASH}/{row.stored}"))
+    remove_tree(copy.folder / assembled)
 
 
 def _set_aside(source: DirEntryRef, folder: int, path: str, *, label: str, taken: Container[str] = ()) -> str:
@@ -647,9 +666,12 @@ def recover(copy: WorkingCopy, store: Store) -> None:
     that were in transit return to the staging folder. A file that was saved just before it went to the trash becomes
     a conflict copy.
     """
-    pending = store.index.rows(copy, pending=True)
-    if not pending:
-        return
+    if pending := store.index.rows(copy, pending=True):
+        _recover_journal(copy, store, pending)
+    _discard_assembled_tree(copy, store, time.time())
+
+
+def _recover_journal(copy: WorkingCopy, store: Store, pending: Mapping[str, Row]) -> None:
     staging = copy.staging
     recovered: dict[str, Row | None] = {}
     trashed = [old for old in store.index.trash(str(copy.folder)) if old.path in pending]

@@ -33,7 +33,7 @@ from cluster.api.tasks import finish_even_if_cancelled, finish_in_thread
 from peer.download.download import Download
 from peer.download.errors import bad_manifest, stalled
 from peer.download.space import require_disk_space, require_quota, unfinished_bytes
-from peer.home.records import FolderConfig, GetRequest, PathIssue, Selection, WorkingCopy
+from peer.home.records import FolderConfig, GetRequest, PathIssue, PendingSwitch, Selection, WorkingCopy
 from peer.manifest import Manifest, ManifestError
 from peer.paths import (
     canonical_name,
@@ -48,6 +48,7 @@ from peer.storage.index import (
     FOLDER,
     ContentScope,
     Row,
+    Signature,
     TrashReason,
     TrashRow,
     disk_bytes,
@@ -179,6 +180,7 @@ async def discard_download(context: SyncContext, live: LiveCopy, *, keeps_copy: 
         await finish_in_thread(delete)
     context.store.stagings.pop(str(path), None)
     copy.staging, copy.done_bytes, copy.is_paused = "", 0, False
+    copy.switch = None
     live.has_open_staging = False
     await (context.copies.save(live) if keeps_copy else context.copies.save_or_forget(live))
     context.run_in_background(context.offers.refresh(copy.group, copy.share_id))
@@ -234,6 +236,10 @@ class _Updating:
         context, live, copy = self.context, self.live, self._copy
         try:
             await self._require_folder()
+            # An update to the same version completes an interrupted switch by itself.
+            if copy.switch is not None and copy.switch.version.version_id != self.version.version_id:
+                async with live.lock:
+                    await finish_in_thread(self._recover_switch, copy.switch)
             async with context.downloads.open(
                 copy.group,
                 self.version,
@@ -253,6 +259,20 @@ class _Updating:
             if self._download is not None and copy.staging:
                 copy.done_bytes = self._download.done_bytes
             live.download, live.claimed_bytes = None, 0
+
+    def _recover_switch(self, switch: PendingSwitch) -> None:
+        """Make the version of an interrupted switch the base, if it is in place. Blocks.
+
+        Its hook then runs, even if the check rejects the newer version.
+        """
+        copy = self._copy
+        recover(copy, self.context.store)
+        with suppress(FileNotFoundError):
+            if not copy.is_complete and Signature.from_stat(os.lstat(copy.path)).inode == switch.inode:
+                copy.base, copy.selection = switch.version, switch.selection
+                copy.is_complete, copy.issues = True, {}
+        copy.switch = None
+        self.context.database.put_copy(copy)
 
     def _on_queued(self, download: Download) -> None:
         """Attach the new download to the working copy, and create `_result`, which later methods use."""
@@ -590,10 +610,18 @@ class _Updating:
                 bool(work.needed) and staging is not None and staging.has(content)
             )
 
+        def record_switch(inode: int) -> None:
+            copy.switch = PendingSwitch(
+                self.version, Selection() if work.takes_all else self.selection, inode
+            )
+            context.database.put_copy(copy)
+
         def apply_plan() -> Outcome:
             umask = self.request.umask if self.request else None
             updater = Updater(copy, work.rows, context.store, staging, now, self.policy, umask)
-            outcome = updater.apply_plan(work.plan, is_trusted, is_atomic=work.checked_by is not None)
+            outcome = updater.apply_plan(
+                work.plan, is_trusted, is_atomic=work.checked_by is not None, before_switch=record_switch
+            )
             copy.base, copy.issues = self.version, outcome.issues
             context.store.index.apply_row_changes(copy, outcome.rows, saves_copy=True)
             return outcome

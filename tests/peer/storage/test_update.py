@@ -18,6 +18,7 @@ from peer.storage import atomic
 from peer.storage.atomic import DirEntryRef, Tree, rename_new
 from peer.storage.index import TrashReason
 from peer.storage.plan import Policy
+from peer.storage.switch import switch
 from peer.storage.trash import TRASH, location
 from testkit.peers.manifests import Content, Shared, read_content, write_content
 from testkit.peers.receiver import LABEL, Killed, Receiver, before_each_call, kill_at
@@ -141,6 +142,30 @@ def test_a_file_that_is_created_during_an_atomic_update_is_not_lost(tmp_path: Pa
         if not written:
             break
         assert b"late" in (*ben.content().values(), *ben.trashed()), number
+
+
+@pytest.mark.parametrize("renames", ["exchange"], indirect=True)
+@pytest.mark.parametrize(
+    "version", [{"a": b"new"}, {"a": b"old", "hollow": None}], ids=["journal", "empty journal"]
+)
+def test_a_file_that_is_created_during_an_atomic_update_survives_a_crash(
+    tmp_path: Path, version: Content, renames: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def write_log_and_switch(new: DirEntryRef, live: DirEntryRef) -> None:
+        (ben.target / "log").write_bytes(b"late")
+        switch(new, live)
+        raise Killed
+
+    with closing(Receiver(tmp_path)) as ben:
+        ben.get({"a": b"old"})
+        ben.is_atomic = True
+        with monkeypatch.context() as patch, pytest.raises(Killed):
+            patch.setattr("peer.storage.update.switch", write_log_and_switch)
+            ben.get(version, Policy.REPLACE)
+        ben.kill()
+        ben.get(version, Policy.REPLACE)
+        assert ben.content() == version
+        assert ben.trashed().count(b"late") == 1
 
 
 def test_files_that_were_dropped_before_a_kill_return_with_the_next_version(

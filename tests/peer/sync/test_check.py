@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from peer.storage import switch
+from peer.storage.atomic import DirEntryRef
 from testkit.files import disk_space, names, random_file, read, write
 from testkit.peers.devices import Device, Devices, fails
 from testkit.waiting import until
@@ -56,6 +57,35 @@ async def test_a_rejected_version_is_reported_and_never_deployed(devices: Device
     assert read(model) == FIRST
     assert names(model.parent) == {".trimaran", "model"}
     assert (tmp_path / "reloads").read_text().split() == ["1", "3"]
+
+
+@pytest.mark.parametrize(("is_switched", "reloads"), [(True, ["1", "2", "4"]), (False, ["1", "4"])])
+async def test_the_hook_runs_for_the_version_that_an_interrupted_switch_has_left_in_place(
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_switched: bool, reloads: list[str]
+) -> None:
+    def interrupt(new: DirEntryRef, live: DirEntryRef) -> None:
+        if is_switched:
+            switch.switch(new, live)
+        raise switch.cannot_switch("interrupted")  # As after a crash, nothing is retried until the restart.
+
+    def versions_reloaded() -> list[str]:
+        return (tmp_path / "reloads").read_text().split()
+
+    ana, ben, model = await deploy_first(devices, tmp_path)
+    with monkeypatch.context() as patch:
+        patch.setattr("peer.storage.update.switch", interrupt)
+        await publish(ana, tmp_path, SECOND)
+        await ben.until_skipped("model", "cannot-switch")
+        await ben.stop()
+    await publish(ana, tmp_path, {"config": b"other", "weights/a": b"bad"})
+    await ben.start()
+    await ben.until_skipped("model", "check-failed")
+    await until(lambda: versions_reloaded() == reloads[:-1])
+    assert read(model) == (SECOND if is_switched else FIRST)
+
+    await publish(ana, tmp_path, FIRST | {"config": b"fixed"})
+    await wait(ana)
+    assert (read(model), versions_reloaded()) == (FIRST | {"config": b"fixed"}, reloads)
 
 
 async def test_a_partial_get_does_not_deploy_a_part_of_a_rejected_version(
