@@ -202,10 +202,11 @@ def _prepare_device_invite(
 
 @rule
 def recover_user(state: State, command: RecoverUser, draft: Draft) -> Any:
-    """Revoke the credentials of an account or of one device, and return a device invite with which its user gets back in."""
+    """Revoke the credentials of an account or of one device, and return a device invite with which its user gets back in.
+
+    The user may be disabled, so that the stolen credentials are gone before the account is enabled again.
+    """
     user = find_user(state, command.user)
-    if user.is_disabled:
-        raise RuleError(Error.USER_DISABLED, user=command.user)
     if command.peer_id:
         _remove_lost_peer(state, draft, command)
     else:

@@ -37,7 +37,7 @@ from .operators import add_operator_action
 from .permissions import remove_invites, remove_join_request, require_user
 from .registry import rule
 from .tracker_owners import may_invite_new_users, record_tracker_device
-from .users import add_session_revocation, add_user, check_new_user
+from .users import add_session_revocation, add_user, check_new_user, find_user
 from .validation import check_hash
 
 
@@ -117,6 +117,8 @@ def redeem_device_invite(state: State, command: RedeemDeviceInvite, draft: Draft
     """Bind a device to a user, with a random password of its own. Removing the device revokes that password."""
     user, peer_id = command.user, command.peer_id
     _require_invite(state, DeviceGrant, user, command.secret_hash, command.at_ms)
+    if find_user(state, user).is_disabled:
+        raise RuleError(Error.USER_DISABLED, user=user)
     check_hash(command.password_hash, "password_hash")
     # The device is already known if it signs in again, as after an account recovery.
     known_peer = state.peers.get(peer_id)

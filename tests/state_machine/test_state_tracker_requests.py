@@ -82,6 +82,30 @@ def test_an_approval_is_void_once_its_device_is_locked_out(
     assert world.no(JOIN).error is Error.INVITE_INVALID
 
 
+def test_removing_the_replica_rejects_its_request(world: World) -> None:
+    world.ok(c.RemoveReplica("g", world.peer["mem"], "own", 9))
+    world.ok(c.PutReplica("g", world.peer["mem"], "mem", 9))
+    assert world.no(approval(world.peer["mem"])).error is Error.INVITE_INVALID
+
+
+def test_a_disabled_user_loses_a_device_and_can_replace_it_only_once_enabled(world: World) -> None:
+    world.ok(c.DisableUser("mem"))
+    world.ok(c.RecoverUser("mem", RECOVERY, 99, 9, 99, world.peer["mem"], 99))
+    assert world.state.peers.get(world.peer["mem"]) is None
+    redeem = c.RedeemDeviceInvite(
+        user="mem",
+        secret_hash=RECOVERY,
+        peer_id="c" * len(world.peer["mem"]),
+        password_hash="d" * 64,
+        name="spare",
+        at_ms=9,
+        session_expiry_ms=99,
+    )
+    assert world.no(redeem).error is Error.USER_DISABLED
+    world.ok(c.EnableUser("mem"))
+    world.ok(redeem)
+
+
 def test_a_lost_only_device_loses_the_account_password_and_its_replica(world: World) -> None:
     world.ok(c.RecoverUser("mem", RECOVERY, 99, 9, 99, world.peer["mem"], 99))
     assert queries.password_hash(world.state, "mem") == NO_PASSWORD
