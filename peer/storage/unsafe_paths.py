@@ -75,6 +75,15 @@ def iter_unsafe_paths(name: str, paths: Iterable[str] = ()) -> Iterator[str]:
             yield path
 
 
+def git_markers_above(root: Path, path: str) -> list[str]:
+    """Return the existing entries that, with or without `path`, could make one of its parents a Git repository.
+
+    `path` and the results are relative to `root`. Blocks.
+    """
+    markers = (folder / name for folder in Path(path).parents for name in ("HEAD", "refs", "commondir"))
+    return [str(marker) for marker in markers if os.path.lexists(root / marker)]
+
+
 def _is_unsafe(name: str) -> bool:
     # An SMB server may read a backslash as a path separator.
     parts = name.split("\\")

@@ -271,11 +271,11 @@ class Actions:
 
 
 def _may_act_as_operator(action: str, arguments: dict[str, Any]) -> bool:
-    """Return whether an action may use the operator certificate of this device's tracker."""
+    """Return whether an action may use the operator certificate of this device's tracker, or asks for a tracker."""
     return (
         action == "devices.lost"
         or (action == "devices.list" and bool(arguments.get("user")))
-        or (action == "replicas.approve" and bool(arguments.get("tracker")))
+        or (action in ("replicas.add", "replicas.approve") and bool(arguments.get("tracker")))
     )
 
 

@@ -27,7 +27,7 @@ from peer.rpc.shares import conflicts, files
 from peer.sharing.file_rights import FilePermissions
 from peer.storage.atomic import Tree, rename_new
 from peer.storage.trash import Trash, make_trash
-from peer.storage.unsafe_paths import first_unsafe_path, reject_group_folder, reject_homes
+from peer.storage.unsafe_paths import first_unsafe_path, git_markers_above, reject_group_folder, reject_homes
 from peer.sync.copies import LiveCopy
 from trimaran import reports as r
 from trimaran.client import Client
@@ -91,10 +91,6 @@ async def save_into(
     copy = live.copy
     for part in path.split("/"):
         require_valid_name(part, check_name)
-    if unsafe := first_unsafe_path("share", [path]):
-        raise DeniedError(
-            f"Other programs act on {unsafe!r} automatically, so it cannot be uploaded.", code="unsafe-path"
-        )
     await asyncio.to_thread(reject_homes, host.home.folder, Path(copy.path, path))
     # The spool is outside the working copy, so that a partial upload is never published.
     await asyncio.to_thread(make_trash, copy.folder)
@@ -104,6 +100,11 @@ async def save_into(
     target = f"{copy.top}/{path}"
 
     def place(trash: Trash) -> None:
+        # This check holds the working copy's lock, so that concurrent uploads cannot each add a part of a repository.
+        if unsafe := first_unsafe_path("share", [path, *git_markers_above(Path(copy.path), path)]):
+            raise DeniedError(
+                f"Other programs act on {unsafe!r} automatically. Nothing was uploaded.", code="unsafe-path"
+            )
         with Tree(copy.folder) as tree, Tree(spooled.parent) as source:
             if (copy.folder / target).is_file():
                 trash.put(copy, tree, target)

@@ -418,6 +418,9 @@ async def test_operator_actions_need_a_tracker_and_a_recently_opened_tab(
         _, response = await page.ask("POST", f"/api/do/{action}", json=arguments)
         assert response["error"]["code"] == code, action
     assert (await page.ask("POST", "/api/do/devices.list", json={}))[0] == 200
+    if not is_recent:
+        _, response = await page.ask("POST", "/api/do/replicas.add", json={"group": "boats", "tracker": True})
+        assert response.get("error", {}).get("code") == code
 
 
 async def test_a_token_cannot_share_the_secret_of_a_tracker_request(
@@ -467,6 +470,28 @@ async def test_an_upload_into_a_folder_is_published_and_stays_inside_the_share(
         assert "error" in await upload(folder, name), folder
     assert list((home_folder / "outside").iterdir()) == []
     assert sorted(path.name for path in site.iterdir()) == ["link", "photos"]
+
+
+async def test_an_upload_cannot_complete_a_git_repository_or_change_a_home(
+    ana: Device, http: aiohttp.ClientSession, home_folder: Path
+) -> None:
+    site = files.write(home_folder / "site", {"new/refs/a": b"a", "moved/config.toml": b"mine"})
+    await ana.share(site, "boats")
+    await ana.sync.add("boats/site", site, mode="two-way")
+    files.write(site, {"bare/HEAD": b"", "bare/refs/a": b"", "bare/hooks/a": b""})
+    files.write(site, {"moved/peer.key": b"", "moved/state.db": b""})
+    before = files.read(site)
+    page = WebUiClient(http, await ana.ui())
+    await page.enter()
+    for folder, name, code in (
+        ("site/moved", "config.toml", "in-home"),
+        ("site/new", "HEAD", "unsafe-path"),
+        ("site/bare", "config", "unsafe-path"),
+        ("site/bare/hooks", "update", "unsafe-path"),
+    ):
+        _, response = await page.ask("PUT", f"/api/files/boats/{name}", params={"folder": folder}, data=b"x")
+        assert response.get("error", {}).get("code") == code, (folder, response)
+    assert files.read(site) == before
 
 
 @pytest.mark.parametrize(("name", "inside"), [("plan.txt", ""), ("plans", "a.txt")])
