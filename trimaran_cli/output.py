@@ -27,7 +27,7 @@ from trimaran.reports import DownloadSource, SwarmPeer
 
 from .common_options import CommonOptions
 
-_WRAPPED_COLUMNS = frozenset({"NAME", "PATH"})  # These columns wrap if the terminal is too narrow.
+_WRAPPED_COLUMNS = frozenset({"NAME", "PATH", "ADDRESS"})  # These columns wrap if the terminal is too narrow.
 _WRAPPED_WIDTH_MIN = 16
 _UNLIMITED_WIDTH = 4096
 _NUMBER = re.compile(r"\d+(\.\d+)?( ?([KMGT]i)?B(/s)?|%)?")

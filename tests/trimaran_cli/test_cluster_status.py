@@ -75,10 +75,12 @@ async def test_each_node_reports_its_version_and_readiness(capsys: pytest.Captur
     nodes = Nodes(3, n2="disk full", n3="down")
     status = await nodes.shown()
     print_status(Output(), status)
-    rows = [line.split(maxsplit=6) for line in capsys.readouterr().out.splitlines()[-3:]]
+    lines = capsys.readouterr().out.splitlines()
+    assert lines[-2:] == ["n2: disk full", "n3: no connection"]
+    rows = [line.split(maxsplit=6) for line in lines[-5:-2]]
     assert rows[0][2:] == ["leader", "1.2", "7", "0", "ready"]
-    assert rows[1][2:] == ["follower", "1.2", "7", "0", "NOT READY: disk full"]
-    assert rows[2][2:] == ["unknown", "-", "-", "-", "NOT REACHABLE: no connection"]
+    assert rows[1][2:] == ["follower", "1.2", "7", "0", "NOT READY"]
+    assert rows[2][2:] == ["unknown", "-", "-", "-", "UNREACHABLE"]
 
     result = cast(Any, status_document(status))["nodes"]
     assert (result[1]["role"], result[1]["reachable"], result[1]["applied"]) == ("follower", True, 7)
@@ -137,3 +139,13 @@ async def test_nodes_with_different_data_are_noticed(capsys: pytest.CaptureFixtu
     assert status_document(status)["equal_states"] is False
     print_status(Output(), status)
     assert "n3 does NOT hold the same data" in capsys.readouterr().out
+
+
+async def test_an_outage_fits_a_terminal_of_80_columns(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("COLUMNS", "80")
+    monkeypatch.setattr("sys.stdout.isatty", lambda: True)
+    print_status(Output(), await Nodes(3, n2="its disk is full, " * 5, n3="down").shown())
+    printed = capsys.readouterr().out
+    assert "…" not in printed and "LAG" in printed

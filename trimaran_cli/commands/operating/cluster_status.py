@@ -192,19 +192,16 @@ def print_status(out: Output, status: ClusterStatus) -> None:
         [_node_row(node, status.lag_of(node)) for node in status.nodes],
         empty="The cluster has no nodes.",
     )
+    # The reasons are too long for a column on an 80-column terminal.
+    out.lines(*(f"{node.view.id}: {node.unready_reason}" for node in status.nodes if node.unready_reason))
 
 
 def _node_row(node: NodeStatus, lag: int | None) -> tuple[object, ...]:
     view = node.view
     if not node.is_reachable:
-        return view.id, view.address, "unknown", "-", "-", "-", _state(node)
-    return view.id, view.address, view.role, node.version, view.applied, lag, _state(node)
-
-
-def _state(node: NodeStatus) -> str:
-    if not node.is_reachable:
-        return f"NOT REACHABLE: {node.unready_reason}"
-    return f"NOT READY: {node.unready_reason}" if node.unready_reason else "ready"
+        return view.id, view.address, "unknown", "-", "-", "-", "UNREACHABLE"
+    state = "NOT READY" if node.unready_reason else "ready"
+    return view.id, view.address, view.role, node.version, view.applied, lag, state
 
 
 def _advice(status: ClusterStatus) -> str:
