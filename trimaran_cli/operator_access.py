@@ -44,10 +44,13 @@ WARNING = timedelta(days=90)  # A failed renewal is reported only within this pe
 
 
 @asynccontextmanager
-async def operator_client(common: CommonOptions, folder: str) -> AsyncIterator[TrackerClient]:
+async def operator_client(
+    common: CommonOptions, folder: str, *, pins_own_node: bool = False
+) -> AsyncIterator[TrackerClient]:
     """Yield a tracker client that uses the operator's certificate in `folder`, or in the remembered directory.
 
-    A home's tracker that joined by invite has no operator certificate at first, so one is issued here.
+    A home's tracker that joined by invite has no operator certificate at first, so one is issued here. With `pins_own_node`,
+    if the directory is a node's, the client connects only to that node, which a thief of the CA's key cannot impersonate.
     """
     data_dir = operator_folder(common, folder)
     is_of_home = not folder and data_dir == tracker_folder(common.home_folder).absolute()
@@ -56,6 +59,10 @@ async def operator_client(common: CommonOptions, folder: str) -> AsyncIterator[T
     common = with_cluster_of(common, data_dir)
     certificate = _certificate(common, data_dir)
     async with tracker_client(common, certificate=certificate) as client:
+        node_certificate = DataFolder(data_dir).certificate
+        if pins_own_node and node_certificate.exists():
+            own_key = certificates.load_certificate(node_certificate).public_key()
+            await client.pin([certificates.key_fingerprint(own_key)])
         if certificate is not None:
             await _renew_if_due(common, client, *certificate)
         yield client

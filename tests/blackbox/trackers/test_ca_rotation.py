@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import shutil
+import ssl
 from pathlib import Path
 
 import pytest
@@ -86,6 +88,26 @@ async def test_a_running_client_rejects_a_tracker_with_the_old_key(tmp_path: Pat
             assert (await outdated.status(at=nodes.url("n3"))).node == "n3"
             with pytest.raises(Unavailable, match="certificate"):
                 await updated.status(at=nodes.url("n3"))
+
+
+@pytest.mark.long
+async def test_the_rotation_sends_nothing_to_an_impostor(tmp_path: Path) -> None:
+    received: list[bytes] = []
+
+    async def record(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        received.append(await reader.read(100))
+        writer.close()
+
+    with three_nodes(tmp_path / "trackers") as nodes:
+        operator = ("--operator", str(nodes.folder("n1")))
+        nodes.kill("n3")
+        nodes.ok("cluster", "remove", "n3", *operator)
+        stolen = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        stolen.load_cert_chain(nodes.folder("n3") / "tls/node.pem", nodes.folder("n3") / "tls/node.key")
+        async with await asyncio.start_server(record, "127.0.0.1", nodes.port + 2, ssl=stolen):
+            trackers = ",".join(map(nodes.url, ("n3", "n2", "n1")))
+            await asyncio.to_thread(nodes.ok, "cluster", "rotate-ca", *operator, TRIMARAN_TRACKERS=trackers)
+        assert not any(received)
 
 
 def test_a_node_whose_folder_is_older_than_the_rotation_is_not_ready(tmp_path: Path) -> None:

@@ -72,6 +72,15 @@ async def status(
         trimaran cluster status
         trimaran cluster status --watch
     """
+    try:
+        return await _poll_status(common, watch=watch, count=count)
+    except asyncio.CancelledError:
+        if not watch:
+            raise
+        return Exit.DONE  # Ctrl-C is the normal way to stop watching.
+
+
+async def _poll_status(common: CommonOptions, *, watch: bool, count: int) -> int:
     out = Output.from_options(common)
     # What the previous poll saw: a summary of the status, or the code of its error. Only changes are printed.
     last_seen: object = None
@@ -333,7 +342,8 @@ async def rotate_ca(
     """
     confirm("Replace the cluster's CA, and revoke all unused invites and all access keys?", yes=yes)
     out = Output.from_options(common)
-    async with operator_client(common, operator) as client:
+    async with operator_client(common, operator, pins_own_node=True) as client:
+        await client.pin([node.key_fingerprint for node in (await client.list_nodes()).nodes])
         pin, node_ids = await ca_rotation.rotate_ca(client, out.note)
     out.result(
         {"pin": pin, "nodes": node_ids},
