@@ -99,8 +99,11 @@ export function LostDeviceDialog({ user, onClose }) {
   const others = devices?.filter((device) => !device.current);
   return html`<${Dialog} title=${`Which device has ${user} lost?`} onClose=${onClose}>
     ${error && html`<${ErrorNote} error=${error}/>`}
-    ${others?.length === 0 && html`<p>There is no other device.
-      ${devices.length === 0 && highlightCommands(`To invite one, run: trimaran cluster user reset ${user}`)}</p>`}
+    ${
+      others?.length === 0 &&
+      html`<p>There is no other device.
+      ${devices.length === 0 && highlightCommands(`To invite one, run: trimaran cluster user reset ${user}`)}</p>`
+    }
     ${others?.map(
       (
         device,
