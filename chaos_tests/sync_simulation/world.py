@@ -62,6 +62,7 @@ class World:
         self._live: dict[bytes, Device] = {}
         # For each stamp, the stamps of the files that its author had seen at that path and replaced.
         self._ancestors: dict[int, frozenset[int]] = {0: frozenset()}
+        self._deleted: set[int] = set()  # The stamps of the deleted or renamed files, and of their ancestors.
         self._private: dict[
             str, dict[str, Entry]
         ] = {}  # By directory: the files as their only writer left them.
@@ -151,7 +152,7 @@ class World:
         path, action = choose(paths), choose(("save", "save", "save", "delete", "rename", "chmod", "mkdir"))
         if action in ("delete", "rename", "chmod"):
             path = choose([path for path in paths if path in disk] or paths)
-        old = disk.get(path)
+        old, before = disk.get(path), dict(disk)
         if action == "save" and disk.make_parents(path):
             self._save(device, path)
         elif action == "mkdir" and disk.make_parents(path):
@@ -163,6 +164,9 @@ class World:
         elif action == "rename" and old is not None:
             self._rename(device, path, choose(paths))
         self.log(device, action, path, disk.get(path))
+        if device.folder.publishes:
+            for gone in before.keys() - disk.keys():
+                self._deleted |= {before[gone].stamp, *self._ancestors[before[gone].stamp]}
         if is_private:
             self._private[private] = {
                 path: disk[path] for path in disk.subtree(private) if disk[path] != DIRECTORY
@@ -404,21 +408,16 @@ class World:
         self._deployed[device.name] = version
 
     def _has_older_file(self, version: t.FileView, previous: t.FileView) -> bool:
-        """Whether a version has a file that a user had overwritten by the time of `previous`, and has not restored."""
+        """Whether a version has a file that a user had overwritten by the time of `previous`, and has not restored.
+
+        After a tracker restore, a file that a user has deleted may return as the older lost work of another device.
+        """
+        may_return = self._deleted if version.era > previous.era else set()
         before = {entry.path: entry for entry in self.manifests[previous.manifest_id].files}
         return not self._was_reverted and any(
             entry.file_hash != old.file_hash and entry.mtime_ns in self._ancestors[old.mtime_ns]
             for entry in self.manifests[version.manifest_id].files
-            if (old := before.get(entry.path)) is not None
-            and not self._has_returned(entry.path, previous, version)
-        )
-
-    def _has_returned(self, path: str, previous: t.FileView, version: t.FileView) -> bool:
-        """Whether a file was deleted since a lost version, and has come back as the lost work of another device."""
-        return any(
-            f"{TOP}/{path}" not in self.tree(between.manifest_id)
-            for between in (*self.trackers.history, *self.trackers.pruned)
-            if between.era > previous.era and between.recovered_id and between.version < version.version
+            if (old := before.get(entry.path)) is not None and old.mtime_ns not in may_return
         )
 
     def _check_status(self, device: Device, state: SyncState) -> None:

@@ -51,6 +51,7 @@ def test_devices_converge_and_lose_no_edit() -> None:
         pytest.param(4417, id="the restored head had been pruned, so nobody has its manifest"),
         pytest.param(16468, id="one device deletes a file that another is about to republish"),
         pytest.param(16550, id="the restored head has a file that was overwritten everywhere"),
+        pytest.param(36394, id="a user deletes a lost file before it is published again"),
     ],
 )
 def test_a_run_that_once_failed(seed: int) -> None:
