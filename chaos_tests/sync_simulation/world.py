@@ -68,6 +68,7 @@ class World:
         ] = {}  # By directory: the files as their only writer left them.
         self._deployed: dict[str, t.FileView] = {}  # By device: the last version for which its hook ran.
         self._was_reverted = False  # Whether a user has deliberately gone back to older content.
+        self._skipped: set[int] = set()  # The numbers of the versions that a revert has skipped.
         self._republishers: set[str] = set()  # The devices that have rebased a version that a revert skipped.
         # After a tracker restore, a revert or a deletion that follows an interrupted update, the true base of a path may
         # be unknown. The engine then keeps both sides, so conflicts need no concurrent edits.
@@ -253,6 +254,7 @@ class World:
         )
         assert version is not None
         device.held.append(version)
+        self._skipped.update(listed.version for listed in history if listed.version > seen.version)
         self.log(device, "reverts to", restored.version, "as", version.version, "after", skipped_after)
         self.counts["skips" if is_skip else "reverts"] += 1
         # After a tracker restore, any version that is published by hand may replace a mirror's newer files.
@@ -412,9 +414,10 @@ class World:
 
         After a tracker restore, a file that a user has deleted may return as the older lost work of another device.
         """
-        may_return = self._deleted if version.era > previous.era else set()
+        may_return = self._deleted if version.era > 0 else set()
         before = {entry.path: entry for entry in self.manifests[previous.manifest_id].files}
-        return not self._was_reverted and any(
+        is_deliberate = self._was_reverted or previous.version in self._skipped
+        return not is_deliberate and any(
             entry.file_hash != old.file_hash and entry.mtime_ns in self._ancestors[old.mtime_ns]
             for entry in self.manifests[version.manifest_id].files
             if (old := before.get(entry.path)) is not None and old.mtime_ns not in may_return

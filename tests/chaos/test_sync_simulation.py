@@ -52,6 +52,8 @@ def test_devices_converge_and_lose_no_edit() -> None:
         pytest.param(16468, id="one device deletes a file that another is about to republish"),
         pytest.param(16550, id="the restored head has a file that was overwritten everywhere"),
         pytest.param(36394, id="a user deletes a lost file before it is published again"),
+        pytest.param(41690, id="a mirror receives a version just after a revert has skipped it"),
+        pytest.param(41726, id="a deleted file returns from a device whose whole share was lost"),
     ],
 )
 def test_a_run_that_once_failed(seed: int) -> None:
