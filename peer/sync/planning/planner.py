@@ -133,14 +133,21 @@ def merge_base(situation: Situation) -> t.FileView | None:
     copy, base, history = situation.copy, situation.copy.base, situation.history
     assert base is not None and history is not None
     if not descends_from(history, base):
-        return _common_ancestor(situation, base)
+        ancestor = _common_ancestor(situation, base)
+        return ancestor and _before_skipped_changes(situation, ancestor)
     if copy.lost_base is not None and skipping_revert(history, copy.lost_base) is None:
         # Another device may have republished a part of the lost work since this one went back to the ancestor.
         ancestor = _common_ancestor(situation, copy.lost_base)
         if ancestor is not None and _position(ancestor) > _position(base):
             return ancestor
+    return _before_skipped_changes(situation, base)
+
+
+def _before_skipped_changes(situation: Situation, base: t.FileView) -> t.FileView:
+    """Return the version to merge against if a revert has skipped `base`, and otherwise `base` itself."""
+    history = situation.history or ()
     # A version that was withdrawn after the revert must not be published again.
-    is_listed = any(has_version(copy, version) for version in history)
+    is_listed = any(_position(version) == _position(base) for version in history)
     may_republish = is_listed or history[-1].withdrawn_revision < base.version_id
     revert = skipping_revert(history, base)
     if revert is None or not may_republish or situation.folder is None or not situation.folder.receives:
@@ -178,8 +185,6 @@ def _common_ancestor(situation: Situation, lost: t.FileView) -> t.FileView | Non
         if descends_from(history, version) and descends_from(lineage, version)
         # If a revert that skipped versions was lost too, their absence here must not pass for a change.
         if version.last_skip_id == lost.last_skip_id
-        # The head lacks the changes of a skipped version, whose manifest may be gone too.
-        if skipping_revert(history, version) is None
     ]
     return max(ancestors, key=_position, default=None)
 
