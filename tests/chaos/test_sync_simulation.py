@@ -55,6 +55,7 @@ def test_devices_converge_and_lose_no_edit() -> None:
         pytest.param(41690, id="a mirror receives a version just after a revert has skipped it"),
         pytest.param(41726, id="a deleted file returns from a device whose whole share was lost"),
         pytest.param(50302, id="a revert skips the version that has republished lost work"),
+        pytest.param(50493, id="a device still holds a version that an earlier restore has lost"),
     ],
 )
 def test_a_run_that_once_failed(seed: int) -> None:

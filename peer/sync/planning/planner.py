@@ -178,7 +178,11 @@ def is_left_behind(history: Sequence[t.FileView], version: t.FileView) -> bool:
 def _common_ancestor(situation: Situation, lost: t.FileView) -> t.FileView | None:
     """Return the newest listed or held version from which both the head and a lost version descend."""
     history = situation.history or ()
-    lineage = [lost, *(version for version in situation.held if _position(version) < _position(lost))]
+    lineage = [lost]
+    for held in sorted(situation.held, key=_position, reverse=True):
+        # A held version is no ancestor if an earlier restore has lost it.
+        if _position(held) < _position(lost) and descends_from(lineage, held):
+            lineage.append(held)
     ancestors = [
         version
         for version in (*history, *lineage)
