@@ -261,7 +261,13 @@ class World:
         self._was_reverted |= self.trackers.era > 0
         if restored is not seen:
             self._was_reverted = self._is_base_uncertain = True
-            for content in self._contents(seen) - self._contents(restored):
+            # Paths matter, because `seen` may have both names of a file whose rename is only half published.
+            before, after = (
+                {(entry.path, entry.file_hash) for entry in self.manifests[listed.manifest_id].files}
+                for listed in (seen, restored)
+            )
+            put_back = {content for _, content in after - before}
+            for content in {content for _, content in before - after} - put_back:
                 self._live.pop(content, None)
 
     def _contents(self, version: t.FileView) -> set[bytes]:

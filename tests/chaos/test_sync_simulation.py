@@ -56,6 +56,7 @@ def test_devices_converge_and_lose_no_edit() -> None:
         pytest.param(41726, id="a deleted file returns from a device whose whole share was lost"),
         pytest.param(50302, id="a revert skips the version that has republished lost work"),
         pytest.param(50493, id="a device still holds a version that an earlier restore has lost"),
+        pytest.param(58694, id="a revert undoes the first half of a rename"),
     ],
 )
 def test_a_run_that_once_failed(seed: int) -> None:
