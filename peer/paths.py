@@ -234,6 +234,12 @@ def fold_case(name: str) -> str:
     return unicodedata.normalize("NFD", unicodedata.normalize("NFD", name).casefold())
 
 
+def may_overlap(one: str, other: str) -> bool:
+    """Whether one of two resolved paths is at or below the other, on any common file system."""
+    pairs = zip(one.rstrip("/").split("/"), other.rstrip("/").split("/"), strict=False)
+    return all(canonical_name(first) == canonical_name(second) for first, second in pairs)
+
+
 def canonical_name(name: str) -> str:
     """Return a key that is equal for all spellings that a common file system treats as the same name.
 

@@ -28,6 +28,7 @@ from cluster.api.tasks import finish_in_thread
 from peer.download.context import DownloadContext
 from peer.download.download import Download
 from peer.home.records import FolderConfig, GetRequest, GroupKey, ShareRequest, WorkingCopy
+from peer.paths import may_overlap
 from peer.sync import errors
 from peer.sync.changes import LocalState
 from peer.sync.planning.situation import Failure, Step
@@ -210,6 +211,12 @@ class WorkingCopies:
         ):
             return replace(folder, mode="receive-only")
         return folder
+
+    def reject_checked_mirror(self, path: str) -> None:
+        """Raise `TrimaranError` if a path overlaps a mirror with a check, whose files must all have passed it."""
+        for folder in self.folders.values():
+            if folder.check and may_overlap(path, folder.path):
+                raise errors.already_synced(Path(path), folder)
 
     def in_folder(self, folder: FolderConfig) -> list[LiveCopy]:
         return [live for live in self.within(folder.path) if self.synced_folder(live.copy) == folder]

@@ -20,7 +20,7 @@ from msgspec.structs import replace
 
 from cluster.api import types as t
 from peer.home.records import FolderConfig, GroupKey, PathIssue, WorkingCopy
-from peer.paths import METADATA_FOLDER, PathError, check_share_name, is_internal_name
+from peer.paths import METADATA_FOLDER, PathError, check_share_name, is_internal_name, may_overlap
 from peer.patterns import DEFAULT_IGNORES, Patterns
 from peer.storage.index import FOLDER
 from peer.storage.plan import Selector
@@ -94,6 +94,13 @@ class Folders:
             overlaps = path.is_relative_to(other.path) or Path(other.path).is_relative_to(path)
             # A two-way folder would publish the files of the other one, perhaps to another group.
             if overlaps and "two-way" in (folder.mode, other.mode) and not _replaces(folder, other):
+                raise errors.already_synced(path, other)
+            # The other folder would put unchecked files into a mirror with a check.
+            if (
+                (folder.check or other.check)
+                and may_overlap(folder.path, other.path)
+                and not _replaces(folder, other)
+            ):
                 raise errors.already_synced(path, other)
             # A share must not be synced two-way at two paths of one device.
             is_both_ways = folder.mode == other.mode == "two-way" and other.group.name == folder.group.name

@@ -86,6 +86,7 @@ class Shares:
                 is_offline = True
         key = agent.credentials.require_group(group)
         path, share_name = await self.name_for(group, path, name)
+        self._context.copies.reject_checked_mirror(str(path))
         async with self._context.lock(("request", group, share_name)):
             live = self._working_copy(key, share_name, path)
             try:

@@ -14,6 +14,7 @@ in which local changes go to the trash, and a tracker invite would make this dev
 from __future__ import annotations
 
 import asyncio
+import os
 import time
 from contextlib import suppress
 from pathlib import Path
@@ -23,6 +24,7 @@ import msgspec
 from msgspec import Struct
 
 from cluster.api.invite_links import LinkError, parse_invite_link
+from peer.paths import may_overlap
 from peer.rpc.dispatch import dispatch
 from peer.rpc.errors import user_error
 from peer.rpc.host import Host
@@ -40,6 +42,7 @@ from trimaran.daemon import autostart
 from trimaran.errors import DeniedError, TrimaranError, usage_error
 from trimaran.hints import command_line
 from trimaran.home import has_tracker, nested_homes, primary_home
+from trimaran.reports import SyncFolder
 from trimaran.rpc.method import RPC_METHODS
 from trimaran.values import parse_path_in_group, split_version
 
@@ -195,6 +198,8 @@ class Actions:
                     "The web UI cannot change this setting. Nothing was done.", "Use a terminal."
                 )
         arguments = await self._check_destination(name, arguments)
+        if name in ("sync.add", "client.share"):
+            await self._reject_protected_path(_parse(arguments.get("path"), str))
         return await dispatch(self._host, name, arguments, lambda callback, value: None)
 
     async def _check_destination(self, name: str, arguments: dict[str, Any]) -> dict[str, Any]:
@@ -229,17 +234,24 @@ class Actions:
         # A share can be addressed by several names after a rename, so one such folder protects all single shares.
         is_protected = any(
             (folder.group, bool(folder.name)) == (group, bool(name))
-            for folder in await sync.list_folders(self._host)
-            if folder.command or folder.mode == "mirror"
+            for folder in await self._protected_folders()
         )
         sets_option = (
             "command" in arguments or "allow_unsafe" in arguments or arguments.get("mode") == "mirror"
         )
         if sets_option or is_protected:
-            raise usage_error(
-                "The web UI cannot manage a synced folder that runs a command or is a mirror. Nothing was changed.",
-                "Use the command line.",
-            )
+            raise _protected_folder_error()
+
+    async def _reject_protected_path(self, path: str) -> None:
+        """Reject a path that overlaps a protected folder. Syncing or sharing it would replace or disable that folder."""
+        resolved = await asyncio.to_thread(lambda: os.path.realpath(os.path.expanduser(path)))  # noqa: PTH111
+        if any(may_overlap(resolved, folder.folder) for folder in await self._protected_folders()):
+            raise _protected_folder_error()
+
+    async def _protected_folders(self) -> list[SyncFolder]:
+        """Return the mirrors, and the synced folders that run a command."""
+        folders = await sync.list_folders(self._host)
+        return [folder for folder in folders if folder.command or folder.mode == "mirror"]
 
     async def _set_autostart(self, is_enabled: bool) -> None:
         """Install or remove the login services of all clusters. A token controls nothing of their content."""
@@ -276,6 +288,13 @@ def _may_act_as_operator(action: str, arguments: dict[str, Any]) -> bool:
         action == "devices.lost"
         or (action == "devices.list" and bool(arguments.get("user")))
         or (action in ("replicas.add", "replicas.approve") and bool(arguments.get("tracker")))
+    )
+
+
+def _protected_folder_error() -> TrimaranError:
+    return usage_error(
+        "The web UI cannot manage a synced folder that runs a command or is a mirror. Nothing was changed.",
+        "Use the command line.",
     )
 
 

@@ -162,7 +162,8 @@ class WebUiServer:
             except OSError as error:
                 raise user_error(error, self._host.home.folder) from None
         else:
-            await check_directory(await asyncio.to_thread(group_folder, group))
+            directory = await check_directory(await asyncio.to_thread(group_folder, group))
+            (await self._host.engine()).copies.reject_checked_mirror(str(directory / name))
             path = await save_copy(group, name, size_bytes, content)
             self._actions.copies.add(str(path))
         return json_response({"result": {"path": str(path)}})

@@ -235,6 +235,8 @@ class _Updating:
         """Wait for a download slot, and perform the update. Disk errors are translated to `TrimaranError`."""
         context, live, copy = self.context, self.live, self._copy
         try:
+            if (folder := context.copies.synced_folder(copy)) is None or not folder.check:
+                context.copies.reject_checked_mirror(copy.path)
             await self._require_folder()
             # An update to the same version completes an interrupted switch by itself.
             if copy.switch is not None and copy.switch.version.version_id != self.version.version_id:

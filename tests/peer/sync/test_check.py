@@ -239,3 +239,17 @@ async def test_a_check_has_the_restrictions_of_a_hook(
     await ana.call(lambda client: client.sync.editors("boats/model", "all"))
     report = await ben.sync.add("boats", model.parent, mode="mirror", check="true")
     assert (report.check, len(report.warnings)) == ("true", 1)
+
+
+async def test_nothing_else_writes_into_a_checked_mirror(devices: Devices, tmp_path: Path) -> None:
+    ana, ben, model = await deploy_first(devices, tmp_path)
+    await ana.share(write(tmp_path / "source/other", {"weights/a": b"bad"}))
+    for path in (model, model / "weights", tmp_path / "srv/other"):
+        await fails("already-synced", ben.sync.add("boats/other", path, mode="receive-only"))
+    await fails("already-synced", ben.get("boats/other", model))
+    # A path that the user has shared is no longer mirrored.
+    await fails("already-synced", ben.share(model, name="mine"))
+    assert read(model) == FIRST
+
+    await ben.sync.add("boats/other", tmp_path / "plain/other", mode="receive-only")
+    await fails("already-synced", ben.sync.add("boats", tmp_path / "plain", mode="mirror", check="true"))

@@ -238,6 +238,24 @@ async def test_actions_are_validated_and_cannot_change_commands_or_mirrors(
     assert (await page.ask("POST", "/api/do/sync.remove", json={"shared": "boats"}))[0] == 200
 
 
+@pytest.mark.parametrize("shared", ["boats", "boats/note"])
+async def test_a_mirror_cannot_be_replaced_or_overlapped(
+    ana: Device, http: aiohttp.ClientSession, tmp_path: Path, shared: str
+) -> None:
+    page, mirror = WebUiClient(http, await ana.ui()), tmp_path / "srv/mirror"
+    await page.enter()
+    mirror.mkdir(parents=True)
+    (tmp_path / "link").symlink_to(mirror)
+    await ana.sync.add(shared, mirror, mode="mirror")
+    other_kind = "boats/other" if shared == "boats" else "boats"
+    for path in (mirror, mirror / "inner", mirror.parent, tmp_path / "link", tmp_path / "srv/MIRROR"):
+        folder = {"shared": other_kind, "path": str(path), "mode": "receive-only"}
+        assert (await page.ask("POST", "/api/do/sync.add", json=folder))[0] == 400, path
+    share = {"path": str(mirror), "group": "boats"}
+    assert (await page.ask("POST", "/api/do/client.share", json=share))[0] == 400
+    assert [folder.mode for folder in await ana.sync.list()] == ["mirror"]
+
+
 async def test_permissions_depend_on_the_file_owner_and_not_the_last_author(
     devices: Devices, ana: Device, http: aiohttp.ClientSession, tmp_path: Path
 ) -> None:
