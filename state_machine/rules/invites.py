@@ -264,7 +264,12 @@ def revoke_invite(state: State, command: RevokeInvite, draft: Draft) -> dict[str
 def revoke_all_invites(state: State, command: RevokeAllInvites, draft: Draft) -> None:
     """Revoke the invites of every type, including access keys. This is part of a CA rotation."""
     remove_invites(state, draft, state.all_invites(*GRANTS), command.token_expiry_ms)
-    state.tracker_devices.drop_where(lambda node_id, _: node_id not in command.node_ids)
+    # A removed node that stores an operator's key still controls the cluster, and may even have run this rotation.
+    in_control = {
+        *command.node_ids,
+        *(row.node_id for _, row in state.operators.items() if not row.revoked_ms),
+    }
+    state.tracker_devices.drop_where(lambda node_id, _: node_id not in in_control)
 
 
 def prune_invites(

@@ -50,6 +50,12 @@ def test_a_device_is_known_to_have_the_ca_key_until_a_rotation_without_its_node(
     assert removed() == [["n2"]]
     world.ok(c.RevokeAllInvites(99, ("n1", "n2")))
     assert removed() == [["n2"]]
+    # A thief can remove the node and rotate the CA, but is then still an operator, and has the new key.
+    world.ok(c.PutOperator("c" * 64, "own", "n1", 9, 99))
+    world.ok(c.PutOperator(RECOVERY, "thief", "n2", 9, 99))
+    world.ok(c.RevokeAllInvites(99, ("n1",)))
+    assert removed() == [["n2"]]
+    world.ok(c.RevokeOperator(RECOVERY, 9))
     world.ok(c.RevokeAllInvites(99, ("n1",)))
     assert removed() == []
 

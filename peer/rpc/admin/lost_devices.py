@@ -30,6 +30,7 @@ from peer.rpc.host import Host, handles
 from trimaran import reports as r
 from trimaran.errors import ConflictError, NotFoundError, TrimaranError, UnavailableError
 from trimaran.hints import command_line
+from trimaran.home import has_tracker
 from trimaran.rpc.devices import Devices
 
 INVITE_SECONDS: Final = 86_400  # The longest lifetime of a device invite. A replacement takes time to set up.
@@ -57,7 +58,7 @@ async def lost(host: Host, device: str) -> r.LostDevice:
     if found.node_ids:
         require_operator(host.options.home_folder)
         try:
-            warnings.append(await _evict_trackers(host, found.node_ids))
+            await _evict_trackers(host, found.node_ids)
             is_ca_rotated = True
         except TrimaranError as error:
             warnings.append(
@@ -66,6 +67,8 @@ async def lost(host: Host, device: str) -> r.LostDevice:
             )
     link, expires_at = await _remove_and_invite(host, user, found, listed)
 
+    if has_tracker(host.options.home_folder):
+        warnings.append(await _who_has_control(host))
     # The list is read again, because a thief may have added a device meanwhile.
     with suppress(TrimaranError):
         listed = await devices.list_devices(host, user)
@@ -88,8 +91,8 @@ def _names(listed: list[t.OwnPeerView]) -> str:
     return ", ".join(peer.name or peer.peer_id for peer in listed)
 
 
-async def _evict_trackers(host: Host, node_ids: list[str]) -> str:
-    """Remove nodes and rotate the CA. Return a reminder of what to check. Raises `TrimaranError`."""
+async def _evict_trackers(host: Host, node_ids: list[str]) -> None:
+    """Remove nodes and rotate the CA. Raises `TrimaranError`."""
     async with home_operator(host.options) as operator:
         for node_id in node_ids:
             # The node is unknown if it never joined, or if an earlier call has removed it.
@@ -98,13 +101,25 @@ async def _evict_trackers(host: Host, node_ids: list[str]) -> str:
         # The node list comes from this device's own node, and the new key goes only to the keys in it.
         nodes = (await operator.list_nodes()).nodes
         await operator.pin([node.key_fingerprint for node in nodes if node.id not in node_ids])
-        _, remaining = await rotate_ca(operator, lambda note: None)
-        operators = [row.name for row in (await operator.list_operators()).operators if not row.revoked_at_ms]
-    # A thief was an operator too, and the operators and nodes that a thief has added survive a rotation.
-    return (
-        f"These trackers have the new CA key: {', '.join(remaining)}. The operators are: {', '.join(operators)}. "
-        f"If the device was stolen, check what the thief has changed: {command_line('cluster log')}"
-    )
+        await rotate_ca(operator, lambda note: None)
+
+
+async def _who_has_control(host: Host) -> str:
+    """Return a warning that names the trackers and operators, for the user to check.
+
+    A thief of a tracker was an operator too. Such a thief can add operators and nodes, which survive a rotation, and can
+    erase the record that the device ran a tracker.
+    """
+    advice = f"If the device was stolen, check what the thief has changed: {command_line('cluster log')}"
+    try:
+        async with home_operator(host.options) as operator:
+            nodes = [node.id for node in (await operator.list_nodes()).nodes]
+            operators = [
+                row.name for row in (await operator.list_operators()).operators if not row.revoked_at_ms
+            ]
+    except TrimaranError as error:
+        return f"The trackers and operators could not be listed. {error.message} {advice}"
+    return f"These trackers have the CA key: {', '.join(nodes)}. The operators are: {', '.join(operators)}. {advice}"
 
 
 async def _remove_and_invite(

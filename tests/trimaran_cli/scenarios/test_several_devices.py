@@ -207,3 +207,12 @@ def test_the_tracker_of_a_copied_home_never_starts(ana: Person, device: Device) 
     wait_until(lambda: twin.answer("status")["device"] == "twin", 60, "the copy has its own key")
     assert "the copy here is disabled" in twin.run("status").stdout
     assert ana.answer("status")["trackers"] == {"answering": 1, "all": 1}
+
+
+@pytest.mark.slow
+def test_device_lost_names_the_trackers_even_if_the_device_has_none(ana: Person, device: Device) -> None:
+    member(ana, device("lost"), "eli")
+    (node,) = ana.answer("cluster", "status")["nodes"]
+    report = ana.answer("device", "lost", "eli/lost")
+    assert not report["node_ids"]
+    assert any(node["id"] in warning for warning in report["warnings"])
