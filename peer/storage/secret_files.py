@@ -64,6 +64,14 @@ def secret_folder(names: Collection[str]) -> str:
     return ""
 
 
+def secret_folder_markers(folder: Path) -> set[str]:
+    """Return the names of the files that make a folder look as if it held Trimaran's keys. Blocks."""
+    kinds = (
+        kind for kind in _SECRET_FOLDERS if all(os.path.lexists(folder / name) for name in kind.marker_files)
+    )
+    return {name for kind in kinds for name in kind.marker_files}
+
+
 def secret_file(path: Path) -> str:
     """Return a description of `path` if it is, or is inside, one of Trimaran's secrets, or "" otherwise."""
     for folder in path.parents:

@@ -38,8 +38,8 @@ _UNSAFE_NAME: Final = re.compile(
     | \.?mise(\.local)?\.toml | launchagents | (site|user)customize(\.pyc?)?
     # File managers.
     | desktop\.ini | autorun\.inf | \.directory | .*\.(desktop|lnk|scf|library-ms|searchconnector-ms)
-    # Trimaran: the metadata folder, staging folders, a home, and a tracker's data folder.
-    | \.trimaran(-.*)? | peer\.key | node\.toml
+    # Trimaran: the metadata folder, staging folders, a home, a tracker's data folder, and an operator's folder.
+    | \.trimaran(-.*)? | peer\.key | node\.toml | operator\.key
     """,
     re.VERBOSE,
 )

@@ -65,6 +65,7 @@ from peer.storage.plan import (
     make_plan,
     target_entries,
 )
+from peer.storage.secret_files import secret_folder_markers
 from peer.storage.staging import file_system_id
 from peer.storage.switch import cannot_switch
 from peer.storage.threads import OnRead
@@ -372,7 +373,7 @@ class _Updating:
                 selector,
                 blocked=dict.fromkeys(clashing_paths(wanted, tree, rows), _NAME_CLASH)
                 | self._unsafe(wanted, rows)
-                | self._unscanned(),
+                | self._unscanned(rows),
                 local=self._local_changes(tree, wanted) if self.policy is Policy.MIRROR else LocalChanges(),
                 conflict_label=conflict_label(device_name(), time.time()),
             )
@@ -433,15 +434,24 @@ class _Updating:
         links = _exposing_links(wanted, rows, Selector(self.selection), allowed)
         return dict.fromkeys(links, _EXPOSING_LINK) | dict.fromkeys(unsafe, issue)
 
-    def _unscanned(self) -> dict[str, PathIssue]:
+    def _unscanned(self, rows: Mapping[str, Row]) -> dict[str, PathIssue]:
         """Return the paths that a two-way folder cannot scan, such as a link in place of a directory.
 
         A merge would replace them with a directory that has only the changed files, and the rest would look
-        deleted.
+        deleted. A directory that a file from the group makes look like a folder with keys is not included, so that a
+        later version can remove that file.
         """
+
+        def has_received_marker(path: str) -> bool:
+            folder = self._copy.folder / path
+            markers = () if os.path.islink(folder) else secret_folder_markers(folder)  # noqa: PTH114 - raises no PermissionError
+            return any(f"{path}/{name}" in rows for name in markers)
+
         issues = self.live.local.observation.issues if self.policy is Policy.MERGE else {}
         return {
-            path: issue for path, issue in issues.items() if issue.code in ("not-shareable", "unreadable")
+            path: issue
+            for path, issue in issues.items()
+            if issue.code in ("not-shareable", "unreadable") and not has_received_marker(path)
         }
 
     def _local_changes(self, tree: Tree, wanted: Mapping[str, TargetEntry]) -> LocalChanges:

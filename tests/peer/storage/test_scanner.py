@@ -18,6 +18,8 @@ from peer.paths import conflict_copy_path, staging_name
 from peer.storage.hasher import Hasher
 from peer.storage.plan import FOLDER_ROW
 from peer.storage.scanner import Scan, ScanOptions, raise_for_issues, scan
+from peer.storage.secret_files import _SECRET_FOLDERS
+from peer.storage.unsafe_paths import first_unsafe_path
 from peer.sync.planning.merge import apply_changes, manifest_from_tree
 from testkit.peers.manifests import Content, Shared, write_content
 from testkit.peers.receiver import CREW, LABEL, Receiver
@@ -190,6 +192,11 @@ def test_keys_and_sessions_are_not_shared(tmp_path: Path) -> None:
     (home.folder / "downloads/peer.key").write_bytes(b"of something else")
     for allowed in (home.folder / "downloads", home.folder / "downloads/peer.key", folder.ca):
         scan_strictly(allowed, ScanOptions())
+
+
+def test_sync_cannot_deliver_all_markers_of_a_folder_with_keys() -> None:
+    for kind in _SECRET_FOLDERS:
+        assert first_unsafe_path("share", kind.marker_files), kind.description
 
 
 def test_the_trash_and_unfinished_downloads_are_never_shared(tmp_path: Path) -> None:

@@ -390,3 +390,22 @@ async def test_a_new_directory_at_the_path_of_a_deleted_one_does_not_replace_the
     write(pair.bens, dict.fromkeys("wxyz", "unrelated content"))
     await arrives(pair.anas / "z", "unrelated content")
     assert {"brief.txt", "budget.csv", "photos/a.jpg"} < (await pair.converge()).keys()
+
+
+async def test_a_member_cannot_block_a_folder_with_the_files_of_an_operator(
+    devices: Devices, tmp_path: Path
+) -> None:
+    ana, notes = await devices.add("ana"), write(tmp_path / "notes", plan="1")
+    await ana.sync.add("boats/notes", notes)
+    await ana.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
+    empty = [FileEntry(name, 0, blake3_digest(b"")) for name in ("operator.key", "operator.pem")]
+    async with fake_seeder(devices, "mal") as mal:
+        await mal.publish("notes", Manifest.of("folder", empty, []))
+        await until((notes / "operator.pem").exists, what="the certificate arrives")
+        assert names(notes) == {"operator.pem"}
+
+        # If the other file gets there in another way, the group can still take its own file back.
+        (notes / "operator.key").touch()
+        await ana.until_sync(lambda report: report.reason_code == "not-shareable")
+        await mal.publish("notes", Manifest.of("folder", [], ["repaired"]))
+        await until(lambda: not (notes / "operator.pem").exists(), what="the certificate is removed")
