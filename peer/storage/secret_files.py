@@ -21,6 +21,7 @@ from typing import Final
 
 from msgspec import Struct
 
+from peer.paths import canonical_name
 from peer.patterns import SECRETS, Patterns
 from trimaran.errors import TrimaranError, UsageError
 from trimaran.formatting import format_count
@@ -31,7 +32,7 @@ from trimaran.values import exact_pattern
 class _SecretFolder(Struct, frozen=True):
     description: str
     marker_files: frozenset[str]  # A folder is of this kind if it contains all of these files.
-    secrets: frozenset[str]  # Glob patterns of the entries that must never be shared.
+    secrets: frozenset[str]  # Lowercase glob patterns of the entries that must never be shared.
 
 
 _SECRET_FOLDERS: Final = (
@@ -75,7 +76,8 @@ def secret_folder_markers(folder: Path) -> set[str]:
 def secret_file(path: Path) -> str:
     """Return a description of `path` if it is, or is inside, one of Trimaran's secrets, or "" otherwise."""
     for folder in path.parents:
-        name = path.relative_to(folder).parts[0]
+        # Resolving a path does not normalize its spelling on a case-insensitive disk.
+        name = canonical_name(path.relative_to(folder).parts[0])
         for kind in _SECRET_FOLDERS:
             is_secret = any(fnmatchcase(name, pattern) for pattern in kind.secrets)
             if is_secret and all((folder / marker).exists() for marker in kind.marker_files):

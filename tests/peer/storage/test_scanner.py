@@ -194,6 +194,15 @@ def test_keys_and_sessions_are_not_shared(tmp_path: Path) -> None:
         scan_strictly(allowed, ScanOptions())
 
 
+def test_a_key_is_recognized_in_any_letter_case(tmp_path: Path) -> None:
+    write(tmp_path, "home/peer.key", "home/state.db", "node/node.toml", "node/cluster.json")
+    # On a case-insensitive disk, these are other spellings of the real files.
+    for path in ("home/ACCOUNT.JSON", "home/Joining-1", "home/session.json.", "node/CA/ca.key"):
+        with pytest.raises(TrimaranError) as error:
+            scan(write(tmp_path, path) / path, ScanOptions(allow_secrets=["*"]))
+        assert error.value.code == "not-shareable", path
+
+
 def test_sync_cannot_deliver_all_markers_of_a_folder_with_keys() -> None:
     for kind in _SECRET_FOLDERS:
         assert first_unsafe_path("share", kind.marker_files), kind.description
