@@ -14,14 +14,13 @@ import time
 from collections.abc import Collection, Iterable
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
 
 from msgspec.structs import replace
 
 from cluster.api import types as t
 from peer.home.records import FolderConfig, GroupKey, PathIssue, WorkingCopy
 from peer.paths import METADATA_FOLDER, PathError, check_share_name, is_internal_name, may_overlap
-from peer.patterns import DEFAULT_IGNORES, Patterns
+from peer.patterns import TOP_LEVEL_IGNORES, Patterns
 from peer.storage.index import FOLDER
 from peer.storage.plan import Selector
 from peer.storage.secret_files import secret_reason
@@ -40,9 +39,6 @@ from peer.tracker.group_view import GroupView
 from trimaran.ownership import make_own_folder
 
 log = logging.getLogger("trimaran.peer.sync")
-
-# At the top of a two-way folder, such a file would become a share of its own, which outlives the file.
-_TEMPORARY_NAMES: Final = (".*", "*.tmp", "*.part", "*.crdownload", "lost+found")
 
 
 class Folders:
@@ -433,7 +429,7 @@ def _list_top_level(folder: FolderConfig) -> set[str]:
 def _is_ignored(folder: FolderConfig, path: Path) -> bool:
     """Whether a new entry at the top of a two-way folder is left out without a report. Blocks."""
     is_folder = path.is_dir()
-    if Patterns((*DEFAULT_IGNORES, *_TEMPORARY_NAMES, *folder.exclude)).match(path.name, is_folder=is_folder):
+    if Patterns((*TOP_LEVEL_IGNORES, ".*", *folder.exclude)).match(path.name, is_folder=is_folder):
         return True
     if is_folder:
         return not any(path.iterdir())  # A new, empty directory is usually about to be renamed.

@@ -42,7 +42,7 @@ from peer.paths import (
     staging_name,
     with_ancestors,
 )
-from peer.patterns import Patterns
+from peer.patterns import TOP_LEVEL_IGNORES, Patterns
 from peer.storage.atomic import Tree, remove_tree
 from peer.storage.index import (
     FOLDER,
@@ -96,6 +96,7 @@ _EXPOSING_LINK: Final = PathIssue(
     "unsafe-path",
     "it links to an unsafe or excluded path; skip it with --exclude, or accept it with --allow-unsafe",
 )
+_TOP_LEVEL_IGNORES: Final = Patterns(TOP_LEVEL_IGNORES)
 # These paths are skipped on purpose. Any other issue leaves the update incomplete, so that it is retried.
 _LASTING_ISSUES: Final = frozenset({"unsafe-path", "keeps-changing"})
 
@@ -195,10 +196,19 @@ def staging_path(copy: WorkingCopy) -> Path:
 def require_safe_name(copy: WorkingCopy, folder: FolderConfig) -> None:
     """Reject a share's name, which a member chose, as the name of an entry in a synced group folder."""
     errors.require_file_name(copy.name)
-    if first_unsafe_path(copy.name) is not None and not Patterns(folder.allow_unsafe).match(
-        copy.name, is_folder=True
-    ):
+    if Patterns(folder.allow_unsafe).match(copy.name, is_folder=True):
+        return
+    if first_unsafe_path(copy.name) is not None:
         raise DeniedError(f"{copy.name!r}: {errors.unsafe_path_message(copy)}", code="unsafe-path")
+    # The user expects such a path to stay private, even if it appears later, unless they have shared or downloaded it.
+    is_new_path = copy.base is None or copy.top != copy.name
+    is_ignored = any(_TOP_LEVEL_IGNORES.match(copy.name, is_folder=is_folder) for is_folder in (False, True))
+    if folder.publishes and is_new_path and is_ignored:
+        raise DeniedError(
+            f"{copy.name!r}: a two-way folder ignores this name, and syncing it would publish your files there. "
+            "Rename the share, or sync with --allow-unsafe.",
+            code="unsafe-path",
+        )
 
 
 @dataclass

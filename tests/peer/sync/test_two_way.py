@@ -409,3 +409,16 @@ async def test_a_member_cannot_block_a_folder_with_the_files_of_an_operator(
         await ana.until_sync(lambda report: report.reason_code == "not-shareable")
         await mal.publish("notes", Manifest.of("folder", [], ["repaired"]))
         await until(lambda: not (notes / "operator.pem").exists(), what="the certificate is removed")
+
+
+@pytest.mark.parametrize("name", ["taxes.tmp", "$RECYCLE.BIN"])
+async def test_a_share_cannot_take_a_name_that_a_group_folder_ignores(
+    devices: Devices, tmp_path: Path, name: str
+) -> None:
+    ana, mal = await devices.add("ana"), await devices.add("mal")
+    private = write(tmp_path / "anas" / name, secret="1")
+    await mal.share(write(tmp_path / "bait", bait="2"), name=name)
+    await ana.sync.add("boats", private.parent)
+    report = await ana.until_sync(lambda report: report.skipped or (private / "bait").exists())
+    assert [(skipped.name, skipped.code) for skipped in report.skipped] == [(name, "unsafe-path")]
+    assert names(private) == {"secret"}
