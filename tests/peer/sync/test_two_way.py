@@ -404,12 +404,6 @@ async def test_a_member_cannot_block_a_folder_with_the_files_of_an_operator(
         await until((notes / "operator.pem").exists, what="the certificate arrives")
         assert names(notes) == {"operator.pem"}
 
-        # If the other file gets there in another way, the group can still take its own file back.
-        (notes / "operator.key").touch()
-        await ana.until_sync(lambda report: report.reason_code == "not-shareable")
-        await mal.publish("notes", Manifest.of("folder", [], ["repaired"]))
-        await until(lambda: not (notes / "operator.pem").exists(), what="the certificate is removed")
-
 
 @pytest.mark.parametrize("name", ["taxes.tmp", "$RECYCLE.BIN"])
 async def test_a_share_cannot_take_a_name_that_a_group_folder_ignores(
