@@ -1,7 +1,8 @@
-"""Turns file system events in the folders that publish into scans of the changed paths.
+"""Turns file system events in mirrors and in the folders that publish into scans of the changed paths.
 
-Events are only hints. The periodic scan finds what they miss, for example on a network disk. Folders that
-only receive are not watched, because a program that keeps writing there would keep the daemon scanning.
+Events are only hints. The periodic scan finds what they miss, for example on a network disk. Receive-only
+folders are not watched, because a program that keeps writing there would keep the daemon scanning. For the same
+reason, a mirror ignores the events of the paths that it leaves alone.
 """
 
 from __future__ import annotations
@@ -17,8 +18,9 @@ from typing import Final
 from watchfiles import awatch
 
 from cluster.api.tasks import cancel_and_wait, wait_for_event
-from peer.home.records import FolderConfig
-from peer.paths import is_internal_name
+from peer.home.records import FolderConfig, WorkingCopy
+from peer.paths import covering_path, is_internal_name
+from peer.storage.plan import Selector
 from peer.sync.context import SyncContext
 from peer.sync.folders import Folders
 
@@ -31,7 +33,7 @@ POLL_PAUSE_FACTOR: Final = 50  # Without events, scans pause this many times as 
 
 
 class Watcher:
-    """Watches the folders that publish, and polls them if notifications fail. It runs on the event loop."""
+    """Watches synced folders, and polls them if notifications fail. It runs on the event loop."""
 
     def __init__(self, context: SyncContext, folders: Folders) -> None:
         self._context = context
@@ -44,8 +46,8 @@ class Watcher:
         try:
             while True:
                 self._folders.changed.clear()
-                publishing = [folder for folder in self._folders.all() if folder.publishes]
-                found = await asyncio.to_thread(_find_roots, publishing) if publishing else {}
+                watched = [folder for folder in self._folders.all() if folder.mode != "receive-only"]
+                found = await asyncio.to_thread(_find_roots, watched) if watched else {}
                 if found != roots:
                     await cancel_and_wait(*tasks)
                     # `awatch` is either recursive or not for all of its paths, so each kind gets its own
@@ -55,8 +57,8 @@ class Watcher:
                     ]
                     await asyncio.sleep(STARTUP_SECONDS)
                     roots = found
-                    self._context.run_in_background(self._scan(publishing))  # Nothing was watching meanwhile.
-                await wait_for_event(self._folders.changed, CHECK_SECONDS if publishing else None)
+                    self._context.run_in_background(self._scan(watched))  # Nothing was watching meanwhile.
+                await wait_for_event(self._folders.changed, CHECK_SECONDS if watched else None)
         finally:
             await cancel_and_wait(*tasks)
 
@@ -108,7 +110,11 @@ class Watcher:
                 # disappeared.
                 needs_top_level |= not members or (top in changed and not members[0].is_saved)
                 for live in members:
-                    self._context.scanner.schedule(live, changed)
+                    if folder.publishes:
+                        self._context.scanner.schedule(live, changed)
+                    elif _may_need_repair(live.copy, folder, changed):
+                        # A mirror is always scanned completely, so one scan should cover a burst of changes.
+                        self._context.scanner.schedule(live, changed, self._context.timings.settle_seconds)
             if needs_top_level:
                 await self._folders.scan_top_level(folder)
 
@@ -118,6 +124,15 @@ class Watcher:
             await self._folders.scan_top_level(folder)
             if members := self._context.copies.in_folder(folder):
                 await self._context.scanner.scan_all(members)
+
+
+def _may_need_repair(copy: WorkingCopy, folder: FolderConfig, paths: Iterable[str]) -> bool:
+    """Whether a mirror would undo a change at one of these paths."""
+    selector, spared = Selector(folder.selection), copy.hook_output.union(copy.issues)
+    return any(
+        (selector.selects(path) or selector.selects(path, is_folder=True)) and not covering_path(path, spared)
+        for path in paths
+    )
 
 
 def _find_roots(folders: Iterable[FolderConfig]) -> dict[FolderConfig, tuple[str, bool, int]]:

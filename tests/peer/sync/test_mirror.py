@@ -156,3 +156,20 @@ async def test_a_local_change_fails_the_rollout_only_if_it_cannot_be_reverted(
     await ben.sync.add("boats", model.parent, mode="mirror")
     await until_sync_status("done")
     assert read(model) == MODEL
+
+
+@pytest.mark.parametrize(("shared", "synced"), [("boats", "crew"), ("boats/model", "crew/model")])
+async def test_a_local_change_is_noticed_without_a_periodic_scan(
+    devices: Devices, tmp_path: Path, shared: str, synced: str
+) -> None:
+    ana, ben = await devices.add("ana"), await devices.add("ben", timings=fast(rescan_seconds=3600))
+    await ana.share(write(tmp_path / "model", MODEL))
+    (model := tmp_path / "crew/model").mkdir(parents=True)
+    await ben.sync.add(shared, tmp_path / synced, mode="mirror")
+    await ana.rollout("boats/model", wait=True, expect=1, timeout_seconds=60)
+    (model / "weights/a").write_text("tampered")
+    await becomes(model, MODEL)
+
+    with disk_space(total_bytes=1 << 30, free_bytes=0):  # The next change cannot be undone.
+        (model / "config").write_text("tampered")
+        await eventually(lambda: ana.rollout("boats/model"), lambda report: report.failed and not report.done)
