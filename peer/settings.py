@@ -52,7 +52,7 @@ class Timings(Struct, frozen=True, kw_only=True):
     unavailable_seconds: float = 3.0  # A download then finishes the files whose content is available.
     superseded_seconds: float = 5.0  # An automatic or stalled download then yields to a newer version.
     give_up_seconds: float = 60.0  # A `get` or a read fails after this long without progress and peers.
-    restore_wait_seconds: float = 5.0  # How long `restore` waits for a device to offer a deleted share again.
+    restore_wait_seconds: float = 5.0  # How long `restore` waits for a device to offer the content.
     hook_retry_seconds: float = 5.0  # Before the first retry of a failed `--exec` command.
     status_report_seconds: float = 10.0  # The longest delay of a status report to the trackers.
     peer_lookup_seconds: float = 1.0  # Between two requests for the peers of one download.

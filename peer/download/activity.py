@@ -21,6 +21,10 @@ class Activity:
         self._arriving_bytes = 0
         self._moved_at = time.monotonic()  # The time of the last progress.
         self._limit_seconds = stall_seconds  # The idle time after which the download is stalled.
+        self._recorded_at: float | None = None
+        # The time without new bytes, not counting time in the queue. Unlike `idle_seconds`, it keeps growing if a
+        # peer repeatedly offers a piece that it cannot send, which queues the download each time.
+        self.fruitless_seconds = 0.0
 
     def record_progress(self, progress: Progress) -> None:
         """Restart the idle timer if the download has new bytes or is queued, and choose the stall timeout.
@@ -31,9 +35,15 @@ class Activity:
         has_new_bytes = (
             progress.done_bytes != self._done_bytes or progress.arriving_bytes > self._arriving_bytes
         )
+        now = time.monotonic()
+        if has_new_bytes:
+            self.fruitless_seconds = 0.0
+        elif progress.state is not State.QUEUED and self._recorded_at is not None:
+            self.fruitless_seconds += now - self._recorded_at
+        self._recorded_at = now
         if has_new_bytes or progress.state is State.QUEUED:
             self._done_bytes, self._arriving_bytes = progress.done_bytes, progress.arriving_bytes
-            self._moved_at = time.monotonic()
+            self._moved_at = now
         has_source = progress.peers and (
             progress.state is not State.WAITING or progress.reason_code == "busy"
         )

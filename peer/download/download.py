@@ -82,6 +82,8 @@ class Download:
         self.driver: DownloadDriver | None = None  # Set while pieces are being fetched.
         self.sources: dict[str, Contribution] = {}  # By peer id.
         self.size_bytes = version.size_bytes  # The caller lowers this if it wants only some files.
+        # How long an automatic download waits for pieces that no connected peer has. The caller may lower this.
+        self.missing_pieces_seconds = context.timings.give_up_seconds
         self.done_bytes = 0  # Valid while no driver runs.
         self.bytes_per_second_max = 0  # This download's own rate limit. 0 means unlimited.
         # Local files that are not served, but whose chunks the caller allows this download to reuse.
@@ -356,6 +358,8 @@ class Download:
             raise banned_error(self.group.name, context.peer_id)
         if context.agent.credentials.session_error is not None:
             raise translate_tracker_error(context.agent.credentials.session_error)
-        if self.account and self.activity.idle_seconds > context.timings.give_up_seconds:
+        is_missing = driver.wait_reason is WaitReason.PIECES_MISSING
+        seconds_max = self.missing_pieces_seconds if is_missing else context.timings.give_up_seconds
+        if self.account and self.activity.fruitless_seconds > seconds_max:
             progress = self.progress()
             raise errors.stalled(progress.reason_code, driver.wait_message)

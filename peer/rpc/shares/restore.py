@@ -9,8 +9,8 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-from collections.abc import Container, Sequence
-from contextlib import suppress
+from collections.abc import Container, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from typing import Annotated, Final
 
 import msgspec
@@ -75,12 +75,12 @@ async def restore(
         )
     check_message(message)
     await announce_all_versions(host, group, name)
+    history = (await host.read(t.ListVersions(group, name))).versions
     if path:
         with translated_errors():
             return await _update_send_only_folders(
-                host, await _restore_path(host, group, name, number, path, message)
+                host, await _restore_path(host, history, number, path, message)
             )
-    history = (await host.read(t.ListVersions(group, name))).versions
     version = next((listed for listed in history[:-1] if listed.version == number), None)
     # --previous is a rollback, which no device may undo by publishing the current version's changes again.
     skipped_after = 0
@@ -97,9 +97,10 @@ async def restore(
         with suppress(UnfinishedError), translated_errors():
             await _collect(engine, version)
             await engine.offers.flush()
-    response = await host.write(
-        c.RevertFile(group, name, number, message=message, skipped_after=skipped_after)
-    )
+    with _suggesting_available_version(history, number):
+        response = await host.write(
+            c.RevertFile(group, name, number, message=message, skipped_after=skipped_after)
+        )
     restored = await _update_send_only_folders(host, response.file)
     if not skipped_after or response.file.skipped_after != skipped_after:
         return restored
@@ -109,6 +110,21 @@ async def restore(
         "A two-way folder that has them publishes them again when it returns."
     )
     return replace(restored, warnings=[warning, *restored.warnings])
+
+
+@contextmanager
+def _suggesting_available_version(
+    history: Sequence[t.FileView], number: int, path: str = ""
+) -> Iterator[None]:
+    """If the block fails while version `number` has no seeder, suggest the newest earlier version that has one."""
+    try:
+        yield
+    except (ConflictError, UnfinishedError) as error:
+        seeded = [version for version in history if version.seeders and version.version <= number]
+        if seeded and seeded[-1].version != number:
+            other = f"{seeded[-1].group}/{seeded[-1].name}@{seeded[-1].version}/{path}".rstrip("/")
+            error.hint = f"Start a device that has version {number}, or go back further: {command_line('restore', other)}"
+        raise
 
 
 async def _previous_number(host: Host, group: str, name: str) -> int:
@@ -198,16 +214,21 @@ async def _restore_deleted(
 
 
 async def _restore_path(
-    host: Host, group: str, name: str, number: int, path: str, message: str
+    host: Host, history: Sequence[t.FileView], number: int, path: str, message: str
 ) -> t.FileView:
     """Publish the current version with one file or directory as it was in an earlier version."""
     engine = await host.engine()
-    downloads = engine.downloads
+    downloads, group, name = engine.downloads, history[-1].group, history[-1].name
     earlier, head = (
         await downloads.find_version(group, name, number),
         await downloads.find_version(group, name),
     )
-    earlier_manifest = await downloads.fetch_manifest(earlier, engine.timings.give_up_seconds)
+    with _suggesting_available_version(history, number, path):
+        is_online = earlier.seeders or earlier.leechers
+        patience_seconds = (
+            engine.timings.give_up_seconds if is_online else engine.timings.restore_wait_seconds
+        )
+        earlier_manifest = await downloads.fetch_manifest(earlier, patience_seconds)
     head_manifest = await downloads.fetch_manifest(head, engine.timings.give_up_seconds)
     manifest = await asyncio.to_thread(_with_path_from, head_manifest, earlier_manifest, path, earlier)
     if manifest.has_content_of(head_manifest):
@@ -215,7 +236,8 @@ async def _restore_path(
     restored = {
         entry.file_hash for entry in manifest.files if entry.size_bytes and _is_within(entry.path, path)
     }
-    await _collect(engine, earlier, restored)
+    with _suggesting_available_version(history, number, path):
+        await _collect(engine, earlier, restored)
     # A replica of the current version completes the new one, provided that it finds this device in the swarm.
     is_replicated = (await host.read(t.ListCopies(group, name, version=head.version))).copies.replicas > 0
     if not (is_replicated and restored):
@@ -287,6 +309,7 @@ async def _collect(engine: Engine, version: t.FileView, only: Container[bytes] |
     await asyncio.to_thread(folder.mkdir, exist_ok=True)
     try:
         async with engine.downloads.open(key, version, staging_path, account="sync") as download:
+            download.missing_pieces_seconds = engine.timings.restore_wait_seconds
             manifest = await download.fetch_manifest()
             while numbers := await asyncio.to_thread(missing_files, manifest):
                 await download.fetch_files(numbers)

@@ -13,8 +13,9 @@ import pytest
 from peer.storage import switch
 from peer.storage.atomic import DirEntryRef
 from testkit.files import disk_space, names, random_file, read, write
-from testkit.peers.devices import Device, Devices, fails
-from testkit.waiting import until
+from testkit.peers.devices import Device, Devices, fails, fast
+from testkit.waiting import eventually, until
+from trimaran.errors import UnfinishedError
 from trimaran.reports import Rollout
 
 FIRST = {"config": b"same", "weights/a": b"good", "weights/b": b"dropped"}
@@ -253,3 +254,21 @@ async def test_nothing_else_writes_into_a_checked_mirror(devices: Devices, tmp_p
 
     await ben.sync.add("boats/other", tmp_path / "plain/other", mode="receive-only")
     await fails("already-synced", ben.sync.add("boats", tmp_path / "plain", mode="mirror", check="true"))
+
+
+@pytest.mark.slow
+async def test_restoring_a_version_that_no_device_has_fails_and_names_an_available_one(
+    devices: Devices, tmp_path: Path
+) -> None:
+    ana, _, _ = await deploy_first(devices, tmp_path)
+    await ana.restart(timings=fast(restore_wait_seconds=0.5, stall_seconds=0.2))
+    for weights in (b"bad", b"worse"):
+        await publish(ana, tmp_path, FIRST | {"weights/a": weights})
+        await fails("rollout-failed", wait(ana))
+    await eventually(lambda: ana.log("boats/model"), lambda log: log[0].seeders and not log[1].seeders)
+    # The mirror has the unchanged files of version 2, and so keeps offering its only piece.
+    error = await fails("conflict", ana.restore("boats/model", previous=True))
+    assert error.hint.endswith("boats/model@1")
+    with pytest.raises(UnfinishedError) as caught:
+        await ana.restore("boats/model@2/weights/a")
+    assert caught.value.hint.endswith("boats/model@1/weights/a")
