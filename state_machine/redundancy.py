@@ -49,7 +49,8 @@ def replica_views(
             accepted=replica.is_accepted,
             counts=peer_id in copy_counter.replicas,
             full=replica.is_full,
-            files=len(state.claims.rows(replica_key(group, peer_id))),
+            stopped=replica.is_stopped,
+            files=0 if replica.is_stopped else len(state.claims.rows(replica_key(group, peer_id))),
             tracker=tracker_state(peer_id, replica.tracker_request),
             tracker_request=replica.tracker_request,
         )

@@ -119,7 +119,7 @@ def require_replica(service: Service, request: Request) -> CopyCounter:
     Raises `ProblemError` unless the peer in the path is an active replica.
     """
     copy_counter = service.copy_counter(request.group)
-    if request.params["peer_id"] not in copy_counter.replicas:
+    if not copy_counter.is_active_replica(request.params["peer_id"]):
         raise ProblemError(
             kinds.DENIED,
             f"This device is not an active replica of {request.group!r}.",

@@ -89,7 +89,9 @@ async def replication_metrics(service: Service) -> list[Metric]:
     Files are counted only in groups with an accepted replica, because other groups have not opted in to
     replication.
     """
-    replicas_by_state = Counter(dict.fromkeys(("online", "offline", "stale", "full", "waiting"), 0))
+    replicas_by_state = Counter(
+        dict.fromkeys(("online", "offline", "stale", "full", "stopped", "waiting"), 0)
+    )
     groups, at_risk, under_replicated = [], 0, 0
     for group, rows in service.machine.state.replicas.items():
         copy_counter = service.copy_counter(group)
@@ -100,6 +102,8 @@ async def replication_metrics(service: Service) -> list[Metric]:
                 replicas_by_state["waiting"] += 1
             elif copy_counter.offline_ms(peer_id):  # 0 while the peer is online.
                 replicas_by_state["stale" if copy_counter.is_stale(peer_id) else "offline"] += 1
+            elif replica.is_stopped:
+                replicas_by_state["stopped"] += 1
             else:
                 replicas_by_state["full" if replica.is_full else "online"] += 1
     for group in groups:

@@ -131,7 +131,7 @@ groups:
         annotations:
           summary: In groups with replicas, {{ $value }} files are stored on fewer than two devices.
       - alert: TrimaranReplicaUnhealthy
-        expr: min by (job, state) (trimaran_replicas{state=~"stale|full"}) > 0
+        expr: min by (job, state) (trimaran_replicas{state=~"stale|full|stopped"}) > 0
         for: 15m
         labels: {severity: warning}
         annotations:

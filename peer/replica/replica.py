@@ -10,6 +10,7 @@ import asyncio
 import logging
 import math
 import time
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -179,12 +180,25 @@ class Replica:
             # A round that failed may have planned jobs without starting them. Free their lanes.
             await self.downloads.cancel([job for job in self.downloads.jobs.values() if job.task is None])
             self.inventory.is_reconciling = self._problem is None
+            if not self.inventory.is_open and self._access_problem() is None:
+                await self._report_stopped()
         if self._problem is not None:
             self._full_round_at = 0.0  # The round may have lost events.
             self.inventory.over_replicated_since.clear()
             return RETRY_SECONDS
         seconds = self._full_round_at - time.monotonic()
         return min(seconds, self._context.timings.stall_seconds) if self.downloads.jobs else seconds
+
+    async def _report_stopped(self) -> None:
+        """Tell the trackers that the directory is unavailable, so that other replicas take over."""
+        with suppress(TrackerError):  # The next round tries again.
+            if (own := await self._own_listing()) is not None and own.counts:
+                await self._client.change_claims(self._group_name, own.peer_id, is_stopped=True)
+
+    async def _own_listing(self) -> t.ReplicaView | None:
+        """Return this replica as the trackers list it, or None if they do not."""
+        replicas = (await self._client.list_replicas(self._group_name)).replicas
+        return next((replica for replica in replicas if replica.peer_id == self._context.peer_id), None)
 
     def _access_problem(self) -> Problem | None:
         """Return why this device has lost access to the group, or None if it has not."""
@@ -264,10 +278,11 @@ class Replica:
         await context.agent.ensure_token(group)
         if context.agent.credentials.is_former_group(*self.config.group):
             return GROUP_REPLACED
-        replicas = (await self._client.list_replicas(group)).replicas
-        own = next((replica for replica in replicas if replica.peer_id == context.peer_id), None)
+        own = await self._own_listing()
         if own is not None and own.accepted:
             self._is_full = own.full
+            if own.stopped:  # The directory is back.
+                await self._send_claims({}, [])
             return None
         removed = await self._client.list_removed(group)
         # Search for orphans only once per era, because the search may send a request for every share.

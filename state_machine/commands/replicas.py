@@ -89,7 +89,8 @@ class ChangeClaims(Command, Operation[ClaimsResponse], tag="replica.claims"):
 
     A claim is a file name and the first version to store. Repeating a claim reports progress. The replica may
     delete the files whose release is granted. `removed` corrects which removed files the replica stores: each
-    item is the revision of a removal, and whether the replica has that file.
+    item is the revision of a removal, and whether the replica has that file. With `is_stopped`, the replica's
+    directory is unavailable, and the replica does not count until its next request.
     """
 
     group: str
@@ -101,6 +102,7 @@ class ChangeClaims(Command, Operation[ClaimsResponse], tag="replica.claims"):
     actor: str = ""
     at_ms: Milliseconds = 0
     removed: Annotated[tuple[tuple[int, bool], ...], InRequest(Removals)] = ()
+    is_stopped: bool = False
 
 
 class PutSyncReport(Command, tag="sync_report.put"):

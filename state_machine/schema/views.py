@@ -118,12 +118,13 @@ class ReplicaView(DeviceView, frozen=True, kw_only=True):
     """A replica of a group.
 
     `counts` says whether the replica counts towards redundancy. It does not until an admin has `accepted` it, nor
-    if the peer has been offline for a day, can no longer sign in, or is banned.
+    if the peer has been offline for a day, can no longer sign in, or is banned, nor while it is `stopped`.
     """
 
     accepted: bool
     counts: bool
     full: bool  # The replica has reached its quota.
+    stopped: bool = False  # The replica has reported that its directory is unavailable.
     files: int  # The number of files that are assigned to the replica.
     # Whether the device has asked to run a tracker, may now join the cluster, or is a member of it.
     tracker: TrackerState = ""

@@ -62,8 +62,9 @@ class Replica(Device, frozen=True, kw_only=True):
     """A replica of a group, as the trackers see it."""
 
     accepted: bool
-    counts: bool  # False while it awaits approval, has been offline for a day, or is locked out or banned.
+    counts: bool  # False while it awaits approval, has been offline for a day, or is locked out, banned or stopped.
     full: bool
+    stopped: bool = False  # Its directory is unavailable, as when a disk is disconnected.
     files: int  # The number of shares that are assigned to it.
     # Whether the device has asked to run a tracker, may now join the cluster, or is a member of it.
     tracker: Literal["", "requested", "approved", "member"] = ""

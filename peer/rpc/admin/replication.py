@@ -5,7 +5,7 @@ of any one device: two online replicas on different devices must hold every vers
 Raft majority. This module also implements `share --wait`, which blocks until a version is replicated.
 
 The trackers store the file list and compute the counts; this module words them. `machine` identifies the
-physical device, on which several peers may run. A replica or holder `counts` unless it is unapproved, banned,
+physical device, on which several peers may run. A replica or holder `counts` unless it is unapproved, banned, stopped,
 unable to log in or offline for a day. `is_in_replica` refers to copies in a replica's storage, as opposed to a user's
 working copy. `weak` is a version that online replicas store on fewer than two devices. An *orphaned*
 ("forgotten") share is one that a replica has but the trackers no longer know, as after they were restored
@@ -381,6 +381,9 @@ def _replica_problem(group: str, risk: t.RiskResponse) -> _Fault | None:
         fault = f"1 of 2 replicas, on {_name(counting[0])}" if counting else "0 of 2 replicas"
         if pending := [_name(replica) for replica in risk.replicas if not replica.accepted]:
             fault += f"; awaiting approval: {format_names(pending)}"
+        if stopped := format_names([_name(replica) for replica in risk.replicas if replica.stopped]):
+            fix = f"To see why, run on {stopped}: {command_line('replica list')}"
+            return _Fault(f"{fault}; stopped: {stopped}", fix)
         return _Fault(fault, _add_replica_hint(group, risk))
     if risk.copies < 2:
         return _Fault(

@@ -106,7 +106,7 @@ function AddReplicaDialog({ group, tracker = false, sizeBytes, onClose }) {
 
 const TRACKER_ROLES = { requested: "tracker requested", approved: "tracker starting", member: "tracker" };
 
-function replicaStatus({ accepted, offline_since, counts, full }) {
+function replicaStatus({ accepted, offline_since, counts, full, stopped }) {
   if (!accepted) {
     return warningText("Awaiting approval");
   }
@@ -114,7 +114,7 @@ function replicaStatus({ accepted, offline_since, counts, full }) {
     return warningText(`Offline since ${formatTime(offline_since)}`);
   }
   if (!counts) {
-    return warningText("Banned");
+    return warningText(stopped ? "Stopped: its folder is unavailable" : "Banned");
   }
   return full ? warningText("Full") : "Online";
 }

@@ -116,11 +116,14 @@ def change_claims(state: State, command: ChangeClaims, draft: Draft) -> Any:
     require_member(state, group, command.actor)
     require_own_peer(state, peer_id, command.actor)
     replica = _find_replica(state, group, peer_id)
+    state.replicas.put(
+        group, peer_id, replace(replica, is_full=command.is_full, is_stopped=command.is_stopped)
+    )
     copy_counter = CopyCounter(state, group, command.at_ms, command.stale_after_ms)
-    # These are the replicas that count: accepted, trusted, not banned, not locked out and not long offline.
-    if peer_id not in copy_counter.replicas:
+    if not copy_counter.is_active_replica(peer_id):
         raise RuleError(Error.REPLICA_INACTIVE, group=group)
-    state.replicas.put(group, peer_id, replace(replica, is_full=command.is_full))
+    if replica.is_stopped != command.is_stopped:
+        emit_replicas_changed(draft, group)
     key = replica_key(group, peer_id)
     claimed: list[str] = []
     released: list[str] = []

@@ -462,6 +462,29 @@ async def test_an_unmounted_directory_does_not_count_and_a_moved_one_is_not_fetc
     assert await crew.fetch("model@1") == first
 
 
+async def test_a_spare_replica_takes_over_from_one_whose_directory_is_gone(crew: Crew) -> None:
+    async def listed() -> dict[str, tuple[bool, bool, int]]:
+        replicas = (await crew["ana"].replicas.list("boats")).replicas
+        return {replica.user: (replica.stopped, replica.counts, replica.files) for replica in replicas}
+
+    await crew.set_replication_factor(1)
+    folder = await crew.add_replica("ben")
+    await crew.share(write(crew.directory / "model", notes=b"1"))
+    spare = await crew.add_replica("cho")
+    await crew.reconcile("cho")
+    unplugged = folder.rename(crew.directory / "unplugged")
+    await crew.reconcile("ben")
+    await until(lambda: (spare / "model/notes").exists())
+    assert await listed() == {"ben": (True, False, 0), "cho": (False, True, 1)}
+    redundancy = await crew["ana"].replicas.redundancy("boats")
+    assert "ben/" in redundancy.checks[0].problem and "ben/" in redundancy.next_step
+
+    await crew.set_replication_factor(2)
+    unplugged.rename(folder)
+    await crew.reconcile("ben")
+    assert await listed() == {"ben": (False, True, 1), "cho": (False, True, 1)}
+
+
 async def test_a_replica_rejects_a_directory_that_has_other_files(crew: Crew) -> None:
     mine = write(crew.directory / "mine", model=b"my own")
     await fails("folder-in-use", crew["ana"].replicas.add("boats", mine))

@@ -230,7 +230,7 @@ def _state(replica: Replica) -> str:
         offline = f"offline since {format_time(replica.offline_since)}"
         return offline if replica.counts else f"{offline}, no longer counted"
     if not replica.counts:
-        return "banned"
+        return "stopped (its folder is unavailable)" if replica.stopped else "banned"
     return "full" if replica.full else "online"
 
 
