@@ -164,6 +164,10 @@ class RenamedFile(SharedFile, frozen=True, kw_only=True):
 class RestoredFile(SharedFile, frozen=True, kw_only=True):
     """The current version of a share after `restore`."""
 
+    source_version: int = (
+        0  # The version whose content was restored. 0 for a deleted share or orphaned versions.
+    )
+    is_unchanged: bool = False  # The current version already had that content, so nothing was published.
     warnings: list[str] = []  # Such as skipped versions, or a send-only folder that was not updated.
 
 

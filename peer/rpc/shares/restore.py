@@ -62,14 +62,20 @@ async def restore(
         if number is not None:
             raise usage_error("Specify either NAME@N or --previous. Nothing was restored.")
         number = await _previous_number(host, group, name)
-        message = message or f"Restore version {number}"
-    if number is None and not message and not path:
+    if number is None and path:
+        path, typed_number = split_version(path)
+        raise usage_error(
+            "To restore a path, put the version after the share's name. Nothing was restored.",
+            f"List the versions with `{command_line('log', f'{group}/{name}')}`, then run: "
+            + command_line("restore", f"{group}/{name}@{typed_number or 'N'}/{path}"),
+        )
+    if number is None and not message:
         if orphaned:
             return await (await host.engine()).replicas.publish_orphans(group, name)
         return await _restore_deleted(host, group, name, file_id)
     if number is None or file_id is not None or orphaned:
         raise usage_error(
-            "--message and a path need an earlier version (NAME@N). "
+            "--message needs an earlier version (NAME@N). "
             "--file-id and --orphaned are for a deleted share (NAME).",
             f"To list the versions: {command_line('log', f'{group}/{name}')}",
         )
@@ -78,9 +84,21 @@ async def restore(
     history = (await host.read(t.ListVersions(group, name))).versions
     if path:
         with translated_errors():
-            return await _update_send_only_folders(
+            restored = await _update_send_only_folders(
                 host, await _restore_path(host, history, number, path, message)
             )
+    else:
+        restored = await _restore_version(
+            host, history, number, message or f"Restore version {number}", previous
+        )
+    return replace(restored, source_version=number, is_unchanged=restored.version == history[-1].version)
+
+
+async def _restore_version(
+    host: Host, history: Sequence[t.FileView], number: int, message: str, previous: bool
+) -> r.RestoredFile:
+    """Publish the whole content of version `number` as a new version."""
+    group, name = history[-1].group, history[-1].name
     version = next((listed for listed in history[:-1] if listed.version == number), None)
     # --previous is a rollback, which no device may undo by publishing the current version's changes again.
     skipped_after = 0

@@ -84,3 +84,23 @@ async def test_a_replica_completes_a_version_with_a_restored_path(crew: Crew) ->
     await crew["ana"].restore("boats/model@1/notes")
     await until(lambda: (folder / "model/notes").exists())
     assert await crew.fetch("model") == second | {"notes": b"first"}
+
+
+async def test_a_restore_reports_its_source_and_whether_it_changed_anything(crew: Crew) -> None:
+    ana, model = crew["ana"], write(crew.directory / "model", same=b"same", notes=b"1")
+    await ana.share(model, "boats")
+    await (await crew.start("ben")).get("boats/model", crew.directory / "bens")
+    await crew.share(write(model, notes=b"2"), wait=False)
+
+    for shared, previous, source in (("boats/model/same", True, 1), ("boats/model@2", False, 2)):
+        restored = await ana.restore(shared, previous=previous)
+        assert (restored.version, restored.source_version, restored.is_unchanged) == (2, source, True)
+    restored = await ana.restore("boats/model@1")
+    assert (restored.version, restored.source_version, restored.is_unchanged) == (3, 1, False)
+    assert restored.message
+
+
+async def test_a_path_without_a_version_is_rejected_with_the_right_form(crew: Crew) -> None:
+    for typed, suggested in (("docs/notes@1", "model@1/docs/notes"), ("notes", "model@N/notes")):
+        error = await fails("usage", crew["ana"].restore(f"boats/model/{typed}"))
+        assert error.hint.endswith(f"boats/{suggested}")

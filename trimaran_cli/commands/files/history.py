@@ -229,6 +229,14 @@ def restore(
     out = Output.from_options(common)
     with CommandClient(common) as client:
         share = client.restore(shared, previous=previous, message=message, file_id=file_id, orphaned=orphaned)
-    out.result(share, f"Restored {shared} as version {share.version}.")
+    if share.is_unchanged:
+        summary = f"Nothing was changed, because {shared} already has the content of version {share.source_version}."
+    elif share.source_version:
+        summary = (
+            f"Restored {shared} from version {share.source_version}, as the new version {share.version}."
+        )
+    else:
+        summary = f"Restored {shared}. Its current version is {share.version}."
+    out.result(share, summary)
     for warning in share.warnings:
         out.note(warning)
