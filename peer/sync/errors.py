@@ -292,8 +292,15 @@ def already_synced(path: Path, other: FolderConfig) -> TrimaranError:
     )
 
 
-def synced_elsewhere(folder: FolderConfig, other: FolderConfig) -> TrimaranError:
+def synced_elsewhere(folder: FolderConfig, other: FolderConfig, *, is_gone: bool) -> TrimaranError:
     shared = f"{other.group.name}/{other.name}".rstrip("/")
+    if is_gone:
+        return ConflictError(
+            f"{folder.group.name}/{folder.name} was synced in {other.path}, which is gone. Nothing was changed.",
+            code="folder-moved",
+            hint="If you moved it, move it back until it is up to date. Otherwise deleted files can return, and "
+            f"changed files become conflict copies. Before you add the new path, run: {command_line('sync remove', shared)}",
+        )
     return ConflictError(
         f"{folder.group.name}/{folder.name} is already synced in {other.path}. Nothing was changed.",
         code="already-synced",

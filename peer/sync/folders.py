@@ -28,7 +28,7 @@ from peer.storage.staging import file_system_id
 from peer.storage.unsafe_paths import reject_group_folder, reject_homes
 from peer.storage.update import unchanged_entries
 from peer.sync import errors
-from peer.sync.changes import LocalState, nearest_directory
+from peer.sync.changes import LocalState, is_disk_unavailable, nearest_directory
 from peer.sync.context import SyncContext
 from peer.sync.copies import LiveCopy
 from peer.sync.exec_hooks.hook_process import check_command
@@ -107,7 +107,8 @@ class Folders:
                     if live.is_saved and not live.copy.is_removed
                 ]
                 if folder.name in map(self._copies.current_name, members):
-                    raise errors.synced_elsewhere(folder, other)
+                    exists = await asyncio.to_thread(os.path.lexists, other.path)
+                    raise errors.synced_elsewhere(folder, other, is_gone=not exists)
 
     async def add(self, folder: FolderConfig) -> FolderConfig:
         """Start syncing a checked folder, and return it as saved.
@@ -229,6 +230,12 @@ class Folders:
                         await discard_download(context, live)
                 elif not live.is_saved or live.copy.base is None:
                     await copies.save_or_forget(live)
+                elif (
+                    folder.receives
+                    and not live.copy.pending
+                    and await asyncio.to_thread(_is_gone, live.copy, folder)
+                ):
+                    await copies.forget(live)  # Otherwise `status` would report it as missing forever.
         if folder.command:
             await context.hooks.end(folder)
         with suppress(OSError):  # The directory is checked again before it can become a mirror once more.
@@ -447,6 +454,11 @@ def _why_not_shareable(folder: FolderConfig, path: Path) -> PathIssue | None:
     is_checked = path.is_file() and not Patterns(folder.allow_secrets).match(path.name)
     reason = secret_reason(path, path.stat()) if is_checked else ""
     return PathIssue("secrets", reason) if reason else None
+
+
+def _is_gone(copy: WorkingCopy, folder: FolderConfig) -> bool:
+    """Whether a working copy was deleted or moved, as opposed to being on an unmounted disk. Blocks."""
+    return not os.path.lexists(copy.path) and not is_disk_unavailable(copy, folder)
 
 
 def _has_any_path(context: SyncContext, copy: WorkingCopy) -> bool:

@@ -261,6 +261,15 @@ async def test_a_hook_for_a_share_that_every_member_can_edit_causes_a_warning(
     assert "can edit campaign" in report.warnings[0]
 
 
+async def test_a_moved_folder_leaves_no_record_of_its_old_path(pair: Pair) -> None:
+    moved = pair.bens.rename(pair.bens.with_name("moved"))
+    await fails("folder-moved", pair.ben.sync.add("boats/campaign", moved))
+    await pair.ben.sync.remove("boats/campaign")
+    await pair.ben.sync.add("boats/campaign", moved)
+    await pair.ben.until_sync(lambda report: report.present == 1)
+    assert [row.path for row in await pair.ben.transfers.list()] == [str(moved)]
+
+
 async def test_a_two_way_folder_cannot_overlap_another_synced_folder(pair: Pair) -> None:
     await fails("already-synced", pair.ana.sync.add("boats", pair.anas / "photos", mode="receive-only"))
     await fails("already-synced", pair.ana.sync.add("boats/campaign", pair.anas.with_name("second")))
