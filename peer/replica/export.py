@@ -4,17 +4,21 @@ from __future__ import annotations
 
 import os
 import shutil
+from contextlib import suppress
 from pathlib import Path
+from typing import Final
 
 from peer.chunks import chunk_file
 from peer.manifest import FileEntry, Manifest
 from peer.replica.directory import ShareDirectory, ShareRecord, read_owner, read_records
 from peer.replica.rules import StoredVersion
-from peer.storage.atomic import PROCESS_UMASK, DirEntryRef, Tree
+from peer.storage.atomic import PROCESS_UMASK, DirEntryRef, Tree, rename_new
 from trimaran.errors import ConflictError, IntegrityError, NotFoundError
 from trimaran.formatting import format_count, format_names
 from trimaran.hints import command_line
 from trimaran.reports import ReplicaVersion
+
+DAMAGED_SUFFIX: Final = ".damaged"
 
 
 def list_versions(folder: Path) -> list[ReplicaVersion]:
@@ -58,7 +62,7 @@ def export_version(
         raise NotFoundError(
             f"The replica in {folder} has no such version of {name}.",
             code="not-found",
-            hint=f"To list its versions: {command_line('replica export', folder)}",
+            hint=f"Give NAME or NAME@N, without a group or a path. To list its versions: {command_line('replica export', folder)}",
         )
     # Prefer the newest share, then a whole version. `max` returns the first of equal items, so reversing the
     # list makes the newest version win.
@@ -79,7 +83,8 @@ def export_version(
         raise IntegrityError(
             f"{format_count(len(damaged), 'file')} in {output} could not be recovered: {format_names(damaged)}.",
             code="integrity",
-            hint="The other files are intact. Try another version or another replica for the rest.",
+            hint=f"The other files are intact, and corrupt files end in {DAMAGED_SUFFIX}. "
+            "Try another version or another replica for the rest.",
         )
     return version
 
@@ -102,6 +107,11 @@ def _write_version(directory: ShareDirectory, manifest: Manifest, output: Path) 
         for link in manifest.links:
             target = tree.at(f"{output.name}/{link.path}", folder_mode=folder_mode)
             os.symlink(link.target, target.name, dir_fd=target.folder)
+        # Corrupt content must not keep its real name, even if the other name is taken or too long.
+        for path in damaged:
+            with suppress(OSError):
+                rename_new(tree.at(path), tree.at(path + DAMAGED_SUFFIX))
+            (output.parent / path).unlink(missing_ok=True)
     return damaged
 
 

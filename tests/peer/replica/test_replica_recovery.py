@@ -34,7 +34,9 @@ async def test_every_version_is_exported_from_a_copy_of_the_directory(crew: Crew
 
     flip_bit(object_with(backup, BIG))
     await fails("integrity", replicas.export(backup, "model@1", crew.directory / "damaged"))
-    assert (crew.directory / "damaged/notes").read_bytes() == b"first"
+    exported = read(crew.directory / "damaged")
+    assert len(exported.pop("weights.damaged")) == len(BIG)
+    assert exported == {"notes": b"first", "empty": b""}
 
 
 async def test_a_new_home_adopts_the_directory_of_a_lost_one(crew: Crew) -> None:
