@@ -32,7 +32,7 @@ from state_machine import queries
 from state_machine.machine import StateMachine
 from state_machine.schema.names import is_key_user
 from state_machine.state.rows import peer_of_session
-from trimaran.hints import NEW_KEY
+from trimaran.hints import NEW_KEY, command_line
 
 _R = TypeVar("_R")
 _WINDOWS_MAX: Final = 100_000
@@ -231,7 +231,8 @@ class Sessions:
             if error.fault is TokenFault.KEY_UNKNOWN:
                 raise MaybeStaleError(kinds.UNAUTHENTICATED, detail, field="kid") from None
             if error.fault is TokenFault.KEY_RETIRED:  # The field tells the device that it may log in again.
-                raise ProblemError(kinds.UNAUTHENTICATED, detail, field="kid") from None
+                hint = f"If this device uses an access key, ask an admin for a new one. Otherwise log in again: {command_line('login', 'USER')}"
+                raise ProblemError(kinds.UNAUTHENTICATED, detail, field="kid", hint=hint) from None
             raise _unauthenticated(detail) from None
 
     def is_active(self, claims: SessionClaims) -> bool:

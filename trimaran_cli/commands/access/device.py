@@ -142,6 +142,10 @@ def lost(
     out.note(f"Removed {report.user}/{report.device}.")
     if report.is_ca_rotated:
         out.note(f"Removed its tracker {', '.join(report.node_ids)}, and rotated the CA.")
+        out.note(
+            "That revoked all access keys and unused invites, in every group. "
+            f"Devices that used a key need a new one: {command_line('key create', 'GROUP', name='NAME')}"
+        )
     elif not report.node_ids:
         out.note("No tracker is recorded for it, so the CA was not rotated.")
     if report.expires_at:

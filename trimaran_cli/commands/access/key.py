@@ -44,7 +44,8 @@ def create(
     """Create an access key, with which devices download a group's files without an account (admins).
 
     Put the key in `TRIMARAN_KEY`, or in a file named by `TRIMARAN_KEY_FILE`. One key serves up to 10,000 devices. It is
-    revoked when you stop being an admin, change your password, or remove one of your devices.
+    revoked when you stop being an admin, change your password, or remove one of your devices. A rotation of the CA, as
+    when a device with a tracker is lost, revokes all keys.
 
     For example:
 
@@ -62,7 +63,8 @@ def create(
         )
         out.note(f"Put it in TRIMARAN_KEY on any device, and run: {command_line('ls', group)}")
         out.note(
-            "It is revoked when you stop being an admin, change your password, or remove one of your devices."
+            "It is revoked when you stop being an admin, change your password, or remove one of your devices, "
+            "and when the CA is rotated."
         )
         out.note(f"To revoke it: {command_line('key revoke', group, name)}")
     if created.warning:
