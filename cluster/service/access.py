@@ -56,7 +56,10 @@ def require_member(service: Service, request: Request) -> Member:
         if service.machine.state.join_requests.get(request.group, request.user) is not None:
             hint = "You have asked to join; an admin of the group must accept."
         else:
-            hint = f"If the name is right, ask to join: {command_line('group join', request.group)}"
+            hint = (
+                f"Create a new group with `{command_line('group create', request.group)}`. "
+                f"If it exists, ask to join: {command_line('group join', request.group)}"
+            )
         raise ProblemError(
             kinds.DENIED, f"{request.user!r} is not a member of group {request.group!r}.", hint=hint
         )

@@ -126,7 +126,7 @@ def _group_lines(report: JoinResult) -> list[str]:
         ]
     size = format_size(sum(file.size_bytes for file in files))
     people = "1 person" if report.members == 1 else f"{report.members} people"
-    lines = [f"You are in {group}: {people}, {format_count(len(files), 'file')} ({size})."]
+    lines = [f"You are in {group}: {people}, {format_count(len(files), 'share')} ({size})."]
     lines += [f"  {file.name}  {format_size(file.size_bytes)}" for file in files[:FILES_SHOWN_MAX]]
     if not files and report.role == "reader":
         return [*lines, f"To sync future files: {command_line('sync add', group, home=home)}"]

@@ -194,7 +194,10 @@ async def _find_replica(host: Host, group: str, typed: str) -> t.ReplicaView:
 async def approve_replica(host: Host, group: str, device: str, tracker: bool) -> t.Done:
     # Any member can choose a device's name, and must not get the CA's key in place of the user who was meant.
     if tracker and "/" not in device and not is_peer_id(device):
-        raise usage_error("To approve a tracker, name its user too. Nothing was changed.", "Use USER/DEVICE.")
+        raise usage_error(
+            "To approve a tracker, name both its user and its device. Nothing was changed.",
+            "Use USER/DEVICE.",
+        )
     replica = await _find_replica(host, group, device)
     accept = c.AcceptReplica(group, replica.peer_id)
     if not tracker:

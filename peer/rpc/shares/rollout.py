@@ -99,11 +99,13 @@ def _has_ended(report: r.Rollout, expect: int) -> bool:
         names = [device.label for device in report.devices if device.sync_status == "failed"]
         # The trackers count these devices, but do not list them.
         names += [""] * (report.failed - len(names))
+        rollback = command_line("restore", f"{report.group}/{report.name}", previous=True)
         raise ConflictError(
             f"The rollout failed on {format_names(names)}. {report.summary}",
             code="rollout-failed",
             details=_details(report),
-            hint=f"Downloads and --exec commands are retried, but a version that --check has rejected needs a new one. Undo any local change, pause or pinned version on that device, then check again: {_again(report)}",
+            hint=f"If the version is faulty, publish a fix, or roll back with `{rollback}`. "
+            f"Otherwise fix the cause on that device, and check again: {_again(report)}",
         )
     if report.offline > report.long_offline or report.done < expect:
         return False

@@ -132,7 +132,7 @@ def list_replicas(
         listed = client.replicas.list(group)
     out.result_table(
         listed,
-        ("REPLICA", "FILES", "STATE", "TRACKER"),
+        ("REPLICA", "SHARES", "STATE", "TRACKER"),
         [
             (f"{replica.user}/{replica.device}", replica.files, _state(replica), replica.tracker or "-")
             for replica in listed.replicas

@@ -179,7 +179,7 @@ def share(
                 out.error(error)
                 errors.append(error)
         if wait and not errors and not out.json:
-            out.lines("You can switch this device off.")
+            out.lines("A replica on another device has it. You can switch this device off.")
     return errors[0].exit_code if errors else Exit.DONE
 
 
