@@ -81,6 +81,7 @@ from peer.sync.context import SyncContext
 from peer.sync.copies import LiveCopy
 from peer.sync.planning.situation import Discard, Get, Situation, Update
 from trimaran.errors import DeniedError, TrimaranError
+from trimaran.formatting import format_names
 from trimaran.reports import State
 
 log = logging.getLogger("trimaran.peer.sync")
@@ -227,6 +228,7 @@ class _Updating:
         self._copy = copy = self.live.copy
         self._was_resumed = bool(copy.staging)
         self._download: Download | None = None
+        self._changed_before = set(self.live.local.disk.changes) if self.policy is Policy.MIRROR else set()
         base, head = copy.base, self.context.copies.current_version(self.live) or self.version
         self._was_whole = base is not None and base.manifest_id == self.version.manifest_id and copy.is_whole
         # Files whose version has left the history may have been withdrawn. They are reused only for their own
@@ -687,6 +689,9 @@ class _Updating:
             live.finish_request(self._result)
         else:
             log.info("synced %s@%d", errors.label(copy), self.version.version)
+        if undone := self._changed_before.difference(live.local.disk.changes):
+            paths = format_names([repr(path) for path in sorted(undone)])
+            log.warning("%s: undid the local changes to %s", errors.label(copy), paths)
 
 
 @dataclass(frozen=True)

@@ -173,3 +173,14 @@ async def test_a_local_change_is_noticed_without_a_periodic_scan(
     with disk_space(total_bytes=1 << 30, free_bytes=0):  # The next change cannot be undone.
         (model / "config").write_text("tampered")
         await eventually(lambda: ana.rollout("boats/model"), lambda report: report.failed and not report.done)
+
+
+async def test_an_undone_change_is_logged(
+    devices: Devices, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    ana, ben = await devices.add("ana"), await devices.add("ben")
+    await ana.share(write(tmp_path / "model", MODEL))
+    await ben.sync.add("boats", tmp_path / "crew", mode="mirror")
+    await ana.rollout("boats/model", wait=True, expect=1, timeout_seconds=60)
+    (tmp_path / "crew/model/weights/a").unlink()
+    await until(lambda: "model/weights/a" in caplog.text)
