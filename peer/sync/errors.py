@@ -45,7 +45,7 @@ def require_file_name(name: str) -> None:
 def unsafe_path_message(copy: WorkingCopy) -> str:
     """Explain why an unsafe path was skipped, and how to accept it."""
     once = command_line("get", label(copy), output=copy.output, replace=True)
-    return f"it can make other programs run code. If you trust the group, sync with --allow-unsafe, or once: {once}"
+    return f"it can make other programs run code. If you trust the group, repeat your whole `sync add` command with --allow-unsafe, or once: {once}"
 
 
 def nothing_selected(group: str, name: str) -> TrimaranError:
@@ -188,7 +188,7 @@ def mass_deletion(copy: WorkingCopy, loss: str) -> TrimaranError:
     """Return the error for a version that would lose most of a share. `loss` describes what is lost."""
     again = command_line("share", copy.path, group=copy.group.name, replace=True, allow_mass_deletion=True)
     if not copy.is_whole and copy.base is not None:
-        again = "add the synced folder again with --allow-mass-deletion"
+        again = "repeat your whole `sync add` command with --allow-mass-deletion"
     message = f"{label(copy)} was not published, because {loss}. If that is intended: {again}"
     return ConflictError(message, code="mass-deletion")
 

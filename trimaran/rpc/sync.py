@@ -36,7 +36,9 @@ class Sync(RpcNamespace):
         dereference: bool | None = None,
         on_progress: r.OnProgress | None = None,
     ) -> r.SyncFolder:
-        """Keep `path` in sync with a GROUP, or with one share (GROUP/NAME). A second call replaces all options.
+        """Keep `path` in sync with a GROUP, or with one share (GROUP/NAME).
+
+        A second call replaces all options, but keeps the mode unless `mode` is given.
 
         A folder for a group contains each share under its name. `path` defaults to the previous folder, and at first
         to one below `~/Trimaran`. Patterns are as in `.gitignore`, and 0 bytes means unlimited.

@@ -64,11 +64,12 @@ async def add(
             "Send-only mode needs the name of a share and a path. Nothing was changed.",
             f"For example: {command_line('sync add', 'GROUP/NAME', 'DIR', mode='send-only')}",
         )
+    real_path = await _resolve_path(engine, group, name, path)
     folder = FolderConfig(
         group=GroupKey(group, 0),
         name=unicodedata.normalize("NFC", name),
-        path=await _resolve_path(engine, group, name, path),
-        mode=mode or ("receive-only" if command.strip() else await _default_mode(engine, group)),
+        path=real_path,
+        mode=mode or await _default_mode(engine, group, real_path, has_command=bool(command.strip())),
         include=include,
         exclude=exclude,
         max_size_bytes=max_size_bytes,
@@ -125,8 +126,12 @@ async def _resolve_path(engine: Engine, group: str, name: str, path: Path | None
     return path_as_utf8(Path(await asyncio.to_thread(os.path.realpath, path)))
 
 
-async def _default_mode(engine: Engine, group: str) -> r.SyncMode:
-    if is_key_user(engine.signed_in_as):
+async def _default_mode(engine: Engine, group: str, path: str, *, has_command: bool) -> r.SyncMode:
+    # A one-way folder must not become two-way merely because the user changes another option.
+    for folder in engine.folders.all():
+        if (folder.group.name, folder.path) == (group, path) and folder.mode != "two-way":
+            return folder.mode
+    if has_command or is_key_user(engine.signed_in_as):
         return "receive-only"
     rights = await FilePermissions.fetch(engine.client, group, engine.signed_in_as)
     return "receive-only" if rights.role == "reader" else "two-way"

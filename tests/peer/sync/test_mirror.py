@@ -100,6 +100,15 @@ async def test_a_directory_with_other_files_does_not_become_a_mirror(
     assert read(mine) == {"model/thesis": "years", "letters": "dear"}
 
 
+async def test_a_mirror_does_not_start_publishing_when_an_option_is_added(
+    devices: Devices, tmp_path: Path
+) -> None:
+    ana = await devices.add("ana")
+    await ana.sync.add("boats", tmp_path / "mirror", mode="mirror")
+    assert (await ana.sync.add("boats", allow_unsafe=[".vscode"])).mode == "mirror"
+    assert (await ana.sync.add("boats", mode="two-way")).mode == "two-way"
+
+
 async def test_a_path_that_keeps_changing_does_not_fill_the_trash(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
