@@ -425,3 +425,13 @@ async def test_a_share_cannot_take_a_name_that_a_group_folder_ignores(
     report = await ana.until_sync(lambda report: report.skipped or (private / "bait").exists())
     assert [(skipped.name, skipped.code) for skipped in report.skipped] == [(name, "unsafe-path")]
     assert names(private) == {"secret"}
+
+
+async def test_the_group_can_remove_its_file_from_a_folder_that_seems_to_hold_keys(pair: Pair) -> None:
+    write(pair.anas, {"keys/operator.pem": "certificate"})
+    await arrives(pair.bens / "keys/operator.pem", "certificate")
+    (pair.bens / "keys/operator.key").touch()
+    (live,) = pair.ben.internals.engine.copies
+    await until(lambda: "campaign/keys" in live.local.observation.issues, what="the folder is held back")
+    (pair.anas / "keys/operator.pem").unlink()
+    await until(lambda: names(pair.bens / "keys") == {"operator.key"}, what="the certificate is removed")
