@@ -12,6 +12,7 @@ from pathlib import Path
 
 import orjson
 import pytest
+from cyclopts import App
 
 from trimaran.errors import Exit
 from trimaran_cli.cli.arguments import command_first
@@ -67,11 +68,11 @@ def test_the_long_help_has_all_summaries_the_settings_and_the_exit_codes(tmp_pat
 
 
 def test_global_options_may_precede_any_subcommand() -> None:
-    app = build_app()
-    for name in app:
-        for second in () if name.startswith("-") else app[name]:
-            if not second.startswith("-"):
-                assert command_first(["--json", name, second]) == [name, second, "--json"]
+    pending: list[tuple[list[str], App]] = [([], build_app())]
+    while pending:
+        command, app = pending.pop()
+        assert command_first(["--home", "H", *command]) == [*command, "--home", "H"]
+        pending += [([*command, name], app[name]) for name in app if not name.startswith("-")]
 
 
 def test_the_version(tmp_path: Path) -> None:

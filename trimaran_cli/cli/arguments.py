@@ -28,6 +28,8 @@ _WITH_SUBCOMMANDS = frozenset(
         "trash",
         "tracker",
         "cluster",
+        "cluster operator",
+        "cluster user",
     }
 )
 _OPTIONS_WITH_VALUE = frozenset({"--home", "--trackers", "--ca", "--config"})
@@ -55,8 +57,7 @@ def command_first(arguments: Sequence[str]) -> list[str]:
             break
         else:
             command.append(word)
-            command_length = 2 if command[0] in _WITH_SUBCOMMANDS else 1
-            if len(command) == command_length:
+            if " ".join(command) not in _WITH_SUBCOMMANDS:
                 index += 1
                 break
         index += 1
