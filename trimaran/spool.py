@@ -14,6 +14,7 @@ import re
 import secrets
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import BinaryIO, Final, Self
 
@@ -28,13 +29,16 @@ _NAME: Final = re.compile(r"\.[0-9a-f]{16}\.spool")
 
 
 class Spool:
-    """A temporary file in `folder`. `close` deletes it, unless `rename_durably` has renamed it. Raises OSError."""
+    """A temporary file in `folder`. `close` deletes it, unless `rename_durably` has renamed it. Raises OSError.
 
-    def __init__(self, folder: Path) -> None:
+    The default `mode` is private, because the user has chosen neither the location nor the mode of the file.
+    """
+
+    def __init__(self, folder: Path, mode: int = 0o600) -> None:
         _delete_abandoned(folder)
         while True:
             self.path = folder / f".{secrets.token_hex(8)}.spool"
-            self._file = self.path.open("xb")
+            self._file = open(self.path, "xb", opener=partial(os.open, mode=mode))  # noqa: SIM115 - closed by `close`
             # Where locks are unsupported, the cleanup cannot lock or delete it either.
             with suppress(OSError):
                 fcntl.flock(self._file, fcntl.LOCK_EX)

@@ -64,7 +64,7 @@ def group_folder(group: str) -> Path:
 async def save_copy(group: str, name: str, size_bytes: int | None, content: AsyncIterator[bytes]) -> Path:
     """Save an uploaded file in its group's folder, and return the path. Raises `TrimaranError`."""
     require_valid_name(name)
-    return await _spool(await asyncio.to_thread(group_folder, group), group, name, size_bytes, content)
+    return await _spool(await asyncio.to_thread(group_folder, group), group, name, size_bytes, content, 0o600)
 
 
 async def publishing_copy(host: Host, group: str, name: str) -> LiveCopy:
@@ -95,7 +95,7 @@ async def save_into(
     # The spool is outside the working copy, so that a partial upload is never published.
     await asyncio.to_thread(make_trash, copy.folder)
     spooled = await _spool(
-        copy.folder / METADATA_FOLDER, copy.group.name, Path(path).name, size_bytes, content
+        copy.folder / METADATA_FOLDER, copy.group.name, Path(path).name, size_bytes, content, 0o666
     )
     target = f"{copy.top}/{path}"
 
@@ -118,9 +118,9 @@ async def save_into(
 
 
 async def _spool(
-    folder: Path, group: str, name: str, size_bytes: int | None, content: AsyncIterator[bytes]
+    folder: Path, group: str, name: str, size_bytes: int | None, content: AsyncIterator[bytes], mode: int
 ) -> Path:
-    """Write `content` to a new file in `folder`, under a unique variant of `name`."""
+    """Write `content` to a new file in `folder`, under a unique variant of `name`. The umask applies to `mode`."""
     try:
         if size_bytes is not None and size_bytes > (await asyncio.to_thread(shutil.disk_usage, folder)).free:
             raise NoSpaceError(
@@ -128,7 +128,7 @@ async def _spool(
                 code="no-space",
                 hint=f"Share it without a copy, in a terminal: {command_line('share', 'FILE', group=group)}",
             )
-        spool = await asyncio.to_thread(Spool, folder)
+        spool = await asyncio.to_thread(Spool, folder, mode)
         try:
             async for data in content:
                 await asyncio.to_thread(spool.write, data)

@@ -42,6 +42,11 @@ async def trashed(device: Device) -> list[str]:
     return sorted(Path(item.stored_at).read_text() for item in await device.trash.list())
 
 
+async def test_saved_input_is_private(devices: Devices, folder: Path) -> None:
+    await dump(await devices.add("ada"), "one")
+    assert stat.S_IMODE((folder / "db.sql").stat().st_mode) == 0o600
+
+
 async def test_a_new_version_keeps_its_mode_is_not_pinned_and_leaves_no_duplicate(
     devices: Devices, folder: Path, tmp_path: Path
 ) -> None:
