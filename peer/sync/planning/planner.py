@@ -183,9 +183,11 @@ def _common_ancestor(situation: Situation, lost: t.FileView) -> t.FileView | Non
         # A held version is no ancestor if an earlier restore has lost it.
         if _position(held) < _position(lost) and descends_from(lineage, held):
             lineage.append(held)
+    # A revert inherits the recovery mark of a version that it skips, so after a skip only the listing is reliable.
+    has_new_skip = bool(history) and history[-1].last_skip_id != lost.last_skip_id
     ancestors = [
         version
-        for version in (*history, *lineage)
+        for version in (history if has_new_skip else (*history, *lineage))
         if descends_from(history, version) and descends_from(lineage, version)
         # If a revert that skipped versions was lost too, their absence here must not pass for a change.
         if version.last_skip_id == lost.last_skip_id
