@@ -87,7 +87,8 @@ class Replica:
         # The versions that may lack a source, as share names by manifest id and share id. A new seeder for
         # one of these manifests ends its backoff and marks its shares dirty.
         self._awaited: dict[str, dict[int, str]] = {}
-        self._new_sources: set[str] = set()  # Manifests that have gained a seeder since the last round began.
+        # The manifests that have gained a peer since the last round began, and whether one of those is a seeder.
+        self._new_sources: dict[str, bool] = {}
         self._has_unknown_sources = False  # An event reported changed swarms without naming them.
         self._orphaned_manifests: set[str] = set()  # The manifests of the orphaned shares.
         self._republished_manifests: set[str] = set()  # The subset that is listed again and replicated.
@@ -128,10 +129,14 @@ class Replica:
             self.inventory.record_reverts(share, history, view.era, view.revision)
         self.mark_dirty(head.name)
 
-    def peer_completed(self, manifest_id: str) -> None:
-        """Handle a new seeder for a manifest, so that versions that lacked a source are retried."""
-        self._new_sources.add(manifest_id)
-        self._woken.set()
+    def peer_joined(self, manifest_id: str, *, is_seeder: bool) -> None:
+        """Handle a new peer for a manifest, so that versions that lacked a source are reconciled again.
+
+        Only a seeder ends a backoff. Otherwise two replicas would keep restarting each other's failed downloads.
+        """
+        if is_seeder or manifest_id in self._awaited or self.lock.locked():
+            self._new_sources[manifest_id] = is_seeder or self._new_sources.get(manifest_id, False)
+            self._woken.set()
 
     def swarms_changed(self) -> None:
         """Handle an event that says that swarms have changed, but not which ones."""
@@ -261,11 +266,12 @@ class Replica:
     def _take_dirty(self) -> set[str]:
         """Return and reset the names of the shares that need attention."""
         names, self._dirty = self._dirty, set()
-        manifest_ids = set(self._awaited) if self._has_unknown_sources else self._new_sources
-        self._new_sources, self._has_unknown_sources = set(), False
-        for manifest_id in manifest_ids:
+        sources = dict.fromkeys(self._awaited, True) if self._has_unknown_sources else self._new_sources
+        self._new_sources, self._has_unknown_sources = {}, False
+        for manifest_id, has_seeder in sources.items():
             for share_id, name in self._awaited.pop(manifest_id, {}).items():
-                self.downloads.retry_now(share_id, manifest_id)
+                if has_seeder:
+                    self.downloads.retry_now(share_id, manifest_id)
                 names.add(name)
         names.update(
             job.version.name for job in self.downloads.jobs.values() if job.is_stalled and job.has_successor

@@ -125,9 +125,9 @@ class Replicas:
         for share_id in share_ids or ():
             replica.share_changed(view, share_id)
 
-    def peer_completed(self, group: str, manifest_id: str) -> None:
+    def peer_joined(self, group: str, manifest_id: str, *, is_seeder: bool) -> None:
         if (replica := self.by_group.get(group)) is not None:
-            replica.peer_completed(manifest_id)
+            replica.peer_joined(manifest_id, is_seeder=is_seeder)
 
     def swarms_changed(self, group: str) -> None:
         if (replica := self.by_group.get(group)) is not None:

@@ -338,8 +338,8 @@ class Engine:
     def peer_joined(self, group: str, manifest_id: str, peer: t.SwarmPeer) -> None:
         if peer.complete and peer.peer_id != self.peer_id:
             self.reconciler.swarms_changed(group)
-        if peer.complete:  # The replica also waits for this device to announce what the user has shared here.
-            self.replicas.peer_completed(group, manifest_id)
+        # The replica also waits for this device to announce what the user has shared here.
+        self.replicas.peer_joined(group, manifest_id, is_seeder=peer.complete)
         for driver in self._drivers(group, manifest_id):
             self.peer_discovery.add_peers(driver, [peer])
 

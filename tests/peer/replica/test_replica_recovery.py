@@ -12,7 +12,7 @@ import pytest
 from testkit.files import read, write
 from testkit.peers.devices import fails
 from testkit.peers.replicas import BIG, Crew, flip_bit, object_with, stored_contents
-from testkit.waiting import until
+from testkit.waiting import eventually, until
 
 
 async def test_every_version_is_exported_from_a_copy_of_the_directory(crew: Crew) -> None:
@@ -119,4 +119,4 @@ async def test_the_files_of_a_withdrawn_version_are_reused_for_its_author(crew: 
     await crew.start("ben")
     await until(lambda: not (folder / "model/secret").exists())
     assert object_with(folder, BIG).stat().st_ino == inode
-    assert [Path(entry.path).name for entry in await crew["ben"].trash.list()] == ["secret"]
+    assert [Path(entry.path).name for entry in await eventually(crew["ben"].trash.list)] == ["secret"]

@@ -244,11 +244,10 @@ async def test_an_admin_restores_a_removed_file_with_its_history(crew: Crew, mea
     if meanwhile == "the replica is off":
         await crew.start("ben")
     await crew.until_replicated("model", 1, 1)
-    await until(lambda: (folder / "model/more").exists())
-    assert read(folder / "model") == second
+    await until(lambda: (folder / "model").exists() and read(folder / "model") == second)
     assert await crew.fetch(f"model@{restored.version - 1}") == first
     if meanwhile == "another file has its name":
-        assert read(folder / "other") == {"notes": b"other"}
+        await until(lambda: (folder / "other").exists() and read(folder / "other") == {"notes": b"other"})
 
 
 async def test_the_trackers_know_which_replicas_have_a_removed_file(crew: Crew) -> None:

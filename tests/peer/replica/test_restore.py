@@ -3,7 +3,11 @@
 from __future__ import annotations
 
 import shutil
+from typing import Any
 
+import pytest
+
+from peer.sharing.publish import publish_manifest
 from testkit.files import write
 from testkit.peers.devices import fails, fast
 from testkit.peers.replicas import BIG, Crew
@@ -77,7 +81,20 @@ async def test_one_path_is_restored_by_a_device_without_a_working_copy(crew: Cre
     assert await crew.fetch("model") == {"docs/brief": BIG, "notes": b"2"}
 
 
-async def test_a_replica_completes_a_version_with_a_restored_path(crew: Crew) -> None:
+@pytest.mark.parametrize("is_announced_late", [False, True])
+async def test_a_replica_completes_a_version_with_a_restored_path(
+    crew: Crew, monkeypatch: pytest.MonkeyPatch, is_announced_late: bool
+) -> None:
+    async def publish_and_let_the_replica_find_no_peer(*arguments: Any, **options: Any) -> Any:
+        published = await publish_manifest(*arguments, **options)
+        replica = crew.internals("ben")
+        await until(lambda: published.manifest_id in replica._awaited and not replica.lock.locked())
+        return published
+
+    if is_announced_late:
+        monkeypatch.setattr(
+            "peer.rpc.shares.restore.publish_manifest", publish_and_let_the_replica_find_no_peer
+        )
     folder = await crew.add_replica("ben")
     _, second = await crew.share_two_versions()
     await crew["ana"].unshare("boats/model")
