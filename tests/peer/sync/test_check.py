@@ -234,7 +234,7 @@ async def test_a_check_has_the_restrictions_of_a_hook(
 ) -> None:
     monkeypatch.setenv("TRIMARAN_KEY", "secret")
     ana, ben, model = await deploy_first(devices, tmp_path, 'test -z "$TRIMARAN_KEY" && test "$PWD" = /')
-    await fails("usage", ben.sync.add("boats", model.parent, check="true"))
+    await fails("usage", ben.sync.add("boats", model.parent, mode="two-way", check="true"))
     await fails("usage", ben.sync.add("boats", model.parent, mode="receive-only", check="true"))
     await fails("usage", ben.sync.add("boats", model.parent, mode="mirror", check=f"{model}/check.sh"))
     await ana.call(lambda client: client.sync.editors("boats/model", "all"))

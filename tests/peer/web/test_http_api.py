@@ -234,7 +234,7 @@ async def test_actions_are_validated_and_cannot_change_commands_or_mirrors(
         await ana.sync.add("boats", tmp_path / "synced", **options)
         assert (await page.ask("POST", "/api/do/sync.add", json=elsewhere))[0] == 400
         assert (await page.ask("POST", "/api/do/sync.remove", json={"shared": "boats"}))[0] == 400
-    await ana.sync.add("boats", tmp_path / "synced")
+    await ana.sync.add("boats", tmp_path / "synced", mode="two-way")
     assert (await page.ask("POST", "/api/do/sync.remove", json={"shared": "boats"}))[0] == 200
 
 
