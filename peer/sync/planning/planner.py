@@ -162,10 +162,14 @@ def _before_skipped_changes(situation: Situation, base: t.FileView) -> t.FileVie
 
 def skipping_revert(history: Sequence[t.FileView], version: t.FileView) -> t.FileView | None:
     """Return the first revert that has skipped a version, unless a device has published its changes again."""
-    recovered_ids = {listed.recovered_id for listed in history if listed.recovered_era == version.era}
-    for revert in history:
-        is_skipped = 0 < revert.skipped_after < version.version_id < revert.version_id
-        if is_skipped and not any(version.version_id <= each < revert.version_id for each in recovered_ids):
+    for index, revert in enumerate(history):
+        if not 0 < revert.skipped_after < version.version_id < revert.version_id:
+            continue
+        # A mark that the revert has inherited describes work that may have been skipped too.
+        marks = {(later.recovered_era, later.recovered_id) for later in history[index:]}
+        marks.remove((revert.recovered_era, revert.recovered_id))
+        recovered_ids = (version_id for era, version_id in marks if era == version.era)
+        if not any(version.version_id <= version_id < revert.version_id for version_id in recovered_ids):
             return revert
     return None
 
