@@ -59,6 +59,7 @@ def test_devices_converge_and_lose_no_edit() -> None:
         pytest.param(58694, id="a revert undoes the first half of a rename"),
         pytest.param(72665, id="republished work is skipped and pruned before its author learns of it"),
         pytest.param(92579, id="a revert inherits a mark that covers a version that it skips"),
+        pytest.param(19663, id="a revert skips a version that has reused the id of a lost one"),
     ],
 )
 def test_a_run_that_once_failed(seed: int) -> None:

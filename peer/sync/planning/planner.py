@@ -162,6 +162,8 @@ def _before_skipped_changes(situation: Situation, base: t.FileView) -> t.FileVie
 
 def skipping_revert(history: Sequence[t.FileView], version: t.FileView) -> t.FileView | None:
     """Return the first revert that has skipped a version, unless a device has published its changes again."""
+    if any(listed.era > version.era and listed.version_id <= version.version_id for listed in history):
+        return None  # The version was lost in a restore that reused ids, so its id says nothing about a skip.
     for index, revert in enumerate(history):
         if not 0 < revert.skipped_after < version.version_id < revert.version_id:
             continue
