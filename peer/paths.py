@@ -204,12 +204,14 @@ def conflict_copy_path(path: str, label: str, number: int = 1) -> str:
     """Return the path of a conflict copy, such as `notes.conflict-LABEL.txt` for `notes.txt`.
 
     `label` comes from `conflict_label`. A `number` above 1 is appended to the label. The copy keeps its extension, as
-    in Syncthing, so that people can open it. A long name is shortened to fit `PART_BYTES_MAX`.
+    in Syncthing, so that people can open it. A long name is shortened to fit `PART_BYTES_MAX`. The marker of an
+    earlier conflict is replaced, so the result may be `path` itself, and the caller must then try the next number.
 
     The result may exceed `PATH_BYTES_MAX`. Such a copy stays local, and the scanner reports it. Shortening a short
     name instead would hide the original name from the checks for secrets and exclusions.
     """
     folder, slash, name = path.rpartition("/")
+    name = conflict_original_path(name) or name
     stem, dot, extension = name.rpartition(".")
     if not stem or len(extension.encode()) > PART_BYTES_MAX // 4:
         stem, dot, extension = name, "", ""

@@ -216,6 +216,13 @@ def test_a_conflict_copy_names_its_original(name: str, device: str) -> None:
     assert conflict_original_path(f"{first}/inner") == f"{path}/inner"
 
 
+def test_repeated_conflicts_keep_the_original_name_recognizable() -> None:
+    path = "top/.netrc"
+    for number in range(1, 30):
+        path = conflict_copy_path(path, LABEL, number)
+        assert conflict_original_path(path) == "top/.netrc"
+
+
 def test_a_conflict_copy_is_selected_and_unsafe_like_its_original() -> None:
     selector = Selector(Selection(only=("/notes.txt", "/data/"), exclude=("/data/private",)))
     assert selector.selects(conflict_copy_path("top/notes.txt", LABEL))
