@@ -36,6 +36,7 @@ from peer.storage.store import NO_RESOURCES, Store, open_in_copy
 from peer.storage.threads import OnRead
 from peer.storage.untracked import untracked
 from peer.sync.choices import choices_of
+from peer.sync.held_back import HeldBack
 from peer.sync.planning.situation import DiskState, Presence
 from trimaran.errors import TrimaranError
 
@@ -44,6 +45,10 @@ T = TypeVar("T")
 # What is now at a changed path: a file or link, `FOLDER_ROW` for a directory, or None if it was deleted.
 # Modes that do not publish use None for every change.
 Change: TypeAlias = ScannedFile | Row | None
+
+_OTHER_SPELLING: Final = PathIssue(
+    "secrets", "this disk cannot tell its name from a secret, ignored or excluded one; rename or exclude it"
+)
 
 
 class _AllPaths:
@@ -206,12 +211,17 @@ class Comparison:
         # must not come back on every device, so a new directory with ignored entries is published only
         # together with a file.
         leftovers = set(with_ancestors(scanned.ignored)) - rows.keys() - {copy.top}
+        held_back = HeldBack(copy, folder, options)
         for path, change in _differences(scanned, rows).items():
             is_folder = change is FOLDER_ROW or (change is None and rows[path].content == FOLDER)
             is_selected = path == copy.top or selector.selects(path, is_folder=is_folder)
             is_scanned = self.only is None or covering_path(path, self.only)
             is_skipped = path in leftovers or covering_path(path, skipped)
-            if is_selected and is_scanned and not is_skipped:
+            if not is_selected or not is_scanned or is_skipped:
+                continue
+            if change is not None and held_back.is_other_spelling(path, is_folder=is_folder):
+                found.issues[path] = _OTHER_SPELLING
+            else:
                 found.changes[path] = change
         for path, issue in scanned.issues.items():
             is_unchanged = path in rows and is_file(rows[path].content) and path not in found.modified
@@ -252,6 +262,11 @@ def scan_options(store: Store, choices: Choices, folder: FolderConfig | None) ->
     return ScanOptions(
         exclude=exclude, allow_secrets=allow_secrets, dereference=dereference, received_links=received_links
     )
+
+
+def held_back_in(store: Store, database: StateDatabase, copy: WorkingCopy, folder: FolderConfig) -> HeldBack:
+    """Return the checks for the entries that a synced working copy does not publish. Blocks."""
+    return HeldBack(copy, folder, scan_options(store, choices_of(database, copy), folder))
 
 
 def is_disk_unavailable(copy: WorkingCopy, folder: FolderConfig) -> bool:

@@ -30,7 +30,7 @@ from peer.storage.scanner import scan
 from peer.storage.unsafe_paths import reject_homes
 from peer.storage.update import recover, unchanged_entries
 from peer.sync import errors
-from peer.sync.changes import scan_options
+from peer.sync.changes import held_back_in, scan_options
 from peer.sync.choices import choices_of, save_exclusions
 from peer.sync.context import SyncContext
 from peer.sync.copies import LiveCopy
@@ -77,7 +77,7 @@ async def adopt(context: SyncContext, live: LiveCopy, situation: Situation, step
     copy, folder, views = live.copy, situation.folder, context.agent.views
     assert folder is not None
     if not folder.name:
-        require_safe_name(copy, folder)
+        await asyncio.to_thread(require_safe_name, copy, folder)
     if await asyncio.to_thread(os.path.lexists, copy.path):
         await context.scanner.scan(live)
         views.track(copy.group, copy.share_id)
@@ -264,26 +264,25 @@ async def move(context: SyncContext, live: LiveCopy, situation: Situation, step:
         await _detach(context, live)
         return
     try:
-        require_safe_name(copy, folder)
-        if folder.publishes and await asyncio.to_thread(_would_expose, copy, folder.selection, step.name):
-            raise ConflictError(
-                "the new name would publish files that the folder's patterns exclude", code="rename-blocked"
-            )
+        await asyncio.to_thread(require_safe_name, copy, folder)
+        await _reject_exposing_name(context, copy, folder, step.name)
         await follow_rename(context, live, step.name)
     except (OSError, TrimaranError) as error:
         raise errors.not_renamed(copy, error) from error
 
 
-def _would_expose(copy: WorkingCopy, selection: Selection, name: str) -> bool:
-    """Whether a local file is excluded under the working copy's name, but not under the new one. Blocks."""
-    if not selection.has_patterns or not os.path.lexists(copy.path):
-        return False
-    selector, root = Selector(selection), Path(copy.path)
-    files = (path for path in (root.rglob("*") if root.is_dir() else [root]) if not path.is_dir())
-    inner_paths = (str(path).removeprefix(copy.path) for path in files)
-    return any(
-        selector.selects(name + inner) and not selector.selects(copy.top + inner) for inner in inner_paths
-    )
+async def _reject_exposing_name(
+    context: SyncContext, copy: WorkingCopy, folder: FolderConfig, name: str
+) -> None:
+    """Raise `TrimaranError` if a local file is excluded under the working copy's name, but not under the new one."""
+
+    def is_exposed() -> bool:
+        return held_back_in(context.store, context.database, copy, folder).is_exposed_by_name(name)
+
+    if folder.publishes and await asyncio.to_thread(is_exposed):
+        raise ConflictError(
+            "the new name would publish files that the folder's patterns exclude", code="rename-blocked"
+        )
 
 
 async def follow_rename(context: SyncContext, live: LiveCopy, name: str) -> None:
@@ -411,8 +410,11 @@ async def set_aside(context: SyncContext, live: LiveCopy, situation: Situation, 
     else:
         label = conflict_label(device_name(), time.time())
         for number in count(1):
+            if (name := conflict_copy_path(copy.top, label, number)) == copy.top:
+                continue
+            await _reject_exposing_name(context, copy, folder, name)
             with suppress(FileExistsError):
-                await rename_on_disk(context, live, conflict_copy_path(copy.top, label, number))
+                await rename_on_disk(context, live, name)
                 return
 
 

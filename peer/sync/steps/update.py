@@ -39,6 +39,7 @@ from peer.paths import (
     canonical_name,
     conflict_label,
     covering_path,
+    fold_case,
     staging_name,
     with_ancestors,
 )
@@ -74,11 +75,12 @@ from peer.storage.unsafe_paths import first_unsafe_path, iter_unsafe_paths, reje
 from peer.storage.untracked import untracked
 from peer.storage.update import DiskInspector, Outcome, Updater, clashing_paths, recover
 from peer.sync import errors
-from peer.sync.changes import is_disk_unavailable
+from peer.sync.changes import held_back_in, is_disk_unavailable
 from peer.sync.check import FINAL_CODES, check_version
 from peer.sync.consent import NAMED_MAX, require_consent
 from peer.sync.context import SyncContext
 from peer.sync.copies import LiveCopy
+from peer.sync.held_back import HeldBack, has_other_spelling
 from peer.sync.planning.situation import Discard, Get, Situation, Update
 from trimaran.errors import DeniedError, TrimaranError
 from trimaran.formatting import format_names
@@ -97,7 +99,12 @@ _EXPOSING_LINK: Final = PathIssue(
     "unsafe-path",
     "it links to an unsafe or excluded path; skip it with --exclude, or accept it with --allow-unsafe",
 )
-_TOP_LEVEL_IGNORES: Final = Patterns(TOP_LEVEL_IGNORES)
+_CAPTURING_LINK: Final = PathIssue(
+    "unsafe-path",
+    "it is a link that would publish what you write to a secret, ignored or excluded path; "
+    "skip it with --exclude, or accept it with --allow-unsafe",
+)
+_TOP_LEVEL_IGNORES: Final = Patterns([fold_case(pattern) for pattern in TOP_LEVEL_IGNORES])
 # These paths are skipped on purpose. Any other issue leaves the update incomplete, so that it is retried.
 _LASTING_ISSUES: Final = frozenset({"unsafe-path", "keeps-changing"})
 
@@ -130,7 +137,7 @@ async def update(context: SyncContext, live: LiveCopy, situation: Situation, ste
     copy, folder, head = live.copy, situation.folder, situation.head
     assert folder is not None and head is not None
     if not folder.name:
-        require_safe_name(copy, folder)
+        await asyncio.to_thread(require_safe_name, copy, folder)
         # An automatic download must be alone at its path. Otherwise one share could change another.
         if not live.is_saved and await context.copies.vacate(context.copies.others_within(live)):
             raise errors.target_exists(copy, [])
@@ -195,15 +202,25 @@ def staging_path(copy: WorkingCopy) -> Path:
 
 
 def require_safe_name(copy: WorkingCopy, folder: FolderConfig) -> None:
-    """Reject a share's name, which a member chose, as the name of an entry in a synced group folder."""
+    """Reject a share's name, which a member chose, as the name of an entry in a synced group folder. Blocks."""
     errors.require_file_name(copy.name)
+    is_new_path = copy.base is None or copy.top != copy.name
+    is_respelled = copy.top != copy.name and fold_case(copy.top) == fold_case(copy.name)
+    # The user's patterns and saved exclusions for an entry with another spelling would not apply to the share.
+    if folder.publishes and is_new_path and not is_respelled and has_other_spelling(copy.folder / copy.name):
+        raise DeniedError(
+            f"{copy.name!r}: this disk cannot tell the name from that of one of your own entries, "
+            "and syncing the share would publish your files there. Rename one of them.",
+            code="unsafe-path",
+        )
     if Patterns(folder.allow_unsafe).match(copy.name, is_folder=True):
         return
     if first_unsafe_path(copy.name) is not None:
         raise DeniedError(f"{copy.name!r}: {errors.unsafe_path_message(copy)}", code="unsafe-path")
     # The user expects such a path to stay private, even if it appears later, unless they have shared or downloaded it.
-    is_new_path = copy.base is None or copy.top != copy.name
-    is_ignored = any(_TOP_LEVEL_IGNORES.match(copy.name, is_folder=is_folder) for is_folder in (False, True))
+    is_ignored = any(
+        _TOP_LEVEL_IGNORES.match(fold_case(copy.name), is_folder=is_folder) for is_folder in (False, True)
+    )
     if folder.publishes and is_new_path and is_ignored:
         raise DeniedError(
             f"{copy.name!r}: a two-way folder ignores this name, and syncing it would publish your files there. "
@@ -349,6 +366,11 @@ class _Updating:
                         raise stalled("missing-pieces", "no online peer has the rest of this version")
                     await check_version(self.context, work.checked_by, self._copy, download, work.wanted)
                 await asyncio.to_thread(self._require_space_for_structure, work.plan)
+                # A member decides how long the download takes, and the user may have added files meanwhile.
+                if any(step.is_conflict for step in work.plan.puts):
+                    held_back = await asyncio.to_thread(self._held_back_paths, work.plan)
+                    if held_back:
+                        continue
                 complete_plans += has_all
                 if await finish_even_if_cancelled(self._apply(manifest, work, has_all, complete_plans)):
                     return
@@ -375,7 +397,8 @@ class _Updating:
         if rows and self.policy is Policy.MERGE and not os.path.lexists(copy.path):
             raise errors.folder_missing(copy)  # A merge must not bring back what the user has deleted.
         with Tree(copy.folder) as tree:
-            plan = make_plan(
+            plan_with = partial(
+                make_plan,
                 wanted,
                 rows,
                 DiskInspector(
@@ -383,12 +406,16 @@ class _Updating:
                 ),
                 self.policy,
                 selector,
-                blocked=dict.fromkeys(clashing_paths(wanted, tree, rows), _NAME_CLASH)
-                | self._unsafe(wanted, rows)
-                | self._unscanned(rows),
                 local=self._local_changes(tree, wanted) if self.policy is Policy.MIRROR else LocalChanges(),
                 conflict_label=conflict_label(device_name(), time.time()),
             )
+            blocked = dict.fromkeys(clashing_paths(wanted, tree, rows), _NAME_CLASH)
+            blocked |= (
+                self._capturing_links(wanted, rows) | self._unsafe(wanted, rows) | self._unscanned(rows)
+            )
+            plan = plan_with(blocked=blocked)
+            if held_back := self._held_back_paths(plan):
+                plan = plan_with(blocked=blocked | held_back)
         self._check_permission(manifest, plan, wanted, rows)
 
         outside = [path for path in rows.keys() - wanted.keys() if not selector.selects(path)]
@@ -445,6 +472,29 @@ class _Updating:
             raise DeniedError(f"{copy.name!r}: {issue.message}", code=issue.code)
         links = _exposing_links(wanted, rows, Selector(self.selection), allowed)
         return dict.fromkeys(links, _EXPOSING_LINK) | dict.fromkeys(unsafe, issue)
+
+    def _held_back(self, folder: FolderConfig) -> HeldBack:
+        return held_back_in(self.context.store, self.context.database, self._copy, folder)
+
+    def _held_back_paths(self, plan: Plan) -> dict[str, PathIssue]:
+        """Return the paths at which a merge would make a secret, ignored or excluded entry publishable. Blocks."""
+        if self.folder is None or self.policy is not Policy.MERGE:
+            return {}
+        return self._held_back(self.folder).blocked_paths(plan)
+
+    def _capturing_links(
+        self, wanted: Mapping[str, TargetEntry], rows: Mapping[str, Row]
+    ) -> dict[str, PathIssue]:
+        """Return the new or changed links through which a two-way folder would publish held-back paths."""
+        if self.folder is None or not self.folder.publishes:
+            return {}
+        held_back, allowed = self._held_back(self.folder), Patterns(self.folder.allow_unsafe)
+        return {
+            path: _CAPTURING_LINK
+            for path, item in wanted.items()
+            if link_target(item.content) and not has_same_content(item, rows.get(path))
+            if held_back.is_redirected_by_link(path) and not allowed.match(path.partition("/")[2])
+        }
 
     def _unscanned(self, rows: Mapping[str, Row]) -> dict[str, PathIssue]:
         """Return the paths that a two-way folder cannot scan, such as a link in place of a directory.

@@ -1,0 +1,254 @@
+"""Keeps changes from the group from exposing the local entries that a synced folder holds back.
+
+An entry is *held back* if it looks secret, is ignored, or is left out by the user's patterns. That depends on its
+path, and other members choose paths too. The rule is therefore: a change from the group never renames, adopts or
+redirects a held-back entry so that it becomes publishable.
+
+Paths are those of the index, so they start with the working copy's own name. Functions that read the disk block.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import stat
+from collections.abc import Callable, Iterator
+from functools import cache, cached_property
+from pathlib import Path
+from typing import Final
+
+from msgspec.structs import replace
+
+from peer.home.records import FolderConfig, PathIssue, WorkingCopy
+from peer.paths import canonical_name, conflict_copy_path, fold_case
+from peer.patterns import DEFAULT_IGNORES, SECRETS, Patterns
+from peer.storage.index import FOLDER
+from peer.storage.plan import Plan, Selector, Step
+from peer.storage.scanner import ScanOptions
+from peer.storage.secret_files import secret_folder_markers, secret_reason
+
+_IN_THE_WAY: Final = PathIssue(
+    "name-clash", "a secret, ignored or excluded local entry is in its way; move that out of the folder"
+)
+# Stands for a name that no pattern mentions. No file can have it.
+_UNRELATED_NAME: Final = "\0"
+_ESCAPE_OR_CLASS: Final = re.compile(r"\\(.)|\[(.)[^\]]*\]")
+
+
+class _Rules:
+    """Decides from a path alone whether it is held back. `normalize` is applied to both patterns and paths."""
+
+    def __init__(self, folder: FolderConfig, options: ScanOptions, normalize: Callable[[str], str]) -> None:
+        def normalized(*patterns: str) -> tuple[str, ...]:
+            return tuple(map(normalize, patterns))
+
+        self._normalize = normalize
+        self._is_single_share = bool(folder.name)
+        self._ignored = Patterns(normalized(*DEFAULT_IGNORES, *options.exclude))
+        self._secrets = Patterns(normalized(*SECRETS))
+        self._allowed_secrets = Patterns(normalized(*options.allow_secrets))
+        self._selector = Selector(
+            replace(folder.selection, only=normalized(*folder.include), exclude=normalized(*folder.exclude))
+        )
+        self._excludes_folder = cache(lambda path: self.excludes(path, is_folder=True))
+
+    def holds_back(self, path: str, *, is_folder: bool) -> bool:
+        """Whether a path is excluded, or is a file that the `include` patterns leave out."""
+        if self.excludes(path, is_folder=is_folder):
+            return True
+        is_root = self._is_single_share and "/" not in path
+        return not (is_folder or is_root or self._selector.selects(self._normalize(path)))
+
+    def excludes(self, path: str, *, is_folder: bool) -> bool:
+        """Whether a path or a directory above it is ignored, is excluded, or has a secret's name."""
+        path = self._normalize(path)
+        parent, relative = path.rpartition("/")[0], path.partition("/")[2]
+        if not parent:
+            # The user has chosen the path of a single share, whereas members name the shares of a group folder.
+            return not self._is_single_share and (
+                self._selector.excludes(path, is_folder=is_folder)
+                or (not is_folder and self._is_secret(path, is_folder=False))
+            )
+        return (
+            self._excludes_folder(parent)
+            or self._ignored.match(relative, is_folder=is_folder)
+            or self._selector.excludes(path, is_folder=is_folder)
+            or self._is_secret(relative, is_folder=is_folder)
+        )
+
+    def allows_secret(self, relative: str, *, is_folder: bool = False) -> bool:
+        return self._allowed_secrets.match(relative, is_folder=is_folder)
+
+    def _is_secret(self, relative: str, *, is_folder: bool) -> bool:
+        is_match = self._secrets.match(relative, is_folder=is_folder)
+        return is_match and not self.allows_secret(relative, is_folder=is_folder)
+
+
+class HeldBack:
+    """Checks changes to one working copy against the rule. `options` comes from `scan_options`."""
+
+    def __init__(self, copy: WorkingCopy, folder: FolderConfig, options: ScanOptions) -> None:
+        self._copy = copy
+        self._folder = folder
+        self._options = options
+
+    # The patterns are compiled on first use, because most scans and updates need none of them.
+    @cached_property
+    def _exact(self) -> _Rules:
+        return _Rules(self._folder, self._options, str)
+
+    @cached_property
+    def _caseless(self) -> _Rules:
+        return _Rules(self._folder, self._options, fold_case)
+
+    def blocked_paths(self, plan: Plan) -> dict[str, PathIssue]:
+        """Return the paths at which a merge would set aside a held-back entry, or adopt it under another spelling."""
+        list_names = cache(lambda folder: set(os.listdir(folder)))  # noqa: PTH208 - only names are needed
+        blocked = {}
+        for step in (*plan.keeps, *(step for step in plan.puts if step.is_conflict)):
+            try:
+                on_disk = self._spelling_on_disk(step.path, list_names)
+                if on_disk is None or self._exposes(step, on_disk, plan.conflict_label):
+                    blocked[step.path] = _IN_THE_WAY
+            except (FileNotFoundError, NotADirectoryError):
+                continue  # The entry is gone, which the updater will notice.
+            except PermissionError:
+                if step.is_conflict:  # A directory that cannot be listed may contain anything.
+                    blocked[step.path] = _IN_THE_WAY
+        return blocked
+
+    def is_exposed_by_name(self, name: str) -> bool:
+        """Whether the folder's patterns leave out a local file now, but would not if the working copy had this name."""
+        if not self._folder.selection.has_patterns:
+            return False
+        copy = self._copy
+
+        def is_exposed(path: str) -> bool:
+            new_path = name + path.removeprefix(copy.top)
+            rules = self._rules_that_hold_back(path, is_folder=False)
+            return rules is not None and not rules.holds_back(new_path, is_folder=False)
+
+        if not Path(copy.path).is_dir():
+            # `follow_rename` checks for secrets, because an unchanged file from the group may have a secret's name.
+            selector = Selector(self._folder.selection)
+            return os.path.lexists(copy.path) and selector.selects(name) and not selector.selects(copy.top)
+        return any(is_exposed(path) for path, is_folder in self._walk(copy.top) if not is_folder)
+
+    def is_redirected_by_link(self, path: str) -> bool:
+        """Whether a link at this path would lead later writes to a held-back path into another file."""
+        unrelated = _with_name(path, _UNRELATED_NAME)
+        return any(
+            rules.excludes(path + below, is_folder=is_folder)
+            and not (below and rules.excludes(unrelated + below, is_folder=is_folder))
+            for rules in (self._exact, self._caseless)
+            for below in ("", *self._pattern_endings)
+            for is_folder in (False, True)
+        )
+
+    def is_other_spelling(self, path: str, *, is_folder: bool) -> bool:
+        """Whether a publishable path is, on this disk, the same as one that is held back.
+
+        If a member has created `PRIVATE`, that is where the user's writes to `private` end up.
+        """
+        return (
+            self._ignores_case(path)
+            and self._caseless.excludes(path, is_folder=is_folder)
+            and not self._exact.excludes(path, is_folder=is_folder)
+        )
+
+    def _exposes(self, step: Step, on_disk: str, label: str) -> bool:
+        """Whether a step that keeps or sets aside the entry `on_disk` breaks the rule."""
+        if not step.is_conflict:
+            is_folder = step.old is not None and step.old.content == FOLDER
+            return on_disk != step.path and self._exact.holds_back(on_disk, is_folder=is_folder)
+        status = (self._copy.folder / on_disk).lstat()
+        is_folder = stat.S_ISDIR(status.st_mode)
+        if self._rules_that_hold_back(on_disk, is_folder=is_folder) is not None:
+            return True
+        if not is_folder:
+            return self._is_secret_file(on_disk, status)
+        # A directory may move if its held-back entries do not depend on its name, like `.DS_Store`.
+        conflict_copy = _with_name(on_disk, conflict_copy_path(step.path, label).rpartition("/")[2])
+        unrelated = _with_name(on_disk, _UNRELATED_NAME)
+        for path, is_folder in self._walk(on_disk):
+            if (rules := self._rules_that_hold_back(path, is_folder=is_folder)) is None:
+                continue
+            below = path.removeprefix(on_disk)
+            depends_on_name = rules.excludes(path, is_folder=is_folder) and not rules.excludes(
+                unrelated + below, is_folder=is_folder
+            )
+            if depends_on_name or not rules.holds_back(conflict_copy + below, is_folder=is_folder):
+                return True
+        return False
+
+    def _rules_that_hold_back(self, path: str, *, is_folder: bool) -> _Rules | None:
+        """Return the rules under which an existing entry is held back, or None if it is publishable."""
+        if self._exact.holds_back(path, is_folder=is_folder):
+            return self._exact
+        return self._caseless if self.is_other_spelling(path, is_folder=is_folder) else None
+
+    def _is_secret_file(self, path: str, status: os.stat_result) -> bool:
+        """Whether a file contains a private key, or marks its directory as one with Trimaran's keys."""
+        location, relative = self._copy.folder / path, path.partition("/")[2]
+        if not stat.S_ISREG(status.st_mode) or (self._folder.name and not relative):
+            return False
+        return location.name in secret_folder_markers(location.parent) or (
+            not self._exact.allows_secret(relative or path)
+            and bool(secret_reason(location, status, relative))
+        )
+
+    def _ignores_case(self, path: str) -> bool:
+        """Whether an existing path also exists in the opposite letter case. Unlike a probe, this writes nothing."""
+        top, slash, relative = os.fsencode(path).partition(b"/")
+        # The root of a single share may be a mount point, whose name is on another file system.
+        swapped = (top if self._folder.name else top.swapcase()) + slash + relative.swapcase()
+        return os.path.lexists(self._copy.folder / os.fsdecode(swapped))
+
+    def _spelling_on_disk(self, path: str, list_names: Callable[[Path], set[str]]) -> str | None:
+        """Return an existing path as its directories list it, or None if it is an unknown alias. Raises OSError.
+
+        The working copy's own name is left as it is; see `has_other_spelling`.
+        """
+        on_disk, *names = path.split("/")
+        for name in names:
+            parent = self._copy.folder / on_disk
+            if name in list_names(parent):
+                on_disk += f"/{name}"
+                continue
+            (parent / name).lstat()
+            same = [other for other in list_names(parent) if canonical_name(other) == canonical_name(name)]
+            if len(same) != 1:
+                return None
+            on_disk += f"/{same[0]}"
+        return on_disk
+
+    def _walk(self, root: str) -> Iterator[tuple[str, bool]]:
+        """Yield each path below a directory, with whether it is a directory. Raises OSError."""
+        pending = [root]
+        while pending:
+            folder = pending.pop()
+            with os.scandir(self._copy.folder / folder) as entries:
+                for entry in entries:
+                    path, is_folder = f"{folder}/{entry.name}", entry.is_dir(follow_symlinks=False)
+                    if is_folder:
+                        pending.append(path)
+                    yield path, is_folder
+
+    @cached_property
+    def _pattern_endings(self) -> set[str]:
+        """Example paths that exclusions match below a directory, such as `/b/c` and `/c` for `a/b/c`."""
+        endings = set()
+        for pattern in (*self._options.exclude, *self._folder.exclude):
+            names = _ESCAPE_OR_CLASS.sub(r"\1\2", pattern).strip("/").split("/")
+            endings |= {"/" + "/".join(names[start:]) for start in range(1, len(names))}
+        return endings
+
+
+def has_other_spelling(path: Path) -> bool:
+    """Whether a path exists, but its directory lists it under another name. Raises OSError."""
+    return os.path.lexists(path) and path.name not in os.listdir(path.parent)  # noqa: PTH208 - only names are needed
+
+
+def _with_name(path: str, name: str) -> str:
+    folder, slash, _ = path.rpartition("/")
+    return f"{folder}{slash}{name}"
