@@ -211,8 +211,8 @@ def test_the_tracker_of_a_copied_home_never_starts(ana: Person, device: Device) 
 
 @pytest.mark.slow
 def test_device_lost_names_the_trackers_even_if_the_device_has_none(ana: Person, device: Device) -> None:
-    member(ana, device("lost"), "eli")
+    member(ana, device("mislaid"), "gus")
     (node,) = ana.answer("cluster", "status")["nodes"]
-    report = ana.answer("device", "lost", "eli/lost")
+    report = ana.answer("device", "lost", "gus/mislaid")
     assert not report["node_ids"]
     assert any(node["id"] in warning for warning in report["warnings"])
