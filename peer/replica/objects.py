@@ -179,6 +179,9 @@ class ObjectStore:
             with suppress(PermissionError):  # Some file systems do not support modes.
                 source.chmod(READ_ONLY)
             signature = Signature.from_stat(source.lstat())
+            if share.has(file_hash, signature.size_bytes):
+                # Another download was faster. Replacing its object would leave the plain file as a second copy.
+                continue
             source.rename(share.directory.object_path(file_hash))
             self.put(share, file_hash, signature)
             share.record.damaged.discard(file_hash)

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from peer.download.download import Download
 from peer.replica import downloads
 from peer.replica.directory import SHARES
 from state_machine import limits
@@ -86,6 +87,26 @@ async def test_a_working_copy_on_a_replica_device_does_not_count_as_a_replica(cr
     await fails("kept", crew["ana"].share(folder / "model/more"))
     await fails("kept", crew["ana"].get("boats/model", folder, replace=True))
     assert await crew["ana"].trash.empty() == []
+
+
+async def test_a_file_that_two_downloads_fetch_is_stored_once(
+    crew: Crew, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await crew.add_replica("ben")
+    first, second = await crew.share_two_versions()
+    both_started = asyncio.Barrier(2)
+    fetch_files = Download.fetch_files
+
+    async def fetch_the_old_version_last(download: Download, numbers: list[int]) -> None:
+        await both_started.wait()
+        if download.version.version == 1:
+            await until((crew.replica("cho") / "model/empty").exists)
+        await fetch_files(download, numbers)
+
+    monkeypatch.setattr(Download, "fetch_files", fetch_the_old_version_last)
+    folder = await crew.add_replica("cho")
+    await crew.until_replicated("model", 2, 2)
+    assert stored_contents(folder) == sorted({*first.values(), *second.values()})
 
 
 async def test_a_day_offline_triggers_re_replication_and_the_extra_copy_is_released_later(crew: Crew) -> None:
