@@ -79,9 +79,10 @@ async def draw_image(page: Any, colour: str, kind: str) -> bytes:
     return base64.b64decode(await page.evaluate(DRAW, [colour, f"image/{kind}"]))
 
 
-async def failing_read(*_: object) -> AsyncGenerator[bytes]:
-    yield b""
-    raise UnfinishedError("Nobody has these bytes.", code="no-peers")
+START_SEEK = """(video, seconds) => new Promise((resolve) => {
+    video.addEventListener("seeking", () => resolve(), { once: true });
+    video.currentTime = seconds;
+})"""
 
 
 async def open_details(page: Any, name: str) -> Any:
@@ -118,9 +119,18 @@ async def test_previews_need_no_download_and_cannot_run_scripts(
     assert await shown.locator("video").evaluate(SEEK, 300) == 300, "seeking reaches a blue frame"
     [sent_bytes] = [row.uploaded_bytes for row in await ana.transfers.list() if row.name == "regatta.webm"]
     assert 0 < sent_bytes < len(video_bytes) / 5
+    has_sought = False
+
+    async def failing_read(*_: object) -> AsyncGenerator[bytes]:
+        # An earlier failure would remove the player before it has the position that it must remember.
+        await until(lambda: has_sought)
+        yield b""
+        raise UnfinishedError("Nobody has these bytes.", code="no-peers")
+
     with monkeypatch.context() as patch:
         patch.setattr("peer.rpc.shares.range_reads.read_range", failing_read)
-        await shown.locator("video").evaluate("(video) => { video.currentTime = 500 }")
+        await shown.locator("video").evaluate(START_SEEK, 500)
+        has_sought = True
         await shown.get_by_text("Nobody has these bytes.").wait_for()
     await shown.get_by_role("button", name="Try again").click()
     await page.wait_for_function("() => document.querySelector('video')?.readyState > 1")
