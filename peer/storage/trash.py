@@ -210,14 +210,15 @@ class Trash:
             sync_open_folder(target.folder)
         return row
 
-    def delete(self, rows: Iterable[TrashRow]) -> None:
-        """Permanently delete entries. Those that a running update has yet to move are skipped."""
+    def delete(self, rows: Iterable[TrashRow]) -> list[TrashRow]:
+        """Permanently delete entries, and return them. Those that a running update has yet to move are skipped."""
         rows = [row for row in rows if not self._busy[row.folder] or os.path.lexists(location(row))]
         for row in rows:
             _remove_stored(row)
         deleted = [row for row in rows if not os.path.lexists(location(row))]
         self._index.delete_trash(deleted)
         self._on_deleted(deleted)
+        return deleted
 
     def delete_expired(self, trackers_seconds: float) -> None:
         """Delete the entries past the retention period. `trackers_seconds` is the trackers' Unix time."""

@@ -218,5 +218,4 @@ async def restore(host: Host, what: Path, to: Path | None) -> list[r.TrashEntry]
 @handles(declared.Trash.empty)
 async def empty(host: Host, below: Path | None) -> list[r.TrashEntry]:
     trash, rows = await _trash(host, (below,) if below else ())
-    await asyncio.to_thread(trash.delete, rows)
-    return [_report(row) for row in rows]
+    return [_report(row) for row in await asyncio.to_thread(trash.delete, rows)]

@@ -355,11 +355,14 @@ async def test_a_withdrawn_version_becomes_ordinary_trash_and_a_revert_uses_no_s
     assert stored_contents(folder) == sorted({*first.values(), *second.values()})
     assert await crew["ben"].trash.list() == []
     await crew["ana"].rm("boats/model@2")
+    deleted_count = 0
 
-    async def is_trash() -> bool:
-        return len(await crew["ben"].trash.empty()) == 2
+    async def both_are_deleted() -> bool:
+        nonlocal deleted_count
+        deleted_count += len(await crew["ben"].trash.empty())
+        return deleted_count == 2
 
-    await until(is_trash)
+    await until(both_are_deleted)
     assert stored_contents(folder) == sorted(first.values())
     assert await crew.replica_counts("model") == [1, 1]
 
