@@ -463,14 +463,14 @@ class Device:
             manifest = merge.manifest_from_tree("folder", after, busy)
             self.world.manifests[manifest.id] = manifest
             self._require_space()
-            is_held_back = bool(local.observation.changes.keys() - updates.keys())
+            is_partial = bool(local.observation.changes.keys() - updates.keys())
             lost = copy.lost_base
             is_first = lost is not None and planner.is_left_behind(history or (), lost)
             copy.pending = PendingPublish(
                 parent_id=head.version_id if head else 0,
                 manifest_id=manifest.id,
                 parent_manifest_id=parent.id if parent else "",
-                recovered=lost if is_first and not is_held_back else None,
+                recovered=lost if is_first and not is_partial else None,
             )
             self._save()
             yield

@@ -231,7 +231,7 @@ def make_plan(
     """Compute the plan that turns the disk contents into `wanted`.
 
     `look(path, wanted)` returns what is on disk, with the content of `wanted`, of the path's row, or `OTHER`.
-    Nothing at or below a `blocked` path is changed. Its issue is reported if that holds back a change.
+    Nothing at or below a `blocked` path is changed. Its issue is reported if that blocks a change.
 
     `Policy.MERGE` inspects only the paths at which `wanted` differs from the rows, so other local changes persist.
     If both sides changed a path, the version keeps the name and the local entry becomes a conflict copy. An edit on

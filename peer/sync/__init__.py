@@ -7,7 +7,7 @@ step. The sync status is derived from the same observations.
 - Observing the disk: `Watcher` receives events, `Scanner` schedules scans, and `Comparison` performs one.
 - Deciding: `planning` has the planner, and builds the next version. The merge of an incoming version is
   `make_plan`, in the storage package.
-- Acting: `Reconciler` runs the functions in `steps`. `HeldBack` keeps them from exposing private files.
+- Acting: `Reconciler` runs the functions in `steps`. `PrivatePaths` keeps them from exposing private files.
 - Requests: `Folders`, `Gets` and `Shares` turn commands into state for the planner.
 - Reporting: `status` renders the planner's result for the user and for the trackers.
 """

@@ -36,8 +36,8 @@ from peer.storage.store import NO_RESOURCES, Store, open_in_copy
 from peer.storage.threads import OnRead
 from peer.storage.untracked import untracked
 from peer.sync.choices import choices_of
-from peer.sync.held_back import HeldBack
 from peer.sync.planning.situation import DiskState, Presence
+from peer.sync.private_paths import PrivatePaths
 from trimaran.errors import TrimaranError
 
 T = TypeVar("T")
@@ -211,7 +211,7 @@ class Comparison:
         # must not come back on every device, so a new directory with ignored entries is published only
         # together with a file.
         leftovers = set(with_ancestors(scanned.ignored)) - rows.keys() - {copy.top}
-        held_back = HeldBack(copy, folder, options)
+        private_paths = PrivatePaths(copy, folder, options)
         for path, change in _differences(scanned, rows).items():
             is_folder = change is FOLDER_ROW or (change is None and rows[path].content == FOLDER)
             is_selected = path == copy.top or selector.selects(path, is_folder=is_folder)
@@ -219,7 +219,7 @@ class Comparison:
             is_skipped = path in leftovers or covering_path(path, skipped)
             if not is_selected or not is_scanned or is_skipped:
                 continue
-            if change is not None and held_back.is_other_spelling(path, is_folder=is_folder):
+            if change is not None and private_paths.is_other_spelling(path, is_folder=is_folder):
                 found.issues[path] = _OTHER_SPELLING
             else:
                 found.changes[path] = change
@@ -264,9 +264,11 @@ def scan_options(store: Store, choices: Choices, folder: FolderConfig | None) ->
     )
 
 
-def held_back_in(store: Store, database: StateDatabase, copy: WorkingCopy, folder: FolderConfig) -> HeldBack:
+def private_paths_of(
+    store: Store, database: StateDatabase, copy: WorkingCopy, folder: FolderConfig
+) -> PrivatePaths:
     """Return the checks for the entries that a synced working copy does not publish. Blocks."""
-    return HeldBack(copy, folder, scan_options(store, choices_of(database, copy), folder))
+    return PrivatePaths(copy, folder, scan_options(store, choices_of(database, copy), folder))
 
 
 def is_disk_unavailable(copy: WorkingCopy, folder: FolderConfig) -> bool:

@@ -114,7 +114,7 @@ def test_training_loop_rotates_checkpoints_and_rewrites_its_progress(deployment:
         wait_until(has_ended, TIMEOUT_SECONDS, "the end of the training run")
 
     assert training.returncode == 0
-    assert len(received) >= 2, "the busy progress file must not hold back the checkpoints"
+    assert len(received) >= 2, "the busy progress file must not block the checkpoints"
     assert sorted(wait_until_equal(folders)) == [
         "checkpoint-125/model.safetensors",
         "checkpoint-125/trainer_state.json",
@@ -142,7 +142,7 @@ def test_npm_project_with_node_modules(deployment: Deployment, tmp_path: Path) -
     assert wait_until_equal(folders)["node_modules/.bin/greet"] == "../greeter/cli.js"
     assert "greeter 1.0.0" in npm(folders[ben], "start")
 
-    # The upgrade goes the other way, and brings an unsafe path, which must not hold back the other files.
+    # The upgrade goes the other way, and brings an unsafe path, which must not block the other files.
     npm(
         folders[ben],
         "install",

@@ -30,7 +30,7 @@ from peer.storage.scanner import scan
 from peer.storage.unsafe_paths import reject_homes
 from peer.storage.update import recover, unchanged_entries
 from peer.sync import errors
-from peer.sync.changes import held_back_in, scan_options
+from peer.sync.changes import private_paths_of, scan_options
 from peer.sync.choices import choices_of, save_exclusions
 from peer.sync.context import SyncContext
 from peer.sync.copies import LiveCopy
@@ -277,7 +277,7 @@ async def _reject_exposing_name(
     """Raise `TrimaranError` if a local file is excluded under the working copy's name, but not under the new one."""
 
     def is_exposed() -> bool:
-        return held_back_in(context.store, context.database, copy, folder).is_exposed_by_name(name)
+        return private_paths_of(context.store, context.database, copy, folder).is_exposed_by_name(name)
 
     if folder.publishes and await asyncio.to_thread(is_exposed):
         raise ConflictError(

@@ -114,7 +114,7 @@ async def _recovered_version(
 ) -> t.FileView | None:
     """Return the lost base if a version with these updates is the first to include all of its changes.
 
-    Other devices then replace their files from the lost version, so nothing of it may be held back.
+    Other devices then replace their files from the lost version, so nothing of it may be left out.
     """
     lost, observation = live.copy.lost_base, live.local.observation
     if lost is None or not is_left_behind(situation.history or (), lost):
@@ -134,7 +134,7 @@ def _apply_guarded(
     rows: dict[str, Row],
     changes: dict[str, Row | None],
 ) -> tuple[merge.Tree, merge.RowUpdates]:
-    """Apply the changes to the head, and hold back a mass deletion unless the folder allows it.
+    """Apply the changes to the head, and block a mass deletion unless the folder allows it.
 
     The other changes are still applied. Raises `TrimaranError` if there are none.
     """

@@ -75,13 +75,13 @@ from peer.storage.unsafe_paths import first_unsafe_path, iter_unsafe_paths, reje
 from peer.storage.untracked import untracked
 from peer.storage.update import DiskInspector, Outcome, Updater, clashing_paths, recover
 from peer.sync import errors
-from peer.sync.changes import held_back_in, is_disk_unavailable
+from peer.sync.changes import is_disk_unavailable, private_paths_of
 from peer.sync.check import FINAL_CODES, check_version
 from peer.sync.consent import NAMED_MAX, require_consent
 from peer.sync.context import SyncContext
 from peer.sync.copies import LiveCopy
-from peer.sync.held_back import HeldBack, has_other_spelling
 from peer.sync.planning.situation import Discard, Get, Situation, Update
+from peer.sync.private_paths import PrivatePaths, has_other_spelling
 from trimaran.errors import DeniedError, TrimaranError
 from trimaran.formatting import format_names
 from trimaran.reports import State
@@ -368,8 +368,8 @@ class _Updating:
                 await asyncio.to_thread(self._require_space_for_structure, work.plan)
                 # A member decides how long the download takes, and the user may have added files meanwhile.
                 if any(step.is_conflict for step in work.plan.puts):
-                    held_back = await asyncio.to_thread(self._held_back_paths, work.plan)
-                    if held_back:
+                    private_paths = await asyncio.to_thread(self._blocked_private_paths, work.plan)
+                    if private_paths:
                         continue
                 complete_plans += has_all
                 if await finish_even_if_cancelled(self._apply(manifest, work, has_all, complete_plans)):
@@ -414,8 +414,8 @@ class _Updating:
                 self._capturing_links(wanted, rows) | self._unsafe(wanted, rows) | self._unscanned(rows)
             )
             plan = plan_with(blocked=blocked)
-            if held_back := self._held_back_paths(plan):
-                plan = plan_with(blocked=blocked | held_back)
+            if private_paths := self._blocked_private_paths(plan):
+                plan = plan_with(blocked=blocked | private_paths)
         self._check_permission(manifest, plan, wanted, rows)
 
         outside = [path for path in rows.keys() - wanted.keys() if not selector.selects(path)]
@@ -473,27 +473,27 @@ class _Updating:
         links = _exposing_links(wanted, rows, Selector(self.selection), allowed)
         return dict.fromkeys(links, _EXPOSING_LINK) | dict.fromkeys(unsafe, issue)
 
-    def _held_back(self, folder: FolderConfig) -> HeldBack:
-        return held_back_in(self.context.store, self.context.database, self._copy, folder)
+    def _private_paths(self, folder: FolderConfig) -> PrivatePaths:
+        return private_paths_of(self.context.store, self.context.database, self._copy, folder)
 
-    def _held_back_paths(self, plan: Plan) -> dict[str, PathIssue]:
+    def _blocked_private_paths(self, plan: Plan) -> dict[str, PathIssue]:
         """Return the paths at which a merge would make a secret, ignored or excluded entry publishable. Blocks."""
         if self.folder is None or self.policy is not Policy.MERGE:
             return {}
-        return self._held_back(self.folder).blocked_paths(plan)
+        return self._private_paths(self.folder).blocked_paths(plan)
 
     def _capturing_links(
         self, wanted: Mapping[str, TargetEntry], rows: Mapping[str, Row]
     ) -> dict[str, PathIssue]:
-        """Return the new or changed links through which a two-way folder would publish held-back paths."""
+        """Return the new or changed links through which a two-way folder would publish private paths."""
         if self.folder is None or not self.folder.publishes:
             return {}
-        held_back, allowed = self._held_back(self.folder), Patterns(self.folder.allow_unsafe)
+        private_paths, allowed = self._private_paths(self.folder), Patterns(self.folder.allow_unsafe)
         return {
             path: _CAPTURING_LINK
             for path, item in wanted.items()
             if link_target(item.content) and not has_same_content(item, rows.get(path))
-            if held_back.is_redirected_by_link(path) and not allowed.match(path.partition("/")[2])
+            if private_paths.is_redirected_by_link(path) and not allowed.match(path.partition("/")[2])
         }
 
     def _unscanned(self, rows: Mapping[str, Row]) -> dict[str, PathIssue]:

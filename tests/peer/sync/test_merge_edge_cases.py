@@ -90,7 +90,7 @@ async def test_a_disk_without_modes_does_not_publish_its_executable_bit(
     assert not any(os.access(anas / name, os.X_OK) for name in ("notes.txt", "media/film.iso"))
 
 
-async def test_a_mass_deletion_does_not_hold_back_other_edits(devices: Devices, tmp_path: Path) -> None:
+async def test_a_mass_deletion_does_not_block_other_edits(devices: Devices, tmp_path: Path) -> None:
     anas, bens = await sync_both(devices, tmp_path)
     write(anas, {"large": "x" * 100_000})
     await arrives(bens / "large", "x" * 100_000)
@@ -112,9 +112,7 @@ async def test_a_secret_in_place_of_a_received_single_file_is_not_published(
     assert len(await ana.log("boats/server.key")) == 1
 
 
-async def test_a_rename_does_not_publish_a_secret_that_was_held_back(
-    devices: Devices, tmp_path: Path
-) -> None:
+async def test_a_rename_does_not_publish_a_secret_that_was_skipped(devices: Devices, tmp_path: Path) -> None:
     ana, ben, bens = await devices.add("ana"), await devices.add("ben"), tmp_path / "bens"
     await ana.sync.add("boats", write(tmp_path / "anas", id_rsa="harmless"), allow_secrets=["id_rsa"])
     await ben.sync.add("boats", bens)

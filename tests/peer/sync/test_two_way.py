@@ -432,6 +432,6 @@ async def test_the_group_can_remove_its_file_from_a_folder_that_seems_to_hold_ke
     await arrives(pair.bens / "keys/operator.pem", "certificate")
     (pair.bens / "keys/operator.key").touch()
     (live,) = pair.ben.internals.engine.copies
-    await until(lambda: "campaign/keys" in live.local.observation.issues, what="the folder is held back")
+    await until(lambda: "campaign/keys" in live.local.observation.issues, what="the folder is skipped")
     (pair.anas / "keys/operator.pem").unlink()
     await until(lambda: names(pair.bens / "keys") == {"operator.key"}, what="the certificate is removed")

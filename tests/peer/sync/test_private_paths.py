@@ -54,7 +54,7 @@ async def issues_of(vic: Device, code: str) -> set[str]:
 
 
 @pytest.mark.parametrize("is_other_case", [False, True])
-async def test_a_held_back_entry_does_not_become_a_conflict_copy(
+async def test_a_private_entry_does_not_become_a_conflict_copy(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_other_case: bool
 ) -> None:
     project, taken = write(tmp_path / "project", PRIVATE), [".netrc", ".aws", "config", "private"]
@@ -84,7 +84,7 @@ async def test_an_entry_that_appears_during_the_download_is_not_moved(
     assert await issues_of(vic, "name-clash") == {"config"}
 
 
-async def test_a_directory_is_set_aside_if_its_entries_are_held_back_under_any_name(
+async def test_a_directory_is_set_aside_if_its_entries_are_private_under_any_name(
     devices: Devices, tmp_path: Path
 ) -> None:
     leftovers = {".DS_Store": b"icons", "__pycache__/tool.pyc": b"code", ".env.local": b"private"}
@@ -97,9 +97,7 @@ async def test_a_directory_is_set_aside_if_its_entries_are_held_back_under_any_n
     assert await published_paths(vic, project) == {"tool", "readme", "zz-last", "later"}
 
 
-async def test_a_link_cannot_capture_later_writes_to_a_held_back_path(
-    devices: Devices, tmp_path: Path
-) -> None:
+async def test_a_link_cannot_capture_later_writes_to_a_private_path(devices: Devices, tmp_path: Path) -> None:
     project = tmp_path / "project"
     vic = await start_victim(devices, project)
     rejected = {".env.local": "readme", ".NETRC": "readme", "private": "docs", "config": "docs"}
@@ -110,7 +108,7 @@ async def test_a_link_cannot_capture_later_writes_to_a_held_back_path(
 
 
 @pytest.mark.parametrize("ignores_case", [False, True])
-async def test_another_spelling_cannot_capture_later_writes_to_a_held_back_path(
+async def test_another_spelling_cannot_capture_later_writes_to_a_private_path(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, ignores_case: bool
 ) -> None:
     project = tmp_path / "project"

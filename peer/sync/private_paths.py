@@ -1,8 +1,8 @@
-"""Keeps changes from the group from exposing the local entries that a synced folder holds back.
+"""Keeps changes from the group from exposing the private local entries of a synced folder.
 
-An entry is *held back* if it looks secret, is ignored, or is left out by the user's patterns. That depends on its
+An entry is *private* if it looks secret, is ignored, or is left out by the user's patterns. That depends on its
 path, and other members choose paths too. The rule is therefore: a change from the group never renames, adopts or
-redirects a held-back entry so that it becomes publishable.
+redirects a private entry so that it becomes publishable.
 
 Paths are those of the index, so they start with the working copy's own name. Functions that read the disk block.
 """
@@ -36,7 +36,7 @@ _ESCAPE_OR_CLASS: Final = re.compile(r"\\(.)|\[(.)[^\]]*\]")
 
 
 class _Rules:
-    """Decides from a path alone whether it is held back. `normalize` is applied to both patterns and paths."""
+    """Decides from a path alone whether it is private. `normalize` is applied to both patterns and paths."""
 
     def __init__(self, folder: FolderConfig, options: ScanOptions, normalize: Callable[[str], str]) -> None:
         def normalized(*patterns: str) -> tuple[str, ...]:
@@ -52,7 +52,7 @@ class _Rules:
         )
         self._excludes_folder = cache(lambda path: self.excludes(path, is_folder=True))
 
-    def holds_back(self, path: str, *, is_folder: bool) -> bool:
+    def is_private(self, path: str, *, is_folder: bool) -> bool:
         """Whether a path is excluded, or is a file that the `include` patterns leave out."""
         if self.excludes(path, is_folder=is_folder):
             return True
@@ -84,7 +84,7 @@ class _Rules:
         return is_match and not self.allows_secret(relative, is_folder=is_folder)
 
 
-class HeldBack:
+class PrivatePaths:
     """Checks changes to one working copy against the rule. `options` comes from `scan_options`."""
 
     def __init__(self, copy: WorkingCopy, folder: FolderConfig, options: ScanOptions) -> None:
@@ -102,7 +102,7 @@ class HeldBack:
         return _Rules(self._folder, self._options, fold_case)
 
     def blocked_paths(self, plan: Plan) -> dict[str, PathIssue]:
-        """Return the paths at which a merge would set aside a held-back entry, or adopt it under another spelling."""
+        """Return the paths at which a merge would set aside a private entry, or adopt it under another spelling."""
         list_names = cache(lambda folder: set(os.listdir(folder)))  # noqa: PTH208 - only names are needed
         blocked = {}
         for step in (*plan.keeps, *(step for step in plan.puts if step.is_conflict)):
@@ -125,8 +125,8 @@ class HeldBack:
 
         def is_exposed(path: str) -> bool:
             new_path = name + path.removeprefix(copy.top)
-            rules = self._rules_that_hold_back(path, is_folder=False)
-            return rules is not None and not rules.holds_back(new_path, is_folder=False)
+            rules = self._matching_rules(path, is_folder=False)
+            return rules is not None and not rules.is_private(new_path, is_folder=False)
 
         if not Path(copy.path).is_dir():
             # `follow_rename` checks for secrets, because an unchanged file from the group may have a secret's name.
@@ -135,7 +135,7 @@ class HeldBack:
         return any(is_exposed(path) for path, is_folder in self._walk(copy.top) if not is_folder)
 
     def is_redirected_by_link(self, path: str) -> bool:
-        """Whether a link at this path would lead later writes to a held-back path into another file."""
+        """Whether a link at this path would lead later writes to a private path into another file."""
         unrelated = _with_name(path, _UNRELATED_NAME)
         return any(
             rules.excludes(path + below, is_folder=is_folder)
@@ -146,7 +146,7 @@ class HeldBack:
         )
 
     def is_other_spelling(self, path: str, *, is_folder: bool) -> bool:
-        """Whether a publishable path is, on this disk, the same as one that is held back.
+        """Whether a publishable path is, on this disk, the same as one that is private.
 
         If a member has created `PRIVATE`, that is where the user's writes to `private` end up.
         """
@@ -160,30 +160,30 @@ class HeldBack:
         """Whether a step that keeps or sets aside the entry `on_disk` breaks the rule."""
         if not step.is_conflict:
             is_folder = step.old is not None and step.old.content == FOLDER
-            return on_disk != step.path and self._exact.holds_back(on_disk, is_folder=is_folder)
+            return on_disk != step.path and self._exact.is_private(on_disk, is_folder=is_folder)
         status = (self._copy.folder / on_disk).lstat()
         is_folder = stat.S_ISDIR(status.st_mode)
-        if self._rules_that_hold_back(on_disk, is_folder=is_folder) is not None:
+        if self._matching_rules(on_disk, is_folder=is_folder) is not None:
             return True
         if not is_folder:
             return self._is_secret_file(on_disk, status)
-        # A directory may move if its held-back entries do not depend on its name, like `.DS_Store`.
+        # A directory may move if its private entries do not depend on its name, like `.DS_Store`.
         conflict_copy = _with_name(on_disk, conflict_copy_path(step.path, label).rpartition("/")[2])
         unrelated = _with_name(on_disk, _UNRELATED_NAME)
         for path, is_folder in self._walk(on_disk):
-            if (rules := self._rules_that_hold_back(path, is_folder=is_folder)) is None:
+            if (rules := self._matching_rules(path, is_folder=is_folder)) is None:
                 continue
             below = path.removeprefix(on_disk)
             depends_on_name = rules.excludes(path, is_folder=is_folder) and not rules.excludes(
                 unrelated + below, is_folder=is_folder
             )
-            if depends_on_name or not rules.holds_back(conflict_copy + below, is_folder=is_folder):
+            if depends_on_name or not rules.is_private(conflict_copy + below, is_folder=is_folder):
                 return True
         return False
 
-    def _rules_that_hold_back(self, path: str, *, is_folder: bool) -> _Rules | None:
-        """Return the rules under which an existing entry is held back, or None if it is publishable."""
-        if self._exact.holds_back(path, is_folder=is_folder):
+    def _matching_rules(self, path: str, *, is_folder: bool) -> _Rules | None:
+        """Return the rules under which an existing entry is private, or None if it is publishable."""
+        if self._exact.is_private(path, is_folder=is_folder):
             return self._exact
         return self._caseless if self.is_other_spelling(path, is_folder=is_folder) else None
 
