@@ -60,6 +60,7 @@ SECRETS: Final = (
     "!.env.example",
     "!.env.sample",
     "!.env.template",
+    ".env.*/",  # The exceptions are for files. In a directory, they would also apply to the directories below it.
     ".ssh/",
     ".gnupg/",
     ".aws/",

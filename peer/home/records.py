@@ -55,8 +55,8 @@ class Selection(Struct, frozen=True):
 class PathIssue(Struct, frozen=True):
     """Why one path is not received or not published. The other paths of its share are not affected.
 
-    `code` is "unsafe-path", "name-clash", "unwritable", "keeps-changing", "not-shareable", "secrets" or
-    "unreadable".
+    `code` is "unsafe-path", "unsafe-link", "name-clash", "unwritable", "keeps-changing", "not-shareable",
+    "secrets" or "unreadable".
     """
 
     code: str  # A stable identifier that code may branch on.

@@ -24,7 +24,7 @@ from peer.paths import PathError, check_entry, check_link, covering_path, is_res
 from peer.patterns import DEFAULT_IGNORES, Patterns
 from peer.storage.index import Signature
 from peer.storage.secret_files import (
-    KEY_SUFFIXES,
+    has_key_suffix,
     secret_file,
     secret_folder,
     secret_reason,
@@ -203,7 +203,7 @@ class _Walk:
             raise PathError(relative, "a mount point; sync it as a share of its own")
         # A certificate file that was shared before may have gained its private key since, and a link may point to
         # another file now.
-        needs_check = target is None and (is_new or is_link or relative.endswith(KEY_SUFFIXES))
+        needs_check = target is None and (is_new or is_link or has_key_suffix(relative))
         if needs_check and (reason := self._secret_reason(entry, relative, status)):
             self._skip(path, PathIssue("secrets", reason))
         elif is_folder:

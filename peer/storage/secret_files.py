@@ -21,7 +21,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from peer.paths import canonical_name
+from peer.paths import canonical_name, fold_case
 from peer.patterns import SECRETS, Patterns
 from trimaran.errors import TrimaranError, UsageError
 from trimaran.formatting import format_count
@@ -86,10 +86,15 @@ def secret_file(path: Path) -> str:
 
 
 # Certificates and Keynote files use these too, so the content decides.
-KEY_SUFFIXES: Final = (".pem", ".key")
+_KEY_SUFFIXES: Final = (".pem", ".key")
 _KEY_BYTES_MAX: Final = 64 << 10
 _DETAILS_MAX: Final = 50
 _secrets = Patterns(SECRETS)
+
+
+def has_key_suffix(path: str) -> bool:
+    """Whether a path ends like the name of a key file, in any letter case."""
+    return fold_case(path).endswith(_KEY_SUFFIXES)
 
 
 def secret_reason(path: Path, status: os.stat_result, relative: str = "") -> str:
@@ -105,7 +110,7 @@ def secret_reason(path: Path, status: os.stat_result, relative: str = "") -> str
     if _secrets.match(relative or path.name):
         return "files with this name often contain credentials"
     is_small_and_private = not status.st_mode & 0o077 and status.st_size <= _KEY_BYTES_MAX
-    if path.name.endswith(KEY_SUFFIXES) or is_small_and_private:
+    if has_key_suffix(path.name) or is_small_and_private:
         with path.open("rb") as file:
             if b"PRIVATE KEY-----" in file.read(_KEY_BYTES_MAX):
                 return "it contains a private key"

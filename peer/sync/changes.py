@@ -30,7 +30,7 @@ from peer.storage.atomic import Tree, stores_executable_bit
 from peer.storage.index import FOLDER, ContentScope, FileStatus, Row, Signature, is_file
 from peer.storage.plan import FOLDER_ROW, Selector
 from peer.storage.scanner import Scan, ScannedFile, ScanOptions, scan
-from peer.storage.secret_files import KEY_SUFFIXES, secret_reason
+from peer.storage.secret_files import has_key_suffix, secret_reason
 from peer.storage.staging import file_system_id
 from peer.storage.store import NO_RESOURCES, Store, open_in_copy
 from peer.storage.threads import OnRead
@@ -202,7 +202,7 @@ class Comparison:
             found.issues[copy.top] = PathIssue("not-shareable", f"it has become a link to {scanned.path}")
             return
         # In a group folder, a member may have chosen the name of a share that is a single file.
-        needs_check = copy.top not in known or copy.top.endswith(KEY_SUFFIXES)
+        needs_check = copy.top not in known or has_key_suffix(copy.top)
         if scanned.kind == "file" and not folder.name and needs_check:
             _check_single_file(scanned, options)
         _ignore_unstored_modes(scanned, rows)

@@ -230,7 +230,8 @@ class Gets:
     async def _working_copy(self, group: GroupKey, version: t.FileView, target: Path) -> LiveCopy:
         """Return the working copy of a share at a path.
 
-        One that has the share's former name is renamed first.
+        One that has the share's former name is renamed first. Raises `TrimaranError` if that could publish a
+        private entry.
         """
         context, copies = self._context, self._copies
         if context.is_in_replica(target):
@@ -247,8 +248,11 @@ class Gets:
                 folder = copies.synced_folder(live.copy)
                 if live.is_saved and not live.copy.is_source and not (folder is not None and folder.name):
                     async with copies.suspended(live):
-                        with suppress(FileExistsError, TrimaranError):
+                        try:
                             await follow_rename(context, live, target.name)
+                        except (FileExistsError, TrimaranError) as error:
+                            if isinstance(error, TrimaranError) and error.code == "rename-blocked":
+                                raise errors.not_renamed(live.copy, error) from error
                     break
         for live in at_target():
             if live.copy.share_id == version.file_id:

@@ -10,8 +10,8 @@ Paths are those of the index, so they start with the working copy's own name. Fu
 from __future__ import annotations
 
 import os
-import re
 import stat
+import unicodedata
 from collections.abc import Callable, Iterator
 from functools import cache, cached_property
 from pathlib import Path
@@ -25,14 +25,13 @@ from peer.patterns import DEFAULT_IGNORES, SECRETS, Patterns
 from peer.storage.index import FOLDER
 from peer.storage.plan import Plan, Selector, Step
 from peer.storage.scanner import ScanOptions
-from peer.storage.secret_files import secret_folder_markers, secret_reason
+from peer.storage.secret_files import has_key_suffix, secret_folder_markers, secret_reason
 
 _IN_THE_WAY: Final = PathIssue(
     "name-clash", "a secret, ignored or excluded local entry is in its way; move that out of the folder"
 )
 # Stands for a name that no pattern mentions. No file can have it.
 _UNRELATED_NAME: Final = "\0"
-_ESCAPE_OR_CLASS: Final = re.compile(r"\\(.)|\[(.)[^\]]*\]")
 
 
 class _Rules:
@@ -118,13 +117,19 @@ class PrivatePaths:
         return blocked
 
     def is_exposed_by_name(self, name: str) -> bool:
-        """Whether the folder's patterns leave out a local file now, but would not if the working copy had this name."""
+        """Whether this name for the working copy would make an excluded file publishable, or a link capture writes."""
         if not self._folder.selection.has_patterns:
             return False
         copy = self._copy
 
         def is_exposed(path: str) -> bool:
             new_path = name + path.removeprefix(copy.top)
+            if (
+                (copy.folder / path).is_symlink()
+                and self.may_capture(new_path)
+                and not self.may_capture(path)
+            ):
+                return True
             rules = self._matching_rules(path, is_folder=False)
             return rules is not None and not rules.is_private(new_path, is_folder=False)
 
@@ -134,15 +139,17 @@ class PrivatePaths:
             return os.path.lexists(copy.path) and selector.selects(name) and not selector.selects(copy.top)
         return any(is_exposed(path) for path, is_folder in self._walk(copy.top) if not is_folder)
 
-    def is_redirected_by_link(self, path: str) -> bool:
-        """Whether a link at this path would lead later writes to a private path into another file."""
-        unrelated = _with_name(path, _UNRELATED_NAME)
+    def may_capture(self, link: str) -> bool:
+        """Whether a link at this path could lead later writes to a private path into a publishable file.
+
+        The link's target does not matter, because a later version can turn it into a directory or another link.
+        """
+        if self._has_directory_patterns or has_key_suffix(link):
+            return True
         return any(
-            rules.excludes(path + below, is_folder=is_folder)
-            and not (below and rules.excludes(unrelated + below, is_folder=is_folder))
+            rules.is_private(path, is_folder=False)
             for rules in (self._exact, self._caseless)
-            for below in ("", *self._pattern_endings)
-            for is_folder in (False, True)
+            for path in (link, f"{link}/{_UNRELATED_NAME}")
         )
 
     def is_other_spelling(self, path: str, *, is_folder: bool) -> bool:
@@ -151,7 +158,7 @@ class PrivatePaths:
         If a member has created `PRIVATE`, that is where the user's writes to `private` end up.
         """
         return (
-            self._ignores_case(path)
+            self._has_alias(path)
             and self._caseless.excludes(path, is_folder=is_folder)
             and not self._exact.excludes(path, is_folder=is_folder)
         )
@@ -197,12 +204,13 @@ class PrivatePaths:
             and bool(secret_reason(location, status, relative))
         )
 
-    def _ignores_case(self, path: str) -> bool:
-        """Whether an existing path also exists in the opposite letter case. Unlike a probe, this writes nothing."""
-        top, slash, relative = os.fsencode(path).partition(b"/")
-        # The root of a single share may be a mount point, whose name is on another file system.
-        swapped = (top if self._folder.name else top.swapcase()) + slash + relative.swapcase()
-        return os.path.lexists(self._copy.folder / os.fsdecode(swapped))
+    def _has_alias(self, path: str) -> bool:
+        """Whether an existing path also exists under another spelling. Unlike a probe, this writes nothing."""
+        directory = self._copy.folder
+        if self._folder.name:
+            # The root of a single share may be a mount point, whose name is on another file system.
+            directory, path = Path(self._copy.path), path.partition("/")[2]
+        return any(os.path.lexists(directory / other) for other in _spellings(path) if other != path)
 
     def _spelling_on_disk(self, path: str, list_names: Callable[[Path], set[str]]) -> str | None:
         """Return an existing path as its directories list it, or None if it is an unknown alias. Raises OSError.
@@ -235,18 +243,33 @@ class PrivatePaths:
                     yield path, is_folder
 
     @cached_property
-    def _pattern_endings(self) -> set[str]:
-        """Example paths that exclusions match below a directory, such as `/b/c` and `/c` for `a/b/c`."""
-        endings = set()
-        for pattern in (*self._options.exclude, *self._folder.exclude):
-            names = _ESCAPE_OR_CLASS.sub(r"\1\2", pattern).strip("/").split("/")
-            endings |= {"/" + "/".join(names[start:]) for start in range(1, len(names))}
-        return endings
+    def _has_directory_patterns(self) -> bool:
+        """Whether the patterns can hold back a file in one publishable directory, but not in another.
+
+        Without such patterns, a write through a link is judged the same at both of its paths.
+        """
+        patterns = (*self._options.exclude, *self._folder.exclude, *self._folder.include)
+        # Like a negation, an allowed secret also applies to everything in a directory of that name.
+        return bool(self._options.allow_secrets) or any(
+            pattern.startswith("!") or "/" in pattern.strip("/") for pattern in patterns
+        )
 
 
 def has_other_spelling(path: Path) -> bool:
     """Whether a path exists, but its directory lists it under another name. Raises OSError."""
     return os.path.lexists(path) and path.name not in os.listdir(path.parent)  # noqa: PTH208 - only names are needed
+
+
+def _spellings(path: str) -> Iterator[str]:
+    """Yield spellings of a path, of which a disk that ignores case or Unicode normalization accepts at least one."""
+    if (swapped := os.fsdecode(os.fsencode(path).swapcase())) != path:
+        yield swapped
+    else:
+        # Disks agree only on the case of ASCII letters, so one unknown letter must not spoil the whole spelling.
+        for index, letter in enumerate(path):
+            yield path[:index] + letter.swapcase() + path[index + 1 :]
+    yield unicodedata.normalize("NFC", path)
+    yield unicodedata.normalize("NFD", path)
 
 
 def _with_name(path: str, name: str) -> str:

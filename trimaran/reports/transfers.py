@@ -112,8 +112,8 @@ class Conflict(Struct, frozen=True, kw_only=True):
 
     path: str
     reason: str
-    # "conflict" for a conflict copy. Otherwise "unsafe-path", "name-clash", "unwritable", "keeps-changing",
-    # "not-shareable", "secrets" or "unreadable".
+    # "conflict" for a conflict copy. Otherwise "unsafe-path", "unsafe-link", "name-clash", "unwritable",
+    # "keeps-changing", "not-shareable", "secrets" or "unreadable".
     code: str = "conflict"
 
 

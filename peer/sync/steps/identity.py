@@ -265,7 +265,6 @@ async def move(context: SyncContext, live: LiveCopy, situation: Situation, step:
         return
     try:
         await asyncio.to_thread(require_safe_name, copy, folder)
-        await _reject_exposing_name(context, copy, folder, step.name)
         await follow_rename(context, live, step.name)
     except (OSError, TrimaranError) as error:
         raise errors.not_renamed(copy, error) from error
@@ -274,7 +273,7 @@ async def move(context: SyncContext, live: LiveCopy, situation: Situation, step:
 async def _reject_exposing_name(
     context: SyncContext, copy: WorkingCopy, folder: FolderConfig, name: str
 ) -> None:
-    """Raise `TrimaranError` if a local file is excluded under the working copy's name, but not under the new one."""
+    """Raise `TrimaranError` if a new name would let the folder publish a path that its patterns leave out."""
 
     def is_exposed() -> bool:
         return private_paths_of(context.store, context.database, copy, folder).is_exposed_by_name(name)
@@ -288,9 +287,12 @@ async def _reject_exposing_name(
 async def follow_rename(context: SyncContext, live: LiveCopy, name: str) -> None:
     """Give a working copy its share's new name. If none of its files is left, forget it instead.
 
-    Raises `FileExistsError` if the new name is taken, and also `OSError` and `TrimaranError`.
+    Raises `FileExistsError` if the new name is taken, `TrimaranError` with the code "rename-blocked" if it could
+    publish a private entry, and also other `OSError` and `TrimaranError`.
     """
     copy, copies = live.copy, context.copies
+    if (folder := copies.synced_folder(copy)) is not None:
+        await _reject_exposing_name(context, copy, folder, name)
     # A rename would also move the files of the other working copies at or below this path.
     if copies.others_within(live):
         raise FileExistsError
@@ -315,7 +317,6 @@ async def follow_rename(context: SyncContext, live: LiveCopy, name: str) -> None
             "it has local changes that look secret, and the new name could publish them",
             code="rename-blocked",
         )
-    folder = copies.synced_folder(copy)
     is_edited = (
         folder is not None and folder.publishes and await asyncio.to_thread(os.path.lexists, copy.path)
     )

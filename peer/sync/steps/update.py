@@ -96,17 +96,17 @@ PLANS_MAX: Final = 4
 _DISK_AWAY: Final = (errno.ENOENT, errno.ENOTDIR, errno.EIO, errno.ESTALE, errno.ENOTCONN, errno.ENODEV)
 _NAME_CLASH: Final = PathIssue("name-clash", "this disk cannot tell its name from another one")
 _EXPOSING_LINK: Final = PathIssue(
-    "unsafe-path",
+    "unsafe-link",
     "it links to an unsafe or excluded path; skip it with --exclude, or accept it with --allow-unsafe",
 )
 _CAPTURING_LINK: Final = PathIssue(
-    "unsafe-path",
-    "it is a link that would publish what you write to a secret, ignored or excluded path; "
+    "unsafe-link",
+    "it is a link that could publish what you write to a secret, ignored or excluded path; "
     "skip it with --exclude, or accept it with --allow-unsafe",
 )
 _TOP_LEVEL_IGNORES: Final = Patterns([fold_case(pattern) for pattern in TOP_LEVEL_IGNORES])
 # These paths are skipped on purpose. Any other issue leaves the update incomplete, so that it is retried.
-_LASTING_ISSUES: Final = frozenset({"unsafe-path", "keeps-changing"})
+_LASTING_ISSUES: Final = frozenset({"unsafe-path", "unsafe-link", "keeps-changing"})
 
 
 @dataclass
@@ -410,11 +410,9 @@ class _Updating:
                 conflict_label=conflict_label(device_name(), time.time()),
             )
             blocked = dict.fromkeys(clashing_paths(wanted, tree, rows), _NAME_CLASH)
-            blocked |= (
-                self._capturing_links(wanted, rows) | self._unsafe(wanted, rows) | self._unscanned(rows)
-            )
+            blocked |= self._unsafe(wanted, rows) | self._unscanned(rows)
             plan = plan_with(blocked=blocked)
-            if private_paths := self._blocked_private_paths(plan):
+            if private_paths := self._blocked_private_paths(plan) | self._capturing_links(plan):
                 plan = plan_with(blocked=blocked | private_paths)
         self._check_permission(manifest, plan, wanted, rows)
 
@@ -482,18 +480,20 @@ class _Updating:
             return {}
         return self._private_paths(self.folder).blocked_paths(plan)
 
-    def _capturing_links(
-        self, wanted: Mapping[str, TargetEntry], rows: Mapping[str, Row]
-    ) -> dict[str, PathIssue]:
-        """Return the new or changed links through which a two-way folder would publish private paths."""
-        if self.folder is None or not self.folder.publishes:
+    def _capturing_links(self, plan: Plan) -> dict[str, PathIssue]:
+        """Return the links that a plan creates, and through which the folder could publish private paths. Blocks.
+
+        The check also applies to `get`, so that the web UI cannot bypass it.
+        """
+        folder = self.folder or self.context.copies.synced_folder(self._copy)
+        if folder is None or not folder.publishes:
             return {}
-        private_paths, allowed = self._private_paths(self.folder), Patterns(self.folder.allow_unsafe)
+        private_paths, allowed = self._private_paths(folder), Patterns(folder.allow_unsafe)
+        links = (step.path for step in plan.puts if step.new and link_target(step.new.content))
         return {
             path: _CAPTURING_LINK
-            for path, item in wanted.items()
-            if link_target(item.content) and not has_same_content(item, rows.get(path))
-            if private_paths.is_redirected_by_link(path) and not allowed.match(path.partition("/")[2])
+            for path in links
+            if private_paths.may_capture(path) and not allowed.match(path.partition("/")[2])
         }
 
     def _unscanned(self, rows: Mapping[str, Row]) -> dict[str, PathIssue]:

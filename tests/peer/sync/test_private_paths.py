@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -10,23 +10,27 @@ import pytest
 
 from peer.chunks import blake3_digest
 from peer.manifest import FileEntry, LinkEntry, Manifest
+from peer.patterns import SECRETS, Patterns
+from peer.rpc.shares.conflicts import list_issues
 from peer.sync.steps.update import _Updating
 from testkit.case_insensitive import ignore_case
 from testkit.files import arrives, names, read, write
 from testkit.peers.devices import Device, Devices
 from testkit.peers.fake_seeder import fake_seeder
 from testkit.waiting import eventually, until
+from trimaran.errors import TrimaranError
 from trimaran.reports import SyncState
 
 SHARE = "boats/project"
 PRIVATE = dict.fromkeys((".netrc", ".aws/credentials", "config/prod.yml", "private/diary"), b"private")
 EXCLUDE = ("/config/prod.yml", "private/", "__pycache__")
+KEY = "-----BEGIN PRIVATE KEY-----"
 
 
-async def start_victim(devices: Devices, project: Path) -> Device:
-    """Return a device that has published `project` from a two-way folder."""
+async def start_victim(devices: Devices, project: Path, **patterns: Any) -> Device:
+    """Return a device that has published `project` from a two-way folder. `patterns` replace `EXCLUDE`."""
     vic = await devices.add("vic")
-    await vic.sync.add(SHARE, write(project, readme=""), exclude=EXCLUDE)
+    await vic.sync.add(SHARE, write(project, readme=""), **(patterns or {"exclude": EXCLUDE}))
     await vic.until_sync(lambda report: report.sync_state in ("blocked", "up-to-date"))
     return vic
 
@@ -97,14 +101,148 @@ async def test_a_directory_is_set_aside_if_its_entries_are_private_under_any_nam
     assert await published_paths(vic, project) == {"tool", "readme", "zz-last", "later"}
 
 
-async def test_a_link_cannot_capture_later_writes_to_a_private_path(devices: Devices, tmp_path: Path) -> None:
+def links_in(directory: Path) -> set[str]:
+    return {str(path.relative_to(directory)) for path in directory.rglob("*") if path.is_symlink()}
+
+
+def link_entries(targets: Mapping[str, str]) -> list[LinkEntry]:
+    return [LinkEntry(path, target) for path, target in targets.items()]
+
+
+async def test_a_link_cannot_capture_later_writes_to_a_private_name(devices: Devices, tmp_path: Path) -> None:
     project = tmp_path / "project"
+    vic = await start_victim(devices, project, exclude=["private/", "/build"])
+    rejected = dict.fromkeys((".env.local", ".NETRC", "server.key", "client.PEM"), "readme")
+    rejected["private"] = "docs"
+    honest = {"current": "docs", "latest": "current", "bin/tool": "../readme"}
+    await receive(devices, project, ["docs/index"], link_entries(rejected | honest))
+    assert links_in(project) == honest.keys()
+    assert await issues_of(vic, "unsafe-link") == rejected.keys()
+
+
+@pytest.mark.parametrize(
+    ("patterns", "links"),
+    [
+        ({"exclude": ["/services/*/prod.yml"]}, {"services/api": "../docs"}),
+        ({"exclude": ["*.csv", "!/docs/*.csv"]}, {"data": "docs"}),
+        ({"allow_secrets": ["docs/"]}, {"app": "docs"}),
+        # The next version could turn this file into a directory, without changing the link.
+        ({"exclude": ["/services/*/prod.yml"]}, {"services/api": "../readme"}),
+    ],
+    ids=["wildcard", "negation", "allowed-secret", "link-to-file"],
+)
+async def test_links_need_permission_if_patterns_depend_on_directories(
+    devices: Devices, tmp_path: Path, patterns: dict[str, list[str]], links: dict[str, str]
+) -> None:
+    project = tmp_path / "project"
+    await start_victim(devices, project, allow_unsafe=["/current"], **patterns)
+    await receive(devices, project, ["docs/index"], link_entries(links | {"current": "docs"}))
+    assert links_in(project) == {"current"}
+
+
+async def test_a_link_cannot_capture_a_path_that_is_not_included(devices: Devices, tmp_path: Path) -> None:
+    project = tmp_path / "project"
+    await start_victim(devices, project, include=["/docs/", "readme", "zz-last"])
+    await receive(devices, project, ["docs/index"], link_entries({"docs/link": "../notes", "notes": "docs"}))
+    assert links_in(project) == {"docs/link"}
+
+
+async def test_a_link_that_is_in_place_already_is_not_reported(devices: Devices, tmp_path: Path) -> None:
+    ana, vic = await devices.add("ana"), await devices.add("vic")
+    for owner in ("anas", "vics"):
+        (write(tmp_path / owner, {"v2/readme": "hello"}) / "current").symlink_to("v2")
+    await ana.share(write(tmp_path / "anas", more="1"), name="project")
+    await vic.sync.add(SHARE, tmp_path / "vics", exclude=EXCLUDE)
+    await arrives(tmp_path / "vics/more", "1")
+    report = await vic.until_sync(lambda report: report.sync_state in ("blocked", "up-to-date"))
+    assert report.conflicts == []
+
+
+async def test_a_download_does_not_install_a_skipped_link(devices: Devices, tmp_path: Path) -> None:
+    mal, vic, vics = await devices.add("mal"), await devices.add("vic"), tmp_path / "vics"
+    source = write(tmp_path / "project", {"docs/index": "hello"})
+    (source / "private").symlink_to("docs")
+    await mal.share(source)
+    await vic.sync.add("boats", vics, exclude=["private/"])
+    await vic.until_sync(lambda report: report.conflicts)
+    await vic.get(SHARE, vics, replace=True)
+    assert links_in(vics) == set()
+    report = await vic.until_sync(lambda report: report.conflicts)
+    assert [(issue.path, issue.remedy) for issue in list_issues(report)] == [("project/private", "")]
+
+
+async def test_the_web_ui_does_not_offer_a_link_to_an_excluded_path(devices: Devices, tmp_path: Path) -> None:
+    vic = await devices.add("vic")
+    async with fake_seeder(devices, "mal") as mal:
+        await mal.publish("project", Manifest.of("folder", [], ["docs"], [LinkEntry("door", "private")]))
+        await vic.sync.add("boats", tmp_path / "vics", exclude=["private"])
+        report = await vic.until_sync(lambda report: report.conflicts)
+    assert [(issue.path, issue.remedy) for issue in list_issues(report)] == [("project/door", "")]
+
+
+async def test_get_does_not_perform_a_blocked_rename(devices: Devices, tmp_path: Path) -> None:
+    mal, vic, vics = await devices.add("mal"), await devices.add("vic"), tmp_path / "vics"
+    await mal.share(write(tmp_path / "project", readme="hello"))
+    await vic.sync.add("boats", vics, exclude=["/project/private"])
+    await arrives(vics / "project/readme", "hello")
+    write(vics / "project", private="vic's")
+    await mal.mv(SHARE, "renamed")
+    await vic.until_skipped("renamed", "rename-blocked")
+    with pytest.raises(TrimaranError) as raised:
+        await vic.get("boats/renamed", vics)
+    assert raised.value.code == "rename-blocked"
+    assert (vics / "project/private").exists() and not (vics / "renamed").exists()
+
+
+@pytest.mark.parametrize(
+    "patterns",
+    [{"exclude": ["/project/notes/diary"]}, {"include": ["draft", "*.md"]}],
+    ids=["exclude", "include"],
+)
+async def test_a_rename_does_not_bring_a_link_to_a_private_path(
+    devices: Devices, tmp_path: Path, patterns: dict[str, Any]
+) -> None:
+    mal, vic, vics = await devices.add("mal"), await devices.add("vic"), tmp_path / "vics"
+    source = write(tmp_path / "draft", {"docs.md/index": "hello"})
+    (source / "notes").symlink_to("docs.md")
+    await mal.share(source)
+    await vic.sync.add("boats", vics, **patterns)
+    await arrives(vics / "draft/docs.md/index", "hello")
+    await vic.until_sync(lambda report: report.sync_state in ("blocked", "up-to-date"))
+    await mal.mv("boats/draft", "project")
+    await vic.until_sync(
+        lambda report: (
+            (vics / "project").exists() or "rename-blocked" in [skipped.code for skipped in report.skipped]
+        )
+    )
+    assert not (vics / "project/notes").is_symlink()
+
+
+def test_a_link_gains_nothing_from_a_directory_with_the_name_of_a_template() -> None:
+    secrets = Patterns(SECRETS)
+    assert secrets.match(".env.example/.env.d", is_folder=True)
+    assert not secrets.match("app/.env.example")
+
+
+async def test_a_key_is_recognized_in_any_letter_case(devices: Devices, tmp_path: Path) -> None:
+    project = write(tmp_path / "project", {"server.KEY": "bait"})
+    (project / "server.KEY").chmod(0o644)
     vic = await start_victim(devices, project)
-    rejected = {".env.local": "readme", ".NETRC": "readme", "private": "docs", "config": "docs"}
-    links = [LinkEntry(path, target) for path, target in sorted((rejected | {"manual": "docs"}).items())]
-    await receive(devices, project, ["docs/index"], links)
-    assert names(project) == {"readme", "zz-last", "docs", "manual"}
-    assert await issues_of(vic, "unsafe-path") == rejected.keys()
+    write(project, {"server.KEY": KEY})
+    await published_paths(vic, project)
+    assert await issues_of(vic, "secrets") == {"server.KEY"}
+
+
+@pytest.mark.parametrize("ignores_case", [False, True])
+async def test_a_path_without_ascii_letters_is_partial_only_if_the_disk_ignores_case(
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, ignores_case: bool
+) -> None:
+    # Few disks know that the uppercase form of this file's name is "SS".
+    project = write(tmp_path / "project", {"Личное/ß": "diary"})
+    if ignores_case:
+        ignore_case(monkeypatch, project)
+    vic = await start_victim(devices, project, exclude=["личное"])
+    assert ("Личное/ß" in await published_paths(vic, project)) is not ignores_case
 
 
 @pytest.mark.parametrize("ignores_case", [False, True])

@@ -149,4 +149,4 @@ async def test_a_received_link_cannot_point_at_an_unsafe_or_excluded_path(
         )
         report = await ben.until_sync(lambda report: report.sync_state in ("blocked", "up-to-date"))
     assert names(site / "public") == accepted.keys()
-    assert report.reason_code == "unsafe-path"
+    assert report.reason_code == "unsafe-link"
