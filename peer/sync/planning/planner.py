@@ -100,9 +100,22 @@ def _status_of_step(situation: Situation, running: Step | None, transfer: Status
     if isinstance(step, Status):
         return step
     failure = situation.failures.get(type(step))
-    if transfer is None and failure is not None and failure.step == step and failure.status is not None:
-        return failure.status  # A retry has fixed nothing yet.
+    # A retry has fixed nothing yet, but its earlier failure says nothing about a newer version.
+    if transfer is None and failure and failure.step == step and not _is_superseded(situation, step):
+        return failure.status or SYNCING
     return transfer or SYNCING
+
+
+def _is_superseded(situation: Situation, step: Step) -> bool:
+    """Whether a step concerns a version that is no longer the head."""
+    head = situation.head
+    if head is None:
+        return False
+    if isinstance(step, RunHook):
+        return not has_version(situation.copy, head)
+    if isinstance(step, Publish):
+        return step.parent_id != head.version_id
+    return isinstance(step, Update) and step.version_id != head.version_id
 
 
 def descends_from(history: Sequence[t.FileView], version: t.FileView) -> bool:

@@ -152,6 +152,26 @@ async def test_a_failed_hook_is_reported_and_retried_and_does_not_block_the_next
     await fails("usage", ben.sync.add("boats", crew, mode="receive-only", command=f"{crew}/install.sh now"))
 
 
+async def test_the_retry_of_a_failed_hook_does_not_fail_the_next_version(
+    devices: Devices, plan: Path, tmp_path: Path
+) -> None:
+    ana = await devices.add("ana")
+    ben = await devices.add("ben", timings=fast(status_report_seconds=0.2))
+    failed, retried, go = tmp_path / "failed", tmp_path / "retried", tmp_path / "go"
+    await ana.share(plan)
+    retry = f"touch {retried}; until [ -e {go} ]; do sleep 0.02; done"
+    command = f"if [ -e {failed} ]; then {retry}; else touch {failed}; exit 3; fi"
+    await ben.sync.add("boats", tmp_path / "crew", mode="receive-only", command=command)
+    await until(retried.exists)
+    await fails("rollout-failed", wait(ana))
+
+    await publish(ana, plan, "second")
+    await until_rollout(ana, lambda report: report.failed or report.devices[0].reason)
+    assert (await ana.rollout("boats/plan.odt")).devices[0].reason == "the command is still running"
+    go.touch()
+    assert (await wait(ana)).done == 1
+
+
 async def test_a_partial_selection_counts_as_done(devices: Devices, tmp_path: Path) -> None:
     ana, ben = await devices.add("ana"), await devices.add("ben")
     await ana.share(write(tmp_path / "site", {"a.txt": "a", "b.iso": "b"}))
