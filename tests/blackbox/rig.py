@@ -13,7 +13,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -199,6 +199,21 @@ def wait_for(condition: Callable[[], Any], what: str, seconds: float = 30.0) -> 
         assert waited < seconds, f"waited {seconds} s for {what}"
         # Most conditions run a command, which takes the CPU from what the test is waiting for.
         time.sleep(min(0.1 + waited / 10, 0.5))
+
+
+def staged_bytes(output: Path, source: Path) -> int:
+    """Return how many bytes of `source` an unfinished download has written below `output`, rounded down.
+
+    A seeder's upload count cannot tell this, because it includes the bytes that are still in socket buffers.
+    """
+    block_bytes = 1 << 16
+    matching_bytes = 0
+    for staged in output.glob(".*/*"):
+        with suppress(FileNotFoundError), staged.open("rb") as copy, source.open("rb") as original:
+            while block := original.read(block_bytes):
+                if copy.read(block_bytes) == block:
+                    matching_bytes += len(block)
+    return matching_bytes
 
 
 def move_leader(node_id: str, environment: dict[str, str]) -> Done:

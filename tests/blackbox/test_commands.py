@@ -12,7 +12,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from rig import CLEAN, COMMAND, PASSWORD, Cluster, Person, move_leader, run, wait_for
+from rig import CLEAN, COMMAND, PASSWORD, Cluster, Person, move_leader, run, staged_bytes, wait_for
 
 MakePerson = Callable[[str], Person]
 REVISION_ONLY = {"revision"}
@@ -374,7 +374,7 @@ def test_interrupted_download_keeps_its_progress(person: MakePerson, tmp_path: P
         text=True,
     )
     wait_for(lambda: ana.ok("ls", "--peers", "interrupts/big")["leechers"] == 1, "the leecher")
-    wait_for(lambda: uploaded(ana) > 5 << 20, "some pieces")
+    wait_for(lambda: staged_bytes(out, source) > 3 << 20, "some pieces")
     getting.send_signal(2)
     printed, errors = getting.communicate(timeout=30)
     assert (getting.returncode, printed) == (130, "")
@@ -384,10 +384,6 @@ def test_interrupted_download_keeps_its_progress(person: MakePerson, tmp_path: P
     assert got["reused_bytes"] > 0
     assert got["received_bytes"] + got["reused_bytes"] >= 16 << 20
     assert got["received_bytes"] < 14 << 20
-
-
-def uploaded(person: Person) -> int:
-    return sum(row["uploaded_bytes"] for row in person.ok("transfer", "list"))
 
 
 def test_a_daemon_runs_exactly_while_it_has_something_to_share(person: MakePerson, tmp_path: Path) -> None:

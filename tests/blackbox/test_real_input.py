@@ -17,7 +17,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from rig import CLEAN, COMMAND, Person, wait_for
+from rig import CLEAN, COMMAND, Person, staged_bytes, wait_for
 
 MakePerson = Callable[[str], Person]
 FULL = bool(os.environ.get("TRIMARAN_FULL"))
@@ -119,20 +119,22 @@ def test_download_killed_halfway_fetches_only_the_rest(person: MakePerson, tmp_p
     )
     try:
         wait_for(
-            lambda: uploaded(ana) + uploaded(ben) >= RESUMED_BYTES * 0.5, "half of the file", seconds=120
+            lambda: staged_bytes(tmp_path / "out", file) >= RESUMED_BYTES / 2, "half of the file", seconds=120
         )
     finally:
         first.send_signal(signal.SIGKILL)
         first.wait()
     assert not (tmp_path / "out" / "file.bin").exists(), "it was too quick to be killed in the middle"
+    kept_bytes = staged_bytes(tmp_path / "out", file)
+    assert kept_bytes < RESUMED_BYTES * 0.85
     before = uploaded(ana) + uploaded(ben)
-    assert before < RESUMED_BYTES * 0.85
-    got = cho.ok(*argv, timeout_seconds=600)
+    # Any limit turns off the endgame, which would request some of the last pieces from both seeders.
+    got = cho.ok(*argv, "--limit-download", "500M", timeout_seconds=600)
     sent_again = uploaded(ana) + uploaded(ben) - before
     assert sum_of(Path(got["path"])) == sum_of(file)
     assert sent_again < RESUMED_BYTES * 0.55, f"{sent_again / RESUMED_BYTES:.0%} were sent in the second run"
-    assert got["received_bytes"] < RESUMED_BYTES * 0.55
-    assert got["reused_bytes"] > RESUMED_BYTES * 0.45
+    assert got["received_bytes"] <= RESUMED_BYTES - kept_bytes
+    assert got["reused_bytes"] >= kept_bytes
 
 
 def test_downloaders_help_each_other_behind_a_slow_seeder(person: MakePerson, tmp_path: Path) -> None:
