@@ -36,6 +36,10 @@ class ListArguments(Struct, frozen=True, forbid_unknown_fields=True):
     search: str = ""
 
 
+class GroupArguments(Struct, frozen=True, forbid_unknown_fields=True):
+    group: str
+
+
 class TrashedArguments(Struct, frozen=True, forbid_unknown_fields=True):
     id: str
     beside: bool = False  # Restore into a new folder next to the share instead of the original path.
@@ -63,6 +67,7 @@ class LocalFiles:
         # Maps an action's name to its argument type and its handler.
         self.actions: dict[str, tuple[type, Callable[[Any], Awaitable[object]]]] = {
             "ui.resolve_conflict": (ResolveArguments, self._resolve_conflict),
+            "ui.two_way_folder": (GroupArguments, self._two_way_folder),
             "ui.trash": (ListArguments, self._list_trash),
             "ui.restore": (TrashedArguments, self._restore),
             "ui.is_here": (PathArguments, self._is_here),
@@ -74,6 +79,11 @@ class LocalFiles:
         live = await conflicts.find_conflict(self._host, arguments.group, arguments.name, arguments.path)
         await check_share_path(Path(live.copy.path))
         await conflicts.resolve_conflict(self._host, live, arguments.path, arguments.keep)
+
+    async def _two_way_folder(self, arguments: GroupArguments) -> str | None:
+        """Return the path of the folder that syncs the whole group in both directions, if there is one."""
+        report = await conflicts.group_folder(self._host, arguments.group)
+        return report.folder if report is not None and report.mode == "two-way" else None
 
     async def folder_to_replace_in(self, shared: str) -> Path:
         """Return the synced folder in which the share `GROUP/NAME` is blocked until the user confirms it.

@@ -134,7 +134,7 @@ export function Group({ group, files, rows, problems, localOf, synced, unsynced,
           ? "The browser does not reveal the path of a dropped folder. Select the folder here."
           : "It is shared in place, without a copy."
       }
-      onChosen=${(chosen) => sharePath({ group, files, synced }, chosen)} onClose=${close}/>`
+      onChosen=${(chosen) => sharePath({ group, files }, chosen)} onClose=${close}/>`
     }
     ${
       dialog === "sync" &&

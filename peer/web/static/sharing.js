@@ -165,7 +165,8 @@ export async function sharePath(target, { path, name, sync }) {
       return;
     }
     // A share has only one two-way folder on a device, and the group's folder receives every new share.
-    const groupFolder = sync && target.synced?.mode === "two-way" && target.synced.folder;
+    // The daemon is asked, because the `synced` document can be seconds old.
+    const groupFolder = sync && (await callAction("ui.two_way_folder", { group }));
     if (sync) {
       const shared = `${group}/${name}`;
       const { exclude, allow_secrets } = answers;

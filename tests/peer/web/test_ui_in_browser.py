@@ -556,8 +556,10 @@ async def test_start_and_stop_syncing_a_group(
 
 
 async def test_two_way_sync_and_watched_folders(
-    devices: Devices, browser: Browser, home_folder: Path
+    devices: Devices, browser: Browser, home_folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    # The browser learns about a new synced folder only with the next poll, and must not depend on that.
+    monkeypatch.setattr("peer.web.transfers.SYNCED_SECONDS", 3600)
     ana = await devices.add("ana")
     make_file(home_folder, "work/plan.txt", 10)
     make_file(home_folder, "site/index.html", 10)
