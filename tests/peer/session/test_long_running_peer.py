@@ -199,8 +199,13 @@ async def test_the_lock_of_a_started_download_is_freed(devices: Devices, tmp_pat
     (tmp_path / "hull.bin").write_bytes(b"hull")
     await ada.share(tmp_path / "hull.bin", "boats")
     await ben.get("boats/hull.bin", tmp_path / "got")
-    gc.collect()
-    assert not ben.internals.engine._locks
+
+    def locks_are_freed() -> bool:
+        gc.collect()
+        return not ben.internals.engine._locks
+
+    # The daemon updates its offers in the background after `get` returns, and holds a lock meanwhile.
+    await until(locks_are_freed, poll_seconds=0.1)
 
 
 async def test_seeders_close_unneeded_connections_to_each_other(
