@@ -16,6 +16,7 @@ from typing import Final, TypeVar
 
 import msgspec
 
+from cluster.api.tasks import finish_in_thread
 from peer.home.state_db import StateDatabase
 
 log = logging.getLogger("trimaran.peer.home")
@@ -79,7 +80,8 @@ class SavedSetting:
             self._changed.clear()
             body = self._encode()
             try:
-                await asyncio.to_thread(self._database.put_setting, self._name, body)
+                # Shutdown cancels the autosave, and its final `save` finds nothing marked as changed.
+                await finish_in_thread(self._database.put_setting, self._name, body)
             except OSError as error:
                 self._changed.set()
                 log.warning("the setting %s could not be saved: %s", self._name, error.strerror or error)
