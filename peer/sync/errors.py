@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import errno
+import os
 from pathlib import Path
 from typing import Final
 
 from cluster.api import types as t
 from peer.download.errors import no_space
 from peer.errors import is_disk_full
-from peer.home.records import FolderConfig, WorkingCopy
+from peer.home.records import FolderConfig, GetRequest, WorkingCopy
 from peer.manifest import ManifestError
 from peer.paths import PathError, check_name
+from peer.sharing.fetcher import NO_PEER_ONLINE
 from trimaran.errors import (
     ConflictError,
     DeniedError,
@@ -145,6 +147,15 @@ def gave_up(copy: WorkingCopy, reason: str) -> TrimaranError:
         )
     hint = "The downloaded data is kept. Repeat the command to resume."
     return UnfinishedError(f"{label(copy)} is not complete: {reason}.", code="unfinished", hint=hint)
+
+
+def with_advice(copy: WorkingCopy, reason: str) -> str:
+    """Extend the reason why a download waits, if no peer has the content but the target path may have it."""
+    is_requested = isinstance(copy.request, GetRequest)
+    if reason == NO_PEER_ONLINE and is_requested and copy.base is None and os.path.lexists(copy.path):
+        # Only the user may offer the content of an existing file to the group.
+        return f"{reason}. If {copy.path} has the same content, cancel the download and share it again"
+    return reason
 
 
 def cancelled(copy: WorkingCopy) -> TrimaranError:

@@ -317,16 +317,9 @@ class Gets:
         None if there is neither.
         """
         if live.download is not None:
-            progress = replace(live.download.progress(), swarm=swarm_snapshot(live.download.driver))
-            if (
-                progress.message == NO_PEER_ONLINE
-                and live.copy.base is None
-                and os.path.lexists(live.copy.path)
-            ):
-                # Only the user may offer the content of an existing file to the group.
-                advice = f". If {live.copy.path} has the same content, cancel the download and share it again"
-                return replace(progress, message=progress.message + advice)
-            return progress
+            progress = live.download.progress()
+            message = errors.with_advice(live.copy, progress.message)
+            return replace(progress, message=message, swarm=swarm_snapshot(live.download.driver))
         failure, request = live.failures.get(Get), live.copy.request
         if failure is not None and failure.status is not None and isinstance(request, GetRequest):
             waiting = _waiting(request.version, failure.status.code, failure.status.message)

@@ -98,6 +98,7 @@ def transfer_row(context: SyncContext, live: LiveCopy) -> Transfer:
     is_watched, is_behind = folder is not None and folder.publishes, False
     if live.download is not None:
         row = _download_row(live.download, copy.path)
+        row = replace(row, reason=errors.with_advice(copy, row.reason))
     elif live.has_unfinished_download:
         row = _stopped_row(copy, head, status)
     else:

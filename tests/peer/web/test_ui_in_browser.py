@@ -272,7 +272,8 @@ async def test_uploads_are_shared_and_an_existing_name_gets_a_new_version(
     await page.get_by_role("dialog").get_by_text("the last copy of a.txt").wait_for()
     await button(page, "Stop sharing").click()
     await button(page, "Download a.txt").click()
-    await page.get_by_text("cancel the download and share it again").wait_for()
+    await ana.until_transfers(lambda rows: any("share it again" in row.reason for row in rows))
+    await page.get_by_text(re.compile("Waiting at 0 %.*cancel the download and share it again")).wait_for()
 
 
 @pytest.mark.slow
