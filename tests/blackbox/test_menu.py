@@ -21,6 +21,8 @@ from rig import CLEAN, COMMAND, PASSWORD, Cluster, Person, wait_for
 from testkit.processes import wait_until_blocked
 
 _STYLES = re.compile(r"\x1b\[[0-9;?]*[a-zA-Z]|\x1b\][^\x07]*\x07")
+# The word "verified" alone would also match the legend of the piece map, while the download is still running.
+DOWNLOAD_RESULT = ", verified, in "
 
 
 class Terminal:
@@ -274,7 +276,7 @@ def test_the_menu_offers_to_replace(
     share(of_ana)
     of_ana.expect("Sharing replacing/letter")
     get(of_ben)
-    of_ben.expect("verified")
+    of_ben.expect(DOWNLOAD_RESULT)
 
     letter.write_text("second")
     share(of_ana)
@@ -292,7 +294,7 @@ def test_the_menu_offers_to_replace(
     assert got.read_text() == "first"
     of_ben.type("y")
     of_ben.expect("--replace")
-    of_ben.expect("verified")
+    of_ben.expect(DOWNLOAD_RESULT)
     assert got.read_text() == "second"
 
     # Local changes are preserved in the trash.
@@ -374,7 +376,7 @@ def test_progress_on_a_terminal(cluster: Cluster, terminal: Callable[..., Termin
         assert getting.exit_code() == 130
         assert "progress is kept" in getting.seen
         again: Terminal = terminal(ben.environment, "get", "progress/big", "-o", str(tmp_path / "out"))
-        again.expect("verified")
+        again.expect(DOWNLOAD_RESULT)
         assert again.exit_code() == 0
         assert (tmp_path / "out" / "big").read_bytes() == source.read_bytes()
     finally:
