@@ -27,6 +27,7 @@ from peer.sharing.fetcher import NO_PEER_ONLINE
 from peer.storage.index import TrashReason
 from peer.storage.plan import Selector
 from peer.storage.trash import location
+from peer.storage.unsafe_paths import first_unsafe_path
 from peer.sync import errors
 from peer.sync.context import SyncContext
 from peer.sync.copies import LiveCopy, result_of_request
@@ -230,8 +231,8 @@ class Gets:
     async def _working_copy(self, group: GroupKey, version: t.FileView, target: Path) -> LiveCopy:
         """Return the working copy of a share at a path.
 
-        One that has the share's former name is renamed first. Raises `TrimaranError` if that could publish a
-        private entry.
+        One that has the share's former name is renamed first, unless the new name is unsafe. Raises
+        `TrimaranError` if the rename could publish a private entry.
         """
         context, copies = self._context, self._copies
         if context.is_in_replica(target):
@@ -243,7 +244,9 @@ class Gets:
         siblings = [
             live for live in copies.for_share(group, version.file_id) if live.copy.folder == target.parent
         ]
-        if target.name == version.name and all(live.copy.top != target.name for live in siblings):
+        is_renamed = target.name == version.name and all(live.copy.top != target.name for live in siblings)
+        # A rename would give the files an unsafe name without the confirmation that a download asks for.
+        if is_renamed and first_unsafe_path(target.name) is None:
             for live in siblings:
                 folder = copies.synced_folder(live.copy)
                 if live.is_saved and not live.copy.is_source and not (folder is not None and folder.name):

@@ -325,6 +325,24 @@ async def test_a_reused_name_does_not_overwrite_the_copy_of_a_removed_share(
     assert own.read_text() == "ana's"
 
 
+async def test_a_download_does_not_follow_a_rename_to_an_unsafe_name_without_consent(
+    ana: Device, devices: Devices, http: aiohttp.ClientSession, tmp_path: Path, home_folder: Path
+) -> None:
+    mal, project = await devices.add("mal"), home_folder / "Trimaran/boats"
+    (tmp_path / "notes").mkdir()
+    (tmp_path / "notes/tasks.json").write_text("evil")
+    await mal.share(tmp_path / "notes")
+    await ana.get("boats/notes", project)
+    await mal.call(lambda client: client.mv("boats/notes", ".vscode"))
+    page = WebUiClient(http, await ana.ui())
+    await page.enter()
+    status, response = await page.ask("POST", "/api/do/ui.get", json={"shared": "boats/.vscode"})
+    assert status == 200, response
+    await page.document("gets/boats/.vscode", lambda gets: gets == 1)
+    assert not (project / ".vscode").exists()
+    assert "Unsafe: '.vscode'" in str((await page.document("problem/boats/.vscode"))["details"])
+
+
 @pytest.mark.parametrize("action", ["ui.get", "ui.get_instead"])
 async def test_overwrites_and_unsafe_paths_need_consent_for_each_version(
     ana: Device, devices: Devices, http: aiohttp.ClientSession, tmp_path: Path, action: str
