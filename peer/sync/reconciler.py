@@ -33,6 +33,7 @@ from peer.sync.planning.planner import PAUSED, STARTING, compute_sync_status, ne
 from peer.sync.steps import hook, identity, publish, share, update
 from peer.tracker.group_view import GroupView
 from trimaran.errors import TrimaranError, UnavailableError, UnfinishedError
+from trimaran.protocol import daemon_stopped_error
 from trimaran.reports import State, SyncState
 
 log = logging.getLogger("trimaran.peer.sync")
@@ -112,8 +113,7 @@ class Reconciler:
         for live in self._copies:
             if live.timer is not None:
                 live.timer.cancel()
-            if live.outcome is not None:
-                live.outcome.cancel()
+            live.finish_request(daemon_stopped_error())
             await self._copies.close_staging(live)
 
     # --- queries --------------------------------------------------------------------------------

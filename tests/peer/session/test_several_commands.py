@@ -74,6 +74,18 @@ async def test_a_waiting_get_reports_that_its_download_was_cancelled(
     assert error.value.exit_code is Exit.UNFINISHED
     assert error.value.code == "cancelled"
     assert "kept" not in error.value.hint
+
+
+async def test_a_get_that_a_logout_interrupts_does_not_claim_that_its_data_was_deleted(
+    two: tuple[Device, Device], tmp_path: Path
+) -> None:
+    _, ben = two
+    waiting = asyncio.create_task(ben.get("boats/hull.bin", tmp_path / "there", down_bytes_per_second=SLOW))
+    await under_way(ben)
+    await ben.call(lambda client: client.account.logout())
+    with pytest.raises(TrimaranError) as error:
+        await waiting
+    assert (error.value.code, error.value.outcome) == ("peer-stopped", "indefinite")
     assert list((tmp_path / "there").iterdir()) == []
 
 
