@@ -69,7 +69,7 @@ def test_three_devices_tolerate_the_loss_of_any_one(person: Callable[[str], Pers
     ana.answer("stop")
     shutil.rmtree(ana.home)
     film.unlink()
-    assert "3 (2 online)" in ben.run("ls").stdout
+    wait_until(lambda: "3 (2 online)" in ben.run("ls").stdout, 60, "both replicas are online")
     assert "ana/anas (offline since" in ben.run("ls", "--peers", "crew/film.mkv").stdout
     assert (
         Path(ben.answer("get", "crew/film.mkv", "-o", str(tmp_path / "got"))["path"]).read_bytes() == content

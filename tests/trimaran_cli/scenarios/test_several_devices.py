@@ -176,12 +176,15 @@ def test_cloned_home_gets_a_new_key_and_a_moved_home_does_not(
     old.answer("stop")
     # Both copies are like clones of one disk.
     moved, twin = copy_home(old, device("first")), copy_home(old, device("first"))
-    for name, clone in (("a", moved), ("b", twin)):
-        clone.answer("start", "--listen", any_port())
+    for name in "ab":
         (tmp_path / name).write_text(name)
-        clone.answer("share", str(tmp_path / name), "--group", "crew")
+    moved.answer("start", "--listen", any_port())
+    moved.answer("share", str(tmp_path / "a"), "--group", "crew")
+    twin.answer("start", "--listen", any_port())
 
+    # Replacing the key interrupts the commands that are running, so the clone shares its file afterwards.
     wait_until(lambda: twin.answer("status")["device"] == "first-2", 60, "the copy has its own key")
+    twin.answer("share", str(tmp_path / "b"), "--group", "crew")
     assert moved.answer("status")["peer_id"] == peer_id
     assert "was cloned from first," in twin.run("status").stdout
     assert "was cloned to first-2" in moved.run("status").stdout
