@@ -16,6 +16,7 @@ from typing import Final, TypeAlias
 
 from cluster.api import types as t
 from peer.home.records import FolderConfig, GetRequest, PendingPublish, ShareRequest, WorkingCopy
+from peer.paths import covering_path
 from peer.storage.plan import Policy
 from peer.sync.planning.situation import (
     Adopt,
@@ -481,7 +482,7 @@ def _exchange(situation: Situation, folder: FolderConfig, head: t.FileView) -> C
     must_revert = is_mirror and bool(
         disk.changes or disk.presence is Presence.DELETED or _keeps_changing(copy)
     )
-    if folder.receives and (must_revert or not is_current):
+    if folder.receives and (must_revert or _has_changed_unsafe_path(situation) or not is_current):
         if base is not None and copy.is_pinned and not has_version(copy, head):
             again = command_line("get", f"{copy.group.name}/{copy.name}", output=copy.output, replace=True)
             yield Status(
@@ -549,6 +550,12 @@ def has_version(copy: WorkingCopy, version: t.FileView) -> bool:
 
 def _keeps_changing(copy: WorkingCopy) -> bool:
     return any(issue.code == "keeps-changing" for issue in copy.issues.values())
+
+
+def _has_changed_unsafe_path(situation: Situation) -> bool:
+    """Whether the user has changed an unsafe path that the last update skipped, which may have resolved the issue."""
+    skipped = {path for path, issue in situation.copy.issues.items() if issue.code == "unsafe-path"}
+    return bool(skipped) and any(covering_path(path, skipped) for path in situation.disk.changes)
 
 
 def _busy_head(situation: Situation, folder: FolderConfig, head: t.FileView) -> Status:

@@ -464,6 +464,8 @@ class _Updating:
             changed = (
                 path for path in chain(wanted, rows) if not has_same_content(wanted.get(path), rows.get(path))
             )
+            # A deletion that the user has already made by hand changes nothing on disk.
+            changed = (path for path in changed if path in wanted or os.path.lexists(copy.folder / path))
             unsafe.intersection_update(with_ancestors(changed))
         issue = PathIssue("unsafe-path", errors.unsafe_path_message(copy))
         if copy.top in unsafe:

@@ -13,10 +13,10 @@ from peer.manifest import BusyPath, FileEntry, LinkEntry, Manifest
 from peer.storage.plan import FOLDER_ROW
 from peer.sync.changes import Change, LocalState, Observation
 from testkit.files import arrives, names, read, write
-from testkit.peers.devices import Devices
+from testkit.peers.devices import Devices, fast
 from testkit.peers.fake_seeder import fake_seeder
-from testkit.waiting import eventually
-from trimaran.reports import SyncState
+from testkit.waiting import eventually, until
+from trimaran.reports import SyncMode, SyncState
 
 
 def unmount(monkeypatch: pytest.MonkeyPatch, mount_point: Path) -> None:
@@ -150,3 +150,45 @@ async def test_a_received_link_cannot_point_at_an_unsafe_or_excluded_path(
         report = await ben.until_sync(lambda report: report.sync_state in ("blocked", "up-to-date"))
     assert names(site / "public") == accepted.keys()
     assert report.reason_code == "unsafe-link"
+
+
+@pytest.mark.parametrize("first_deleted_by", ["ana", "ben"])
+@pytest.mark.parametrize("deleted", ["app", "app/.vscode"])
+async def test_a_folder_is_not_blocked_by_an_unsafe_path_that_everyone_has_deleted(
+    devices: Devices, tmp_path: Path, deleted: str, first_deleted_by: str
+) -> None:
+    ana, ben, bens = await devices.add("ana"), await devices.add("ben"), tmp_path / "bens"
+    anas = write(tmp_path / "anas", a="a", b="b", c="c")
+    write(anas / "app", main="main")
+    write(anas / "app/.vscode", tasks="tasks")
+    await ana.sync.add("boats/campaign", anas)
+    await ben.sync.add("boats/campaign", bens)
+    await ben.until_sync(lambda report: report.reason_code == "unsafe-path")
+    if first_deleted_by == "ben":
+        shutil.rmtree(bens / "app")
+        await until(lambda: not (anas / "app/main").exists())
+    shutil.rmtree(anas / deleted, ignore_errors=True)
+    write(anas, last="last")
+    await arrives(bens / "last", "last")
+    for device in (ana, ben):
+        await device.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
+
+
+@pytest.mark.parametrize("mode", ["two-way", "receive-only"])
+@pytest.mark.parametrize("deleted", ["app", "app/.vscode"])
+async def test_deleting_an_unsafe_path_by_hand_resolves_its_skipped_deletion(
+    devices: Devices, tmp_path: Path, deleted: str, mode: SyncMode
+) -> None:
+    ana = await devices.add("ana", timings=fast(rescan_seconds=0.2))  # Receive-only folders are not watched.
+    ben, bens = await devices.add("ben"), tmp_path / "bens"
+    anas = write(tmp_path / "anas", a="a", b="b", c="c")
+    write(anas / "app/.vscode", tasks="tasks")
+    await ana.sync.add("boats/campaign", anas)
+    await ana.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
+    await ana.sync.add("boats/campaign", anas, mode=mode)
+    await ben.sync.add("boats/campaign", bens, allow_unsafe=[".vscode"])
+    await arrives(bens / "app/.vscode/tasks", "tasks")
+    shutil.rmtree(bens / deleted)
+    await ana.until_sync(lambda report: report.reason_code == "unsafe-path")
+    shutil.rmtree(anas / deleted)
+    await ana.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
