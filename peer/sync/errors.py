@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+import shlex
 from pathlib import Path
 from typing import Final
 
@@ -292,6 +293,16 @@ def not_renamed(copy: WorkingCopy, error: OSError | TrimaranError) -> TrimaranEr
             else str(error.strerror)
         )
     return ConflictError(f"not renamed from {copy.top}: {why}", code="rename-blocked")
+
+
+def drops_patterns(folder: FolderConfig, dropped: list[tuple[str, str]]) -> TrimaranError:
+    shared = f"{folder.group.name}/{folder.name}".rstrip("/")
+    options = " ".join(map(shlex.join, dropped))
+    return ConflictError(
+        f"{folder.path} is synced with {options}. Without that, private files could be published. Nothing was changed.",
+        code="drops-patterns",
+        hint=f"Repeat these options. To publish those files, first run: {command_line('sync remove', shared)}",
+    )
 
 
 def already_synced(path: Path, other: FolderConfig) -> TrimaranError:

@@ -87,6 +87,10 @@ class Folders:
         for command in (folder.command, folder.check):
             await asyncio.to_thread(check_command, command, path)
         for other in self.all():
+            is_same = (other.group.name, other.path) == (folder.group.name, folder.path)
+            # A send-only folder needs no such check, because its exclusions are saved like those of `share`.
+            if is_same and folder.mode == "two-way" and (dropped := _dropped_patterns(folder, other)):
+                raise errors.drops_patterns(other, dropped)
             overlaps = path.is_relative_to(other.path) or Path(other.path).is_relative_to(path)
             # A two-way folder would publish the files of the other one, perhaps to another group.
             if overlaps and "two-way" in (folder.mode, other.mode) and not _replaces(folder, other):
@@ -388,6 +392,14 @@ def _replaces(new: FolderConfig, old: FolderConfig) -> bool:
     A group has one group folder, and a path syncs one thing per group.
     """
     return new.group.name == old.group.name and (new.path == old.path or not (new.name or old.name))
+
+
+def _dropped_patterns(new: FolderConfig, old: FolderConfig) -> list[tuple[str, str]]:
+    """Return the option and pattern of each filter that `new` omits, and that kept files from being synced."""
+    dropped = [("--exclude", pattern) for pattern in old.exclude if pattern not in new.exclude]
+    if not new.include:
+        dropped += [("--include", pattern) for pattern in old.include]
+    return [(option, pattern) for option, pattern in dropped if not pattern.startswith("!")]
 
 
 def _mirror_marker(folder: FolderConfig) -> Path:

@@ -38,7 +38,8 @@ class Sync(RpcNamespace):
     ) -> r.SyncFolder:
         """Keep `path` in sync with a GROUP, or with one share (GROUP/NAME).
 
-        A second call replaces all options, but keeps the mode unless `mode` is given.
+        A second call replaces all options, but keeps the mode unless `mode` is given. In two-way mode, it
+        must repeat the patterns (`drops-patterns`). To drop one, call `remove` first.
 
         A folder for a group contains each share under its name. `path` defaults to the previous folder, and at first
         to one below `~/Trimaran`. Patterns are as in `.gitignore`, and 0 bytes means unlimited.

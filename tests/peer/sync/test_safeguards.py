@@ -13,7 +13,7 @@ from peer.manifest import BusyPath, FileEntry, LinkEntry, Manifest
 from peer.storage.plan import FOLDER_ROW
 from peer.sync.changes import Change, LocalState, Observation
 from testkit.files import arrives, names, read, write
-from testkit.peers.devices import Devices, fast
+from testkit.peers.devices import Devices, fails, fast
 from testkit.peers.fake_seeder import fake_seeder
 from testkit.waiting import eventually, until
 from trimaran.reports import SyncMode, SyncState
@@ -192,3 +192,34 @@ async def test_deleting_an_unsafe_path_by_hand_resolves_its_skipped_deletion(
     await ana.until_sync(lambda report: report.reason_code == "unsafe-path")
     shutil.rmtree(anas / deleted)
     await ana.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
+
+
+async def test_repeating_sync_add_does_not_publish_excluded_files(devices: Devices, tmp_path: Path) -> None:
+    ana, anas = await devices.add("ana"), write(tmp_path / "anas", brief="brief", salaries="private")
+    await ana.sync.add("boats/campaign", anas, exclude=["salaries"])
+    for exclude in ([], ["*.iso"]):
+        error = await fails("drops-patterns", ana.sync.add("boats/campaign", anas, exclude=exclude))
+        assert "--exclude salaries" in error.message
+    await ana.sync.add("boats/campaign", anas, exclude=["*.iso", "salaries"])
+    assert await ana.file_paths("boats/campaign") == ["brief"]
+
+    await ana.sync.remove("boats/campaign")
+    await ana.sync.add("boats/campaign", anas)
+    await eventually(lambda: ana.file_paths("boats/campaign"), lambda paths: "salaries" in paths)
+
+
+async def test_a_send_only_folder_remembers_its_exclusions(devices: Devices, tmp_path: Path) -> None:
+    ana, anas = await devices.add("ana"), write(tmp_path / "anas", brief="brief", salaries="private")
+    await ana.sync.add("boats/campaign", anas, mode="send-only", exclude=["salaries"])
+    await ana.sync.add("boats/campaign", anas)
+    write(anas, last="last")
+    paths = await eventually(lambda: ana.file_paths("boats/campaign"), lambda paths: "last" in paths)
+    assert paths == ["brief", "last"]
+
+
+async def test_repeating_sync_add_does_not_publish_files_that_were_not_included(
+    devices: Devices, tmp_path: Path
+) -> None:
+    ana, anas = await devices.add("ana"), write(tmp_path / "anas", brief="brief", salaries="private")
+    await ana.sync.add("boats/campaign", anas, mode="receive-only", include=["brief"])
+    await fails("drops-patterns", ana.sync.add("boats/campaign", anas, mode="two-way"))

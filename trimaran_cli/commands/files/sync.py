@@ -126,7 +126,8 @@ def add(
     `--check` runs in the same way, but before a version is in place, and on a disposable copy of it. If the check succeeds,
     the version replaces the old one in a single rename. Otherwise the old one stays, and `rollout` reports the failure.
 
-    To change options, run the command again with all the options that you want.
+    To change options, run the command again with all the options that you want. To drop a pattern from a two-way folder,
+    run `sync remove` first.
 
     For example:
 
