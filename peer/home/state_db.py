@@ -35,7 +35,8 @@ CREATE TABLE IF NOT EXISTS held (
     PRIMARY KEY (user, group_key, share_id, manifest_id));
 CREATE TABLE IF NOT EXISTS files (
     copy INT, is_pending INT, path TEXT, content BLOB, size INT, mtime INT, inode INT, ctime INT,
-    executable INT, status INT, scope INT, is_dereferenced INT, PRIMARY KEY (copy, is_pending, path)) WITHOUT ROWID;
+    executable INT, status INT, scope INT, is_dereferenced INT, is_published INT,
+    PRIMARY KEY (copy, is_pending, path)) WITHOUT ROWID;
 CREATE INDEX IF NOT EXISTS files_by_content ON files (content);
 CREATE TABLE IF NOT EXISTS trash (
     stored TEXT PRIMARY KEY, group_key TEXT, share_id INT, name TEXT, folder TEXT, path TEXT, reason TEXT,

@@ -23,6 +23,12 @@ _TICK_NS: Final = 20_000_000
 _COARSE_TICK_NS: Final = 2_000_000_000  # For file systems with whole-second timestamps.
 
 
+def ctime_to_record(ctime_ns: int, read_at_ns: int) -> int:
+    """Return `Row.ctime_ns` for a file whose reading began at `read_at_ns`: -1 if its ctime was too recent to trust."""
+    tick_ns = _TICK_NS if ctime_ns % 1_000_000_000 else _COARSE_TICK_NS
+    return ctime_ns if abs(read_at_ns - ctime_ns) > tick_ns else -1
+
+
 class Hasher:
     """Hashes the given paths of a scan, and saves their chunk lists in the index.
 
@@ -78,7 +84,7 @@ class Hasher:
     def _hash(self, path: str, on_read: OnRead) -> ChunkList | None:
         seen, started_ns = self._scan.files[path], time.time_ns()
         if seen.target is not None:
-            self.rows[path] = Row(link_content(seen.target), seen.signature, ctime_ns=seen.ctime_ns)
+            self.rows[path] = Row(link_content(seen.target), seen.signature, is_published=True)
             return None
         try:
             with open_regular_file(f"{self._scan.path.parent}/{path}") as descriptor:
@@ -97,15 +103,13 @@ class Hasher:
         if not is_unchanged:
             self.changed.append(path)
             return None
-        tick_ns = _TICK_NS if seen.ctime_ns % 1_000_000_000 else _COARSE_TICK_NS
-        # If the timestamp is too recent to trust, -1 makes the file watcher hash the file again.
-        ctime_ns = seen.ctime_ns if abs(started_ns - seen.ctime_ns) > tick_ns else -1
         self.rows[path] = Row(
             chunks.file_hash,
             seen.signature,
             seen.executable,
-            ctime_ns=ctime_ns,
+            ctime_ns=ctime_to_record(seen.ctime_ns, started_ns),
             is_dereferenced=seen.is_dereferenced,
+            is_published=True,
         )
         return chunks
 

@@ -114,11 +114,15 @@ class Row(Struct, frozen=True, gc=False):
     executable: bool = False
     status: FileStatus = FileStatus.UNCHANGED
     scope: ContentScope = ContentScope.GROUP
-    # The inode change time if the entry was shared from this device, and 0 if it was downloaded. -1 matches no
-    # file, so the file is hashed again.
+    # The inode change time at which the file had this content. It reveals an edit that restores the modification time.
+    # 0 means that none was recorded, and matches every file. -1 matches no file, so the file is hashed again.
     ctime_ns: int = 0
     # The file was published through a symlink, with `--dereference`. Only such a row is read through symlinks.
     is_dereferenced: bool = False
+    is_published: bool = False  # The entry was shared from this device, and not downloaded.
+
+    def matches_ctime(self, ctime_ns: int) -> bool:
+        return self.ctime_ns in (0, ctime_ns)
 
 
 class TrashReason(StrEnum):
@@ -193,13 +197,15 @@ class Index:
     def _rows_where(self, condition: str, *values: object) -> list[tuple[str, Row]]:
         """`values` are the id of a working copy, whether the rows are pending, and the condition's parameters."""
         sql = (
-            "SELECT path, content, size, mtime, inode, executable, status, scope, ctime, is_dereferenced FROM files "  # noqa: S608
+            "SELECT path, content, size, mtime, inode, executable, status, scope, ctime, "  # noqa: S608
+            "is_dereferenced, is_published FROM files "
             f"WHERE copy=? AND is_pending=? AND {condition}"
         )
         statuses, scopes = tuple(FileStatus), tuple(ContentScope)
         rows = []
         found = self._database.read(sql, values)
-        for path, content, size, mtime, inode, executable, status, scope, ctime, is_dereferenced in found:
+        for path, content, size, mtime, inode, executable, status, scope, ctime, *flags in found:
+            is_dereferenced, is_published = flags
             signature = Signature(size, mtime, inode)
             row = Row(
                 content,
@@ -209,6 +215,7 @@ class Index:
                 scopes[scope],
                 ctime,
                 is_dereferenced > 0,
+                is_published > 0,
             )
             rows.append((path, row))
         return rows
@@ -267,11 +274,15 @@ class Index:
             self._database.put_copy(copy)
 
     def update_file_states(self, copy: WorkingCopy, rows: Mapping[str, Row]) -> None:
-        """Update the status and signature of existing rows."""
+        """Update the status, signature and ctime of existing rows."""
         with self._database.transaction() as sql:
             sql.executemany(
-                "UPDATE files SET status=?, size=?, mtime=?, inode=? WHERE copy=? AND is_pending=0 AND path=?",
-                ((row.status, *astuple(row.signature), copy.id, path) for path, row in rows.items()),
+                "UPDATE files SET status=?, size=?, mtime=?, inode=?, ctime=? "
+                "WHERE copy=? AND is_pending=0 AND path=?",
+                (
+                    (row.status, *astuple(row.signature), row.ctime_ns, copy.id, path)
+                    for path, row in rows.items()
+                ),
             )
 
     def move(self, copy: WorkingCopy, old_top: str) -> None:
@@ -297,8 +308,8 @@ class Index:
 
     def received_links(self) -> set[int]:
         """Return the inodes of the symlinks that were downloaded from any group."""
-        # Only a link's content is longer than a hash, and only a downloaded row has no ctime.
-        sql = "SELECT inode FROM files WHERE length(content)>? AND ctime=0"
+        # Only a link's content is longer than a hash.
+        sql = "SELECT inode FROM files WHERE length(content)>? AND is_published=0"
         return {inode for (inode,) in self._database.read(sql, (len(_LINK_PADDING),))}
 
     def used_bytes(self, group: GroupKey, folder: str) -> int:
@@ -486,7 +497,7 @@ class Index:
             yield from self._database.read(sql.replace("{}", placeholders), (str(group), *batch))
 
 
-_PUT_ROW: Final = "INSERT OR REPLACE INTO files VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
+_PUT_ROW: Final = "INSERT OR REPLACE INTO files VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
 # Selects a file hash and the fields of `ContentLocation` for the files of `GROUP` scope, lowest status first. The first
 # half covers working copies. It includes pending rows, with status `CHANGED`, so that a file can be found while an
 # update moves it into place. The second half covers the trash, with no id and an absolute path.
@@ -506,7 +517,7 @@ def _values(
     """Yield the parameters of `_PUT_ROW` for each row that is not None."""
     for path, row in rows.items():
         if row is not None:
-            flags = row.executable, row.status, row.scope, row.is_dereferenced
+            flags = row.executable, row.status, row.scope, row.is_dereferenced, row.is_published
             yield copy.id, is_pending, path, row.content, *astuple(row.signature), row.ctime_ns, *flags
 
 

@@ -87,6 +87,7 @@ class DiskEntry(Struct, frozen=True, gc=False):
 
     content: bytes
     signature: Signature
+    ctime_ns: int = 0  # Of a file whose content is known.
 
 
 class Step(Struct, frozen=True, gc=False):
@@ -354,7 +355,11 @@ class _Planner:
         old_path = self._removed_by_folded_path.get(fold_case(path))
         if old_path is None:
             return False
-        return self._look(old_path, None) == DiskEntry(self._rows[old_path].content, found.signature)
+        old = self._look(old_path, None)
+        return old is not None and (old.content, old.signature) == (
+            self._rows[old_path].content,
+            found.signature,
+        )
 
     def _keeps_changing(self, path: str) -> bool:
         return self._local.trashed(path) >= CHANGES_MAX

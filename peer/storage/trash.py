@@ -201,7 +201,7 @@ class Trash:
             path, Signature.from_stat(at.status()), keeps_depth=may_hold_links(copy.folder / path)
         )
         if known is not None and known.status is FileStatus.UNCHANGED and known.signature == row.signature:
-            reason = TrashReason.SHARED if known.ctime_ns else TrashReason.REPLACED
+            reason = TrashReason.SHARED if known.is_published else TrashReason.REPLACED
             row = replace(row, reason=reason, content=known.content, scope=known.scope)
         with self.changing(copy.folder), Tree(tree.root) as other:
             self._index.put_trash([row])

@@ -136,12 +136,11 @@ class DiskInspector:
         if stat.S_ISLNK(status.st_mode):
             return DiskEntry(link_content(os.readlink(at.name, dir_fd=at.folder)), signature)
         row = self._rows.get(path)
-        was_unmodified = row is not None and row.status is FileStatus.UNCHANGED
-        if row and was_unmodified and not self._reads_all:
-            # A ctime of 0 means that the file was downloaded, and that none was recorded.
-            has_same_ctime = row.ctime_ns in (0, status.st_ctime_ns)
-            if row.signature == signature and has_same_ctime:
-                return DiskEntry(row.content, signature)
+        looks_unchanged = (
+            row is not None and row.signature == signature and row.matches_ctime(status.st_ctime_ns)
+        )
+        if row and looks_unchanged and row.status is FileStatus.UNCHANGED and not self._reads_all:
+            return DiskEntry(row.content, signature, status.st_ctime_ns)
         candidates = {row.content: row.signature.size_bytes} if row else {}
         if wanted is not None:
             candidates[wanted.content] = wanted.size_bytes
@@ -150,7 +149,7 @@ class DiskInspector:
                 if is_file(content) and self._store.has_content(
                     self._group, file, content, size_bytes, self._on_read
                 ):
-                    return DiskEntry(content, signature)
+                    return DiskEntry(content, signature, status.st_ctime_ns)
         return DiskEntry(OTHER, signature)
 
 
@@ -399,8 +398,7 @@ class Updater:
         entry = Origin.of(self._copy).entry(step.path, old.signature, keeps_depth=keeps_depth)
         if step.reason is not TrashReason.CHANGED:
             row = self._rows[step.path]
-            # Only the rows of files that were published from this device have a ctime.
-            reason = TrashReason.SHARED if row.ctime_ns else step.reason
+            reason = TrashReason.SHARED if row.is_published else step.reason
             entry = replace(entry, reason=reason, content=old.content, scope=row.scope)
         return replace(entry, trashed_at=self._now)
 
@@ -418,8 +416,13 @@ class Updater:
             if new.content == FOLDER
             else Row(new.content, step.old.signature, new.executable, scope=scope)
         )
-        if before is None or replace(before, ctime_ns=0) != row:
-            self._outcome.rows[step.path] = row
+        if before is None or replace(before, ctime_ns=0, is_published=False) != row:
+            self._set_row(step.path, row, step.old.ctime_ns)
+
+    def _set_row(self, path: str, row: Row, ctime_ns: int) -> None:
+        # A mirror has no local edits to protect, and each checked switch changes the ctime of all of its files.
+        records_ctime = is_file(row.content) and self._policy is not Policy.MIRROR
+        self._outcome.rows[path] = replace(row, ctime_ns=ctime_ns) if records_ctime else row
 
     def _drop(self, step: Step, tree: Tree, trash: int) -> None:
         at = tree.at(step.path)
@@ -473,8 +476,9 @@ class Updater:
             self._outcome.trashed.append(old)
         # Some file systems assign a new inode on rename. Refresh only the inode, so that a write since the
         # rename still shows as a modification.
-        inode = Signature.from_stat(at.status()).inode
-        self._outcome.rows[step.path] = replace(new_row, signature=replace(new_row.signature, inode=inode))
+        status = at.status()
+        signature = replace(new_row.signature, inode=Signature.from_stat(status).inode)
+        self._set_row(step.path, replace(new_row, signature=signature), status.st_ctime_ns)
 
     def _swap(self, new: DirEntryRef, at: DirEntryRef, in_trash: DirEntryRef) -> None:
         """Put `new` at `at` and move the old entry to the trash. With atomic exchange, the path is never

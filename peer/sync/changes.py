@@ -5,7 +5,7 @@ published. Their paths start with the working copy's own name (`top`). A change 
 has looked the same for `Timings.settle_seconds`, and is *busy* until then. Only settled changes are
 published.
 
-Size, time and inode only decide whether a file is hashed again. Nothing relies on the result for integrity,
+Size, times and inode only decide whether a file is hashed again. Nothing relies on the result for integrity,
 because the store verifies every byte that it reads.
 """
 
@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import os
 import stat
+import time
 from collections.abc import Collection, Container, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -27,6 +28,7 @@ from peer.home.state_db import StateDatabase
 from peer.paths import METADATA_FOLDER, conflict_original_path, covering_path, with_ancestors
 from peer.patterns import Patterns
 from peer.storage.atomic import Tree, stores_executable_bit
+from peer.storage.hasher import ctime_to_record
 from peer.storage.index import FOLDER, ContentScope, FileStatus, Row, Signature, is_file
 from peer.storage.plan import FOLDER_ROW, Selector
 from peer.storage.scanner import Scan, ScannedFile, ScanOptions, scan
@@ -71,9 +73,9 @@ class Observation(Struct):
     ignored: dict[str, None] = {}  # The paths that an ignore pattern excludes.
     warnings: list[str] = []
     row_updates: dict[str, Row] = {}  # New statuses and signatures for the index.
-    # Files that have their row's size but other content, so that they are not hashed again while they look
-    # the same.
-    hashed: dict[str, Signature] = {}
+    # The signature and ctime of files that have their row's size but other content, so that they are not hashed
+    # again while they look the same.
+    hashed: dict[str, tuple[Signature, int]] = {}
     has_unread: bool = False  # Some file must be hashed, and the scan was not allowed to.
 
     def completed_by(self, earlier: Observation, scanned: Container[str]) -> Observation:
@@ -97,7 +99,7 @@ class Comparison:
     folder: FolderConfig | None
     store: Store
     database: StateDatabase
-    hashed: Mapping[str, Signature]  # From the previous observation.
+    hashed: Mapping[str, tuple[Signature, int]]  # From the previous observation.
     only: Collection[str] | None = None  # The subtrees to scan, or None for everything.
     suspect: Container[str] = ()  # Files to hash even if they look unchanged.
     on_read: OnRead | None = None  # Without it, nothing is hashed.
@@ -136,35 +138,41 @@ class Comparison:
         The file is hashed only if its metadata is inconclusive. The result is also recorded in `found`.
         """
         location = f"{self.copy.path.rpartition('/')[0]}/{path}"
-        signature, status = row.signature, FileStatus.MISSING
+        signature, ctime_ns, status = row.signature, row.ctime_ns, FileStatus.MISSING
         with suppress(OSError):
-            signature, status = Signature.from_stat(os.stat(location)), FileStatus.CHANGED  # noqa: PTH116 - faster
-        is_as_recorded = (
-            signature == row.signature and row.status is FileStatus.UNCHANGED and path not in self.suspect
-        )
+            on_disk = os.stat(location)  # noqa: PTH116 - faster
+            signature, ctime_ns, status = (
+                Signature.from_stat(on_disk),
+                on_disk.st_ctime_ns,
+                FileStatus.CHANGED,
+            )
+        looks_same = signature == row.signature and row.matches_ctime(ctime_ns) and path not in self.suspect
+        is_as_recorded = looks_same and row.status is FileStatus.UNCHANGED
         # The status is announced to the group, so it must reveal nothing about the target of a member's symlink.
         if not (is_as_recorded or row.is_dereferenced) and is_behind_link(self.copy, path):
             status = FileStatus.MISSING
+        before = row
         if status is FileStatus.MISSING or signature.size_bytes != row.signature.size_bytes:
             pass  # Hashing cannot change that.
-        elif signature == row.signature and row.status is not FileStatus.MISSING and path not in self.suspect:
+        elif looks_same and row.status is not FileStatus.MISSING:
             # The file looks as it did when its row was written, so the recorded status still holds.
             status = row.status
-        elif self.hashed.get(path) == signature and path not in self.suspect:
+        elif self.hashed.get(path) == (signature, ctime_ns) and path not in self.suspect:
             # An earlier scan hashed the file in this state, and found it changed.
-            found.hashed[path] = signature
+            found.hashed[path] = signature, ctime_ns
         elif self.on_read is None:
             # Hashing is not allowed, so the row stays as it is until a later scan.
-            found.has_unread, status, signature = True, row.status, row.signature
-        elif self._has_content(path, row, self.on_read):
-            status = FileStatus.UNCHANGED
+            found.has_unread, status = True, row.status
         else:
-            found.hashed[path] = signature
-        # A changed file keeps its old signature. That tells an edit, which is published, from corruption.
-        if status is not row.status or (status is FileStatus.UNCHANGED and signature != row.signature):
-            row = replace(
-                row, status=status, signature=signature if status is FileStatus.UNCHANGED else row.signature
-            )
+            new_ctime_ns = ctime_to_record(ctime_ns, time.time_ns()) if row.ctime_ns else 0
+            # A changed file keeps its old signature and ctime. That tells an edit, which is published, from corruption.
+            if self._has_content(path, row, self.on_read):
+                status, row = FileStatus.UNCHANGED, replace(row, signature=signature, ctime_ns=new_ctime_ns)
+            else:
+                found.hashed[path] = signature, ctime_ns
+        if status is not row.status:
+            row = replace(row, status=status)
+        if row != before:
             found.row_updates[path] = row
         if status is not FileStatus.UNCHANGED:
             found.modified[path] = row
@@ -328,7 +336,7 @@ def _differences(scanned: Scan, rows: Mapping[str, Row]) -> dict[str, Change]:
             row is None
             or (row.signature, row.executable) != (file.signature, file.executable)
             or (row.is_dereferenced != file.is_dereferenced and file.target is None)
-            or (row.ctime_ns not in (0, file.ctime_ns) and file.target is None)
+            or not row.matches_ctime(file.ctime_ns)
         ):
             changes[path] = file
     return changes

@@ -206,7 +206,7 @@ def describe_changes(copy: WorkingCopy, modified: Mapping[str, index.Row]) -> st
         return f"{copy.folder / path} is gone"
     with suppress(OSError):
         if index.Signature.from_stat((copy.folder / path).stat()) == row.signature:
-            return f"{copy.folder / path} changed: its size and time are the same, but its content is corrupt"
+            return f"{copy.folder / path} changed: its size and time are the same, but its content differs"
     return f"{copy.folder / path} changed"
 
 

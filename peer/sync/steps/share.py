@@ -273,9 +273,9 @@ def _changed_rows(context: SyncContext, copy: WorkingCopy, rows: merge.RowUpdate
     """Reduce `rows`, in place, to the updates that turn the saved rows into it, and return it. Blocks."""
     for path, old in context.store.index.iter_rows(copy):
         row = rows.setdefault(path, None)
-        # A received link keeps its ctime of 0, so that `--dereference` never follows it.
-        if row and not old.ctime_ns and link_target(old.content) and old.signature == row.signature:
-            row = rows[path] = replace(row, ctime_ns=0)
+        # A received link stays marked as such, so that `--dereference` never follows it.
+        if row and not old.is_published and link_target(old.content) and old.signature == row.signature:
+            row = rows[path] = replace(row, is_published=False)
         if row == old:
             del rows[path]
     return rows

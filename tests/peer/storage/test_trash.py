@@ -58,7 +58,7 @@ def test_eviction_order_is_intermediate_then_oldest_then_newest(ben: Receiver) -
 def test_possible_last_copies_are_never_evicted(ben: Receiver) -> None:
     before = {name: name.encode() for name in ("dropped", "edited", "emptied", "shared", "deleted", "plain")}
     ben.get(before)
-    shared_here = replace(ben.store.index.rows(ben.copy)["boat/shared"], ctime_ns=1)
+    shared_here = replace(ben.store.index.rows(ben.copy)["boat/shared"], is_published=True)
     ben.store.index.apply_row_changes(ben.copy, {"boat/shared": shared_here})
     write_content(ben.target, {"edited": b"my edit"})
     ben.get(

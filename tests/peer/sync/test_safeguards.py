@@ -223,3 +223,50 @@ async def test_repeating_sync_add_does_not_publish_files_that_were_not_included(
     ana, anas = await devices.add("ana"), write(tmp_path / "anas", brief="brief", salaries="private")
     await ana.sync.add("boats/campaign", anas, mode="receive-only", include=["brief"])
     await fails("drops-patterns", ana.sync.add("boats/campaign", anas, mode="two-way"))
+
+
+@pytest.mark.parametrize("mode", ["two-way", "receive-only"])
+async def test_an_edit_that_keeps_the_size_and_time_of_a_downloaded_file_is_noticed(
+    devices: Devices, tmp_path: Path, mode: SyncMode
+) -> None:
+    ben = await devices.add("ben", timings=fast(rescan_seconds=0.2))  # Receive-only folders are not watched.
+    ana, bens = await devices.add("ana"), tmp_path / "bens"
+    anas = write(tmp_path / "anas", photo="untagged")
+    await ana.sync.add("boats/campaign", anas)
+    await ben.sync.add("boats/campaign", bens, mode=mode)
+    await arrives(bens / "photo", "untagged")
+    await ben.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
+    await edit_preserving_times(bens / "photo", "retagged")
+    if mode == "two-way":
+        await arrives(anas / "photo", "retagged")
+    else:
+        await ben.until_sync(lambda report: report.reason_code == "local-changes")
+
+
+async def test_an_offline_edit_that_keeps_the_size_and_time_becomes_a_conflict_copy(
+    devices: Devices, tmp_path: Path
+) -> None:
+    ana, ben, bens = await devices.add("ana"), await devices.add("ben"), tmp_path / "bens"
+    anas = write(tmp_path / "anas", photo="untagged")
+    await ana.sync.add("boats/campaign", anas)
+    await ben.sync.add("boats/campaign", bens)
+    await arrives(bens / "photo", "untagged")
+    await ben.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
+    await ben.stop()
+    await edit_preserving_times(bens / "photo", "retagged")
+    write(anas, photo="cropped", notes="")
+    await eventually(lambda: ana.file_paths("boats/campaign"), lambda paths: "notes" in paths)
+    await ben.start()
+    await until(lambda: sorted(read(anas).values()) == [b"", b"cropped", b"retagged"])
+
+
+async def edit_preserving_times(path: Path, text: str) -> None:
+    """Edit a file in place as `exiftool -P` does, so that only its ctime changes."""
+    before = path.stat()
+    path.write_text(text)
+
+    def has_new_ctime() -> bool:
+        os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
+        return path.stat().st_ctime_ns != before.st_ctime_ns
+
+    await until(has_new_ctime)
