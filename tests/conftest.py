@@ -44,6 +44,7 @@ QUICK_DIRECTORIES = {
     "cluster/raft",
     "cluster/raft/storage",
     "cluster/service",
+    "formats",
     "peer",
     "peer/public_links",
     "peer/storage",

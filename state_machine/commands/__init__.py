@@ -5,8 +5,8 @@ everything that depends on time or randomness into the command: timestamps, iden
 command that clients send directly has a `Route`, and its docstring appears in the OpenAPI document.
 
 Log entries outlive the code that wrote them. After a release, a command's tag and the order of its fields
-never change; new fields are appended with a default, and new commands get new tags. A golden file in the
-tests pins this format.
+never change; new fields are appended with a default, and new commands get new tags. The golden files in
+`tests/formats` pin this format.
 
 These fields mean the same in every command:
 

@@ -1,0 +1,217 @@
+"""Pins a home: its files, the schema of its database, and the records in that database.
+
+The sample has no private key or certificate. Those are standard PEM files, so only their names are pinned.
+"""
+
+from __future__ import annotations
+
+from contextlib import closing
+from pathlib import Path
+
+from golden_files import archive, assert_matches_golden, extract
+from msgspec.structs import astuple, replace
+from samples import FILES, GROUP, LARGE_FILE, MTIME_NS, chunks_of, manifest_of
+from type_descriptions import describe_types
+
+from cluster.api import types as t
+from peer.home.group_routes import add_group_route
+from peer.home.home import Home, HomeCluster, load_cluster
+from peer.home.identity import Identity, SignIn, load_sign_in
+from peer.home.records import Choices, FolderConfig, WorkingCopy
+from peer.home.saved_credentials import SavedCredentials, save_credentials, saved_credentials
+from peer.home.settings_file import save_settings
+from peer.home.state_db import StateDatabase
+from peer.public_links import links
+from peer.replica import replicas
+from peer.replica.replica import ReplicaConfig
+from peer.send_links import homes
+from peer.sharing.held import OfferedManifest, load_offered, save_offered
+from peer.storage.index import (
+    FOLDER,
+    ContentScope,
+    FileStatus,
+    Index,
+    Row,
+    Signature,
+    TrashReason,
+    TrashRow,
+    link_content,
+    link_target,
+)
+from peer.sync.choices import choices_of, save_exclusions
+from peer.tracker import cache, group_view, saved_permissions
+from trimaran import home as layout
+from trimaran.settings import SETTINGS, saved_settings
+
+TRACKER = "https://n1.example:1"
+MANIFEST = manifest_of(FILES)
+CHUNKS = chunks_of(LARGE_FILE)
+CLUSTER = HomeCluster(user="ana", trackers=(TRACKER,), node_keys=("00",))
+CREDENTIALS = SavedCredentials(user="ana", password="example")
+SIGN_IN = SignIn(user="ana", session="example", expires_at="2023-12-14T22:13:20Z", since_seconds=1.5)
+SYNCED_FOLDER = FolderConfig(group=GROUP, path="/data", mode="two-way", exclude=("*.tmp",))
+VERSION = t.FileView(
+    group="crew",
+    name="plans",
+    kind="folder",
+    size_bytes=MANIFEST.size_bytes,
+    pieces=MANIFEST.pieces,
+    piece_bytes=MANIFEST.piece_bytes,
+    manifest_id=MANIFEST.id,
+    seeders=1,
+    leechers=0,
+    shared_by="ana",
+    shared_at="2023-11-14T22:13:20Z",
+    file_id=8,
+    version=2,
+    version_id=9,
+)
+COPY = WorkingCopy(
+    id=7,
+    user="ana",
+    group=GROUP,
+    name="plans",
+    path="/data/plans",
+    share_id=8,
+    base=VERSION,
+    choices=Choices(exclude=("*.bak",)),
+)
+OFFER = OfferedManifest(
+    group=GROUP, versions=[VERSION], era=0, pieces=1, file_count=4, changed_at=1.5, have=b"\x80"
+)
+# No two columns have the same value in all rows, so that swapping two of them changes the dump.
+ROWS = {
+    "plans/bin/run": Row(
+        content=MANIFEST.files[0].file_hash,
+        signature=Signature(size_bytes=5, mtime_ns=MTIME_NS, inode=11),
+        executable=True,
+        ctime_ns=MTIME_NS + 1,
+    ),
+    "plans/drafts": Row(
+        content=FOLDER,
+        signature=Signature(size_bytes=0, mtime_ns=0, inode=12),
+        status=FileStatus.MISSING,
+        scope=ContentScope.LOCAL,
+    ),
+    "plans/large": Row(
+        content=CHUNKS.file_hash,
+        signature=Signature(size_bytes=200_000, mtime_ns=MTIME_NS, inode=13),
+        status=FileStatus.CHANGED,
+        scope=ContentScope.WITHDRAWN,
+        is_dereferenced=True,
+    ),
+}
+PENDING_ROWS = {
+    "plans/start": Row(
+        content=link_content("bin/run"), signature=Signature(size_bytes=7, mtime_ns=0, inode=14)
+    )
+}
+TRASHED = TrashRow(
+    stored="0123456789-old",
+    group_key="crew/4",
+    share_id=8,
+    name="plans",
+    folder="/data",
+    path="plans/old",
+    reason=TrashReason.DROPPED,
+    version=1,
+    trashed_at=1.5,
+    content=MANIFEST.files[1].file_hash,
+    size_bytes=6,
+    mtime_ns=MTIME_NS,
+    inode=15,
+)
+
+
+def test_the_types_in_a_home_are_unchanged() -> None:
+    types = {
+        "account.json": SavedCredentials,
+        "cluster.json": HomeCluster,
+        "session.json": SignIn,
+        homes._FILE: homes._Content,
+        "copies.body": WorkingCopy,
+        "folders.body": FolderConfig,
+        "held.body": OfferedManifest,
+        "trash.reason": TrashReason,
+        f"setting {cache._SETTING}": cache._Content,
+        f"setting {group_view._SETTING}": group_view._Saved,
+        f"setting {links._SETTING}": links._Saved,
+        f"setting {replicas._SETTING_PREFIX}USER": list[ReplicaConfig],
+        f"setting {saved_permissions._SETTING}": saved_permissions._Content,
+    }
+    assert_matches_golden("home_types.txt", describe_types(types))
+
+
+def test_the_names_in_a_home_are_unchanged(tmp_path: Path) -> None:
+    """Covers the files and the settings that the sample lacks."""
+    home = Home(tmp_path)
+    names = [
+        home.key_file.name,
+        home.certificate_file.name,
+        home.next_identity.name,
+        layout.saved_ca_path(tmp_path).name,
+        layout.tracker_folder(tmp_path).name,
+        layout.CHOSEN_ADDRESS,
+        layout.CONTROL_SOCKET,
+        layout.KEEP_RUNNING,
+        layout.RESUME,
+    ]
+    lines = [*(f"file {name}\n" for name in names), *(f"setting {key}\n" for key in SETTINGS)]
+    assert_matches_golden("home_names.txt", "".join(sorted(lines)))
+
+
+def test_a_home_is_written_as_before(tmp_path: Path) -> None:
+    home = Home(tmp_path)
+    save_settings(tmp_path, trackers=[TRACKER], map_port=True, limit_upload="20M")
+    save_credentials(tmp_path, CREDENTIALS)
+    Identity(home, ca=None, insecure=True).set_sign_in(SIGN_IN)
+    home.key_file.unlink()
+    CLUSTER.save(tmp_path)
+    home.save_manifest(MANIFEST)
+    nested_home = tmp_path / "clusters" / "other"
+    save_settings(nested_home, trackers=["https://other.example:1"])
+    add_group_route(nested_home, "choir")
+    with closing(StateDatabase(home.state_file)) as database:
+        database.put_folder("ana", SYNCED_FOLDER)
+        database.put_pending("ana leave crew", "request", b"body")
+        save_offered(database, "ana", [OFFER])
+        save_exclusions(database, COPY, "plans")
+        index = Index(database)
+        index.apply_row_changes(COPY, ROWS)
+        index.write_journal(COPY, PENDING_ROWS, [TRASHED])
+        index.put_chunk_lists(GROUP, [CHUNKS], is_pinned=True)  # A pinned list is saved without the time.
+        index.charge_manifest("ben", MANIFEST.id, 300)
+    assert_matches_golden("home.txt", archive(tmp_path))
+
+
+def test_the_files_of_the_golden_home_are_read(tmp_path: Path) -> None:
+    extract("home.txt", tmp_path)
+    settings = {key: entry.value for key, entry in saved_settings(tmp_path).items()}
+    assert settings == {"trackers": TRACKER, "map_port": "true", "limit_upload": "20M"}
+    assert saved_credentials(tmp_path) == CREDENTIALS
+    assert load_sign_in(tmp_path) == SIGN_IN
+    assert load_cluster(tmp_path) == CLUSTER
+    assert layout.home_for_group(tmp_path, "choir") == tmp_path / "clusters" / "other"
+    manifest = Home(tmp_path).load_manifest(MANIFEST.id)
+    assert manifest is not None and manifest.files == MANIFEST.files
+
+
+def test_the_database_of_the_golden_home_is_read(tmp_path: Path) -> None:
+    extract("home.txt", tmp_path)
+    with closing(StateDatabase(Home(tmp_path).state_file)) as database:
+        # Working copies and offers compare by identity.
+        assert list(map(astuple, database.copies())) == [astuple(COPY)]
+        assert list(map(astuple, load_offered(database, "ana"))) == [astuple(OFFER)]
+        assert database.folders("ana") == [SYNCED_FOLDER]
+        assert database.pending("ana leave crew") == ("request", b"body")
+        assert choices_of(database, replace(COPY, choices=None)).exclude == ("*.bak",)
+
+        index = Index(database)
+        assert index.rows(COPY) == ROWS
+        pending = index.rows(COPY, pending=True)
+        assert pending == PENDING_ROWS and link_target(pending["plans/start"].content) == "bin/run"
+        assert index.trash() == [TRASHED]
+        assert index.chunk_list(GROUP, CHUNKS.file_hash) == CHUNKS.encoded
+        offset, _, digest = CHUNKS[1]
+        assert list(index.locate_chunks(GROUP, [digest])) == [(digest, CHUNKS.file_hash, offset)]
+        assert index.charged_bytes("ben") == 300

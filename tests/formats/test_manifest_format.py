@@ -1,0 +1,81 @@
+"""Pins the manifest, the chunk list, and the boundaries of chunks and pieces.
+
+Any change to a manifest's bytes changes the ids that the trackers store. Other chunk boundaries change the hashes of
+large files, so that peers no longer recognize content that they have. An upgrade of pyfastcdc must not move them.
+"""
+
+from __future__ import annotations
+
+import io
+
+from golden_files import archive_bytes, assert_matches_golden, extract_bytes
+from samples import FILES, LARGE_FILE, MTIME_NS, chunks_of, manifest_of, noise
+from type_descriptions import describe_types
+
+from peer.chunks import ChunkList, blake3_digest, chunk_file
+from peer.manifest import Manifest, _Wire, piece_bytes_for
+
+
+def test_the_types_in_a_manifest_are_unchanged() -> None:
+    assert_matches_golden("manifest_types.txt", describe_types({"manifest": _Wire}))
+
+
+def test_a_manifest_and_a_chunk_list_are_written_as_before() -> None:
+    manifest = manifest_of(FILES)
+    samples = {
+        "manifest id": manifest.id.encode(),
+        "manifest": manifest.encode(),
+        "chunk list": chunks_of(LARGE_FILE).encoded,
+    }
+    assert_matches_golden("manifest.txt", archive_bytes(samples))
+
+
+def test_the_golden_manifest_describes_the_files() -> None:
+    golden = extract_bytes("manifest.txt")
+    manifest = Manifest.decode(golden["manifest"], golden["manifest id"].decode())
+    assert manifest.kind == "folder"
+    assert [(file.path, file.size_bytes, file.executable, file.mtime_ns) for file in manifest.files] == [
+        ("bin/run", 5, True, MTIME_NS),
+        ("café.txt", 6, False, MTIME_NS),
+        ("empty", 0, False, MTIME_NS),
+        ("large", 200_000, False, MTIME_NS),
+    ]
+    assert manifest.empty_folders == ("drafts",)
+    assert [(link.path, link.target) for link in manifest.links] == [("start", "bin/run")]
+    assert [(busy.path, busy.device) for busy in manifest.busy] == [("log", "laptop")]
+    assert manifest.files[1].file_hash == blake3_digest(b"hello\n")
+
+    chunks = ChunkList.decode(golden["chunk list"], len(LARGE_FILE))
+    assert chunks.file_hash == manifest.files[3].file_hash
+    assert len(chunks) > 1
+    for number in range(len(chunks)):
+        offset, length, digest = chunks[number]
+        assert blake3_digest(LARGE_FILE[offset : offset + length]) == digest
+
+
+def test_the_chunk_boundaries_are_unchanged() -> None:
+    data = noise(16 << 20)
+    # The expected size selects the average chunk size, so a few megabytes can stand for the start of a huge file.
+    cases = [
+        ("noise", 65_536, data[:65_536]),
+        ("noise", 65_537, data[:65_537]),
+        ("zeros", 600_000, bytes(600_000)),
+        ("noise", 3 * 10**9, data[: 2 << 20]),
+        ("noise", 3 * 10**9 + 1, data[: 4 << 20]),
+        ("noise", 300 * 10**9, data[: 4 << 20]),
+        ("noise", 300 * 10**9 + 1, data),
+    ]
+    text = ""
+    for kind, size_bytes, start in cases:
+        chunks = chunk_file(io.BytesIO(start), size_bytes)
+        lengths = " ".join(str(chunks[number].length) for number in range(len(chunks)))
+        text += f"the first {len(start)} of {size_bytes} bytes of {kind}\n"
+        text += f"    chunk lengths: {lengths}\n    hash: {chunks.file_hash.hex()}\n"
+    assert_matches_golden("chunk_boundaries.txt", text)
+
+
+def test_the_piece_sizes_are_unchanged() -> None:
+    # A manifest does not store its piece size, so all peers must derive the same one.
+    sizes = [(1 << exponent) + extra for exponent in (*range(24, 31), *range(38, 44)) for extra in (0, 1)]
+    text = "".join(f"{size} bytes: pieces of {piece_bytes_for(size)} bytes\n" for size in sizes)
+    assert_matches_golden("piece_sizes.txt", text)
