@@ -1,4 +1,4 @@
-"""The web UI: a single-page application on 127.0.0.1 that shows and controls this device's daemon.
+"""The web UI: a single-page application on localhost that shows and controls this device's daemon.
 
 The daemon starts `WebUiServer` when the user runs `trimaran ui`. The browser code is in the `static`
 folder. It uses Preact and has no build step.

@@ -2,7 +2,7 @@
 
 The URL that `trimaran ui` prints contains a login code. The browser exchanges the code for a token, and
 keeps the token in the tab's session storage. Cookies are not used, because a browser sends the cookies of
-127.0.0.1 to every port, including the ports of other users' programs.
+a host to every port, including the ports of other users' programs.
 
 Codes and tokens exist only in memory. After the server stops, any local user can bind its port and collect
 the tokens of open tabs, so a token must not outlive the server.
@@ -92,7 +92,7 @@ class WebUiAuth:
 def is_same_user(client: tuple[str, int], server: tuple[str, int]) -> bool:
     """Return whether the client's socket belongs to the OS user who runs this process. Blocks.
 
-    `client` and `server` are the (IPv4 address, port) endpoints of a local TCP connection. On Linux the
+    `client` and `server` are the (IP address, port) endpoints of a local TCP connection. On Linux the
     owner comes from the socket tables in proc_net(5), and an unknown owner gives False. On other systems
     the result is always True, so only codes and tokens protect the web UI.
     """
@@ -114,7 +114,8 @@ def _proc_address(prefix: bytes, host: str, port: int) -> str:
     """Format an endpoint as the socket tables do: hexadecimal 32-bit words in host byte order, then the
     port.
     """
-    words = struct.iter_unpack("=I", prefix + socket.inet_aton(host))
+    address = socket.inet_pton(socket.AF_INET6, host) if ":" in host else prefix + socket.inet_aton(host)
+    words = struct.iter_unpack("=I", address)
     return "".join(f"{word:08X}" for (word,) in words) + f":{port:04X}"
 
 

@@ -1,4 +1,4 @@
-"""The web UI's HTTP server. It listens on 127.0.0.1, and the daemon starts it on the first `trimaran ui`.
+"""The web UI's HTTP server. It listens on loopback, and the daemon starts it on the first `trimaran ui`.
 
     GET  /                       The HTML document and the other static files.
     POST /api/enter              Exchanges {"code"} for {"token"}.
@@ -19,7 +19,6 @@ what a token may do.
 from __future__ import annotations
 
 import asyncio
-import errno
 import logging
 from collections.abc import Awaitable, Callable
 from functools import partial
@@ -38,6 +37,7 @@ from peer.web.actions import Actions
 from peer.web.clusters import ClusterDocuments
 from peer.web.documents import DocumentStore
 from peer.web.groups import GroupDocuments
+from peer.web.origin import listen, new_hostname
 from peer.web.previews import Previews
 from peer.web.site import (
     HEADERS,
@@ -51,7 +51,6 @@ from peer.web.site import (
 )
 from peer.web.transfers import poll_synced_folders, poll_transfers
 from peer.web.write_locations import check_directory
-from trimaran.errors import ConflictError
 from trimaran.hints import command_line
 
 log = logging.getLogger("trimaran.peer.web")
@@ -70,7 +69,7 @@ class WebUiServer:
         self._host = host
         self._access = WebUiAuth()
         self._streams: set[web.RequestHandler] = set()  # The connections of the event streams.
-        self._port = 0
+        self._origin = ""
         self._start_lock = asyncio.Lock()
         self._store = DocumentStore()
         other_clusters = ClusterDocuments(self._store, host)
@@ -97,10 +96,11 @@ class WebUiServer:
         async with self._start_lock:
             if self._runner is None:
                 await self._start()
-        return f"http://127.0.0.1:{self._port}/#{self._access.new_code(operator_until)}"
+        return f"{self._origin}/#{self._access.new_code(operator_until)}"
 
     async def _start(self) -> None:
-        app = create_app("index.html", self._access.is_valid)
+        hostname = new_hostname()
+        app = create_app("index.html", hostname, self._access.is_valid)
         app.router.add_post("/api/enter", self._log_in)
         app.router.add_get("/api/events", self._send_events)
         app.router.add_post("/api/do/{action}", self._run_action)
@@ -111,11 +111,11 @@ class WebUiServer:
         runner = create_runner(app, shutdown_seconds=0.1)
         await runner.setup()
         try:
-            self._port = await _listen(runner)
+            port = await listen(runner, range(PORT_FIRST, PORT_FIRST + PORTS))
         except BaseException:
             await runner.cleanup()
             raise
-        self._runner = runner
+        self._runner, self._origin = runner, f"http://{hostname}:{port}"
 
     def revoke_access(self) -> None:
         """Revoke all codes and tokens, and disconnect the tabs. Call it when the user's session ends."""
@@ -206,22 +206,3 @@ async def _run_reader(reader: Reader) -> None:
         except Exception:  # One unexpected error must not freeze the web UI.
             log.exception("failed to update the web UI")
             await asyncio.sleep(RETRY_SECONDS)
-
-
-async def _listen(runner: web.AppRunner) -> int:
-    """Listen on the first free preferred port, or else on an ephemeral port. Return the port."""
-    preferred = range(PORT_FIRST, PORT_FIRST + PORTS)
-    for port in (*preferred, 0):
-        site = web.TCPSite(runner, "127.0.0.1", port)
-        try:
-            await site.start()
-        except OSError as error:
-            if error.errno != errno.EADDRINUSE:
-                raise
-            continue
-        return int(runner.addresses[0][1])
-    raise ConflictError(
-        "No free port is available for the web UI.",
-        code="cannot-listen",
-        hint="Stop a program that listens on many ports.",
-    )

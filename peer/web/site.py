@@ -4,7 +4,7 @@ Any website that the user visits, and any local user, can send requests to 127.0
 therefore checks, in this order:
 
     1. The client's socket belongs to the same OS user.
-    2. The Host header is a loopback name, which prevents DNS rebinding.
+    2. The Host header is the server's own name or a loopback address, which prevents DNS rebinding.
     3. API and preview requests are same-origin, which prevents cross-site request forgery.
     4. API requests other than the login have a valid bearer token.
 
@@ -59,15 +59,16 @@ _HTTP_STATUS: Final = {
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 
-def create_app(index_file: str, is_valid: Callable[[str], bool]) -> web.Application:
+def create_app(index_file: str, hostname: str, is_valid: Callable[[str], bool]) -> web.Application:
     """Return an application that serves the static files, with `index_file` at `/`.
 
-    The caller adds its own routes. Routes below `/api/` require a bearer token that `is_valid` accepts.
+    `hostname` is the result of `new_hostname`. The caller adds its own routes. Routes below `/api/` require a
+    bearer token that `is_valid` accepts.
     """
 
     @web.middleware
     async def guard(request: web.Request, handler: Handler) -> web.StreamResponse:
-        rejection = await _check_request(request, is_valid)
+        rejection = await _check_request(request, hostname, is_valid)
         if rejection is None:
             try:
                 response = await handler(request)
@@ -106,18 +107,21 @@ def create_runner(app: web.Application, *, shutdown_seconds: float) -> web.AppRu
     )
 
 
-async def _check_request(request: web.Request, is_valid: Callable[[str], bool]) -> web.Response | None:
+async def _check_request(
+    request: web.Request, hostname: str, is_valid: Callable[[str], bool]
+) -> web.Response | None:
     """Return an error response if the request is not allowed, and otherwise None."""
     client, server = request.get_extra_info("peername"), request.get_extra_info("sockname")
-    if not (client and server and await asyncio.to_thread(is_same_user, client, server)):
+    if not (client and server and await asyncio.to_thread(is_same_user, client[:2], server[:2])):
         return reject(403, "other-user", "Only the OS user who runs the daemon can use the web UI.")
     host = request.headers.get("Host", "")
     try:
-        is_local = urlsplit(f"//{host}").hostname in _LOOPBACK_HOSTS
+        is_local = urlsplit(f"//{host}").hostname in (hostname, *_LOOPBACK_HOSTS)
     except ValueError:
         is_local = False
+    hint = f"Open Trimaran from your applications menu, or run: {command_line('ui')}"
     if not is_local:
-        return reject(421, "other-host", "The web UI is available only at 127.0.0.1 and localhost.")
+        return reject(421, "other-host", "This is not the current address of the web UI.", hint)
     if not request.path.startswith(("/api/", PREVIEWS)):
         return None
     origin, site = request.headers.get("Origin"), request.headers.get("Sec-Fetch-Site", "none")
@@ -125,12 +129,7 @@ async def _check_request(request: web.Request, is_valid: Callable[[str], bool]) 
         return reject(403, "other-site", "Cross-site requests are not allowed.")
     needs_token = request.path != "/api/enter" and not request.path.startswith(PREVIEWS)
     if needs_token and not is_valid(bearer_token(request)):
-        return reject(
-            401,
-            "not-entered",
-            "This browser is not logged in.",
-            f"Open Trimaran from your applications menu, or run: {command_line('ui')}",
-        )
+        return reject(401, "not-entered", "This browser is not logged in.", hint)
     return None
 
 

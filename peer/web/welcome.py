@@ -15,6 +15,7 @@ from collections.abc import Awaitable, Callable
 
 from aiohttp import web
 
+from peer.web.origin import listen, new_hostname
 from peer.web.site import create_app, create_runner, json_body, json_response
 
 
@@ -42,13 +43,16 @@ async def welcome(
             is_done.set()
         return json_response({"address": address})
 
-    app = create_app("welcome.html", lambda token: token.isascii() and secrets.compare_digest(token, code))
+    hostname = new_hostname()
+    app = create_app(
+        "welcome.html", hostname, lambda token: token.isascii() and secrets.compare_digest(token, code)
+    )
     app.router.add_post("/api/begin", handle_begin)
     runner = create_runner(app, shutdown_seconds=2.0)
     await runner.setup()
     try:
-        await web.TCPSite(runner, "127.0.0.1", 0).start()
-        on_address(f"http://127.0.0.1:{runner.addresses[0][1]}/#{code}")
+        port = await listen(runner)
+        on_address(f"http://{hostname}:{port}/#{code}")
         await is_done.wait()
     finally:
         await runner.cleanup()

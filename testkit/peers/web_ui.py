@@ -7,11 +7,17 @@ import json
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import Any
-from urllib.parse import urldefrag
+from urllib.parse import urldefrag, urlsplit
 
 import aiohttp
 
 from testkit.peers.devices import Device
+
+
+def with_loopback_ip(address: str) -> str:
+    """Return a URL of the web UI with 127.0.0.1 as its host. Unlike a browser, Python may not resolve the name."""
+    url = urlsplit(address)
+    return url._replace(netloc=f"127.0.0.1:{url.port}").geturl()
 
 
 class WebUiClient:
@@ -19,7 +25,7 @@ class WebUiClient:
 
     def __init__(self, http: aiohttp.ClientSession, address: str) -> None:
         self._http = http
-        self.site, self.code = urldefrag(address)
+        self.site, self.code = urldefrag(with_loopback_ip(address))
         self.site = self.site.rstrip("/")
         self.token = ""
 

@@ -26,6 +26,7 @@ from state_machine.commands import PublishVersion
 from state_machine.schema.invites import AccountGrant, GroupGrant, KeyGrant
 from testkit.peers.piece_requester import WHOLE_PIECE, Member
 from testkit.peers.processes import PASSWORD
+from testkit.peers.web_ui import with_loopback_ip
 from trimaran.errors import TrimaranError
 
 # Returns whether the access works now, or None if the response is "try again later".
@@ -233,12 +234,12 @@ async def public_link(world: World) -> Probe:
 
 
 async def web_ui_token(world: World) -> Probe:
-    site, code = (await world.ben.ui()).split("#")
+    site, code = with_loopback_ip(await world.ben.ui()).split("#")
     async with world.http.post(f"{site}api/enter", json={"code": code}) as response:
         headers = {"Authorization": f"Bearer {(await response.json())['token']}", "Connection": "close"}
 
     async def probe() -> bool:
-        site, _ = (await world.ben.ui()).split("#")
+        site, _ = with_loopback_ip(await world.ben.ui()).split("#")
         async with world.http.post(f"{site}api/do/client.limits", json={}, headers=headers) as response:
             return {200: True, 401: False}[response.status]
 

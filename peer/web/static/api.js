@@ -1,7 +1,7 @@
 // The HTTP client for the daemon: login, actions, uploads, and the stream of documents.
 //
 // Each tab keeps its own bearer token in session storage. Cookies are not used, because a browser would send
-// them to every port of 127.0.0.1.
+// them to every port of the host.
 
 const TOKEN_KEY = "trimaran-token";
 const SILENT_MS_MAX = 12_000; // The daemon sends a heartbeat every 5 seconds.
@@ -166,7 +166,8 @@ export async function subscribe(onChanges, onState) {
     let watchdog = setTimeout(() => controller.abort(), SILENT_MS_MAX);
     try {
       const response = await fetch("/api/events", { headers: authorization(), signal: controller.signal });
-      if (response.status === 401) {
+      // A restarted daemon has a new host name, and responds to the old one with 421.
+      if (response.status === 401 || response.status === 421) {
         return onState("unauthorized");
       }
       if (!response.ok) {

@@ -60,6 +60,7 @@ async def test_malformed_requests_leave_nothing_in_the_log(
     [
         "http://host:1/s/{}/film",
         "http://127.0.0.1:7080/#{}",
+        "http://trimaran-0123456789abcdef.localhost:7080/#{}",
         "trimaran:film/{}",
         "trimaran-join:crew/where/{}/pin",
         "Bearer {}",

@@ -68,7 +68,7 @@ async def status_for(user_id: int, host: str, page: WebUiClient, request: str) -
 
 
 @pytest.mark.skipif(sys.platform != "linux" or os.geteuid() != 0, reason="needs root on Linux")
-@pytest.mark.parametrize("host", ["127.0.0.1", "::ffff:127.0.0.1"])
+@pytest.mark.parametrize("host", ["127.0.0.1", "::ffff:127.0.0.1", "::1"])
 async def test_requests_from_another_os_user_are_rejected(
     ana: Device, http: aiohttp.ClientSession, host: str
 ) -> None:
@@ -107,6 +107,7 @@ def test_a_connection_with_an_unknown_owner_is_rejected() -> None:
     [
         ({"Host": "evil.example"}, 421),
         ({"Host": "127.0.0.1.evil.example:7080"}, 421),
+        ({"Host": "evil.localhost:7080"}, 421),
         ({"Host": "["}, 421),
         ({"Origin": "http://evil.example"}, 403),
         ({"Origin": "http://127.0.0.1:1"}, 403),

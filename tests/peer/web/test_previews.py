@@ -14,6 +14,7 @@ import pytest
 
 from peer.web import access, previews
 from testkit.peers.devices import Device, Devices
+from testkit.peers.web_ui import with_loopback_ip
 from trimaran.errors import UnfinishedError
 
 
@@ -23,7 +24,7 @@ class Page:
         self.site = self.token = ""
 
     async def enter(self, device: Device) -> None:
-        self.site, code = (await device.ui()).split("/#")
+        self.site, code = with_loopback_ip(await device.ui()).split("/#")
         async with self.http.post(f"{self.site}/api/enter", json={"code": code}) as response:
             self.token = (await response.json())["token"]
 

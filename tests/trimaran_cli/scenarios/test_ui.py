@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+import sys
 import urllib.request
 from collections.abc import Callable
 from typing import Any
@@ -9,22 +11,26 @@ from typing import Any
 import orjson
 
 from testkit.cli_users import Person
+from testkit.peers.web_ui import with_loopback_ip
+
+# macOS before version 26 has no random host name.
+HOST = r"trimaran-[0-9a-f]{16}\.localhost" + (r"|127\.0\.0\.1" if sys.platform == "darwin" else "")
 
 
 def test_daemon_serves_the_web_ui(ana: Person) -> None:
     first, second = ana.answer("ui")["address"], ana.answer("ui", "--print")["address"]
     site, code = first.split("#")
-    assert site.startswith("http://127.0.0.1:")
+    assert re.fullmatch(rf"http://({HOST}):\d+/", site)
     assert second.startswith(site)
     assert second != first, "each address lets one browser in"
-    with urllib.request.urlopen(site) as answer:
+    with urllib.request.urlopen(with_loopback_ip(site)) as answer:
         assert "Content-Security-Policy" in answer.headers
     assert code not in (ana.home / "background.log").read_text()
 
 
 def test_web_ui_creates_a_working_invite(ana: Person, person: Callable[[str], Person]) -> None:
     ana.answer("group", "create", "readers")
-    site, code = ana.answer("ui", "--print")["address"].split("#")
+    site, code = with_loopback_ip(ana.answer("ui", "--print")["address"]).split("#")
 
     def ask(path: str, body: object, token: str = "") -> Any:
         request = urllib.request.Request(

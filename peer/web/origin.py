@@ -1,0 +1,75 @@
+"""Chooses the origin of the web UI and of the welcome page: a random host name and a loopback port.
+
+While the server is stopped, any local user can bind its port. If the browser then loads their page, for
+example in an old tab, the page can register a service worker or fill the HTTP cache. Both persist, and would
+intercept the next login code at that origin. Each start of a server therefore gets a new name below
+`.localhost`, which browsers resolve to the loopback addresses without DNS (RFC 6761, 6.3). Nobody can
+prepare that origin in advance, and the server holds its port from before the name is revealed until the
+codes and tokens are gone.
+"""
+
+from __future__ import annotations
+
+import errno
+import platform
+import secrets
+import socket
+from collections.abc import Iterable
+from contextlib import ExitStack
+from typing import Final
+
+from aiohttp import web
+
+from trimaran.errors import ConflictError
+
+_DARWIN_OF_MACOS_26: Final = 25
+_EPHEMERAL_ATTEMPTS: Final = 10  # The port that the OS picks for IPv4 may be in use for IPv6.
+
+
+def new_hostname() -> str:
+    """Return a host name that has never been used, or 127.0.0.1 on a system that cannot resolve one."""
+    if platform.system() == "Darwin" and int(platform.release().partition(".")[0]) < _DARWIN_OF_MACOS_26:
+        # Safari would ask the network's DNS server, which could send it and the login code to any host.
+        return "127.0.0.1"
+    return f"trimaran-{secrets.token_hex(8)}.localhost"
+
+
+async def listen(runner: web.AppRunner, preferred_ports: Iterable[int] = ()) -> int:
+    """Listen on the first free preferred port, or else on an ephemeral port, and return the port.
+
+    Raises ConflictError if no port is free.
+    """
+    for port in (*preferred_ports, *[0] * _EPHEMERAL_ATTEMPTS):
+        try:
+            listeners = _bind_loopback(port)
+        except OSError as error:
+            if error.errno != errno.EADDRINUSE:
+                raise
+            continue
+        for listener in listeners:
+            await web.SockSite(runner, listener).start()
+        return int(listeners[0].getsockname()[1])
+    raise ConflictError(
+        "No free port is available for the web UI.",
+        code="cannot-listen",
+        hint="Stop a program that listens on many ports.",
+    )
+
+
+def _bind_loopback(port: int) -> list[socket.socket]:
+    """Return listening sockets for the same port of 127.0.0.1 and, if the system has that address, of ::1.
+
+    Browsers try both addresses for a name below `.localhost`. A user who bound the other one would receive
+    the requests for our origin.
+    """
+    with ExitStack() as on_error:
+        listeners = [on_error.enter_context(socket.create_server(("127.0.0.1", port)))]
+        try:
+            listeners.append(
+                socket.create_server(("::1", listeners[0].getsockname()[1]), family=socket.AF_INET6)
+            )
+        except OSError as error:
+            if error.errno not in (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL):
+                raise
+        on_error.pop_all()
+    return listeners
