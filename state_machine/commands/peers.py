@@ -30,7 +30,8 @@ class PutPeer(Command, tag="peer.put"):
     at_ms: Milliseconds
     session_id: str = ""  # The session with which the peer is signed in.
     name: str = ""  # The device name. It is ignored if the peer already has a name.
-    # See `RemovePeer`. Both expiries apply to a peer that the new peer evicts.
+    # See `RemovePeer`. Both expiries apply to a peer that the new peer evicts, and the first also to the
+    # session that `session_id` replaces.
     session_expiry_ms: Milliseconds = 0
     token_expiry_ms: Milliseconds = 0
 

@@ -37,7 +37,7 @@ from .operators import add_operator_action
 from .permissions import remove_invites, remove_join_request, require_user
 from .registry import rule
 from .tracker_owners import may_invite_new_users, record_tracker_device
-from .users import add_session_revocation, add_user, check_new_user, find_user
+from .users import add_user, check_new_user, find_user
 from .validation import check_hash
 
 
@@ -122,9 +122,6 @@ def redeem_device_invite(state: State, command: RedeemDeviceInvite, draft: Draft
     check_hash(command.password_hash, "password_hash")
     # The device is already known if it signs in again, as after an account recovery.
     known_peer = state.peers.get(peer_id)
-    if known_peer is not None and known_peer.user == user and known_peer.session_id:
-        # The row is about to lose this session id, so removing the device could not revoke the session later.
-        add_session_revocation(state, draft, user, known_peer.session_id, command.session_expiry_ms)
     # The device has no session yet. It signs in with its new password afterwards.
     binding = PutPeer(
         peer_id,
@@ -135,7 +132,7 @@ def redeem_device_invite(state: State, command: RedeemDeviceInvite, draft: Draft
         session_expiry_ms=command.session_expiry_ms,
         token_expiry_ms=command.token_expiry_ms,
     )
-    put_peer(state, binding, draft)  # This rejects a peer of another user.
+    put_peer(state, binding, draft)  # This rejects a peer of another user, and revokes an earlier session.
     # The grant records where the device came from: the peer that invited it (`added_by`), a removed device in
     # between (`added_through`), and the peer whose home it cloned (`copy_of`). Read the invite again, because
     # `put_peer` may have evicted the inviting device, which rewrites these fields in its invites.

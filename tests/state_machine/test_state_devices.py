@@ -178,6 +178,23 @@ def test_an_invite_cannot_hide_a_session_from_removal(machine: StateMachine) -> 
     assert not is_valid(machine, "first")
 
 
+def sign_in(session_id: str) -> c.PutPeer:
+    return c.PutPeer(A, "ben", 2, session_id, "", LATER_MS, LATER_MS)
+
+
+def test_a_new_login_revokes_the_session_that_it_replaces(machine: StateMachine) -> None:
+    ok(machine, sign_in("first"))
+    assert is_valid(machine, "first"), "a renewal replaces nothing"
+    ok(machine, sign_in("second"))
+    assert (is_valid(machine, "first"), is_valid(machine, "second")) == (False, True)
+
+
+def test_a_late_renewal_of_a_replaced_session_does_not_sign_the_device_out(machine: StateMachine) -> None:
+    ok(machine, sign_in("second"))
+    assert isinstance(run(machine, sign_in("first")), RuleRejection)
+    assert is_valid(machine, "second")
+
+
 def test_only_a_run_that_knows_the_latest_run_takes_the_key_back(machine: StateMachine) -> None:
     def claim(own: int = 0, later: int = 0) -> int:
         return int(ok(machine, c.ClaimRun(A, own, later, "ben", 1)))

@@ -47,23 +47,29 @@ from state_machine.state.state import State
 
 @rule
 def put_peer(state: State, command: PutPeer, draft: Draft) -> None:
-    """Bind a peer to a user. At the limit, evict and sign out the user's oldest evictable peer."""
-    peer_id, user = command.peer_id, command.user
+    """Bind a peer to a user and a session, and revoke the session that this replaces.
+
+    At the limit, evict and sign out the user's oldest evictable peer.
+    """
+    peer_id, user, session_id = command.peer_id, command.user, command.session_id
     check_peer_id(peer_id)
     find_user(state, user)
-    session_id = command.session_id
+    # A renewal that was in flight during a new login must not replace, and so revoke, the new session.
+    if state.revoked_sessions.get(user, session_id) is not None:
+        raise RuleError(Error.SESSION_REVOKED)
     existing = state.peers.get(peer_id)
+    if existing is not None and existing.user != user:
+        raise RuleError(Error.PEER_OF_OTHER_USER, peer_id=peer_id)
+    if existing is not None and existing.session_id not in ("", session_id):
+        # The row is about to lose this session id, so removing the device could not revoke the session later.
+        # The session's tokens can stay valid, because a removal revokes all tokens of the user.
+        add_session_revocation(state, draft, user, existing.session_id, command.session_expiry_ms)
     # A device keeps its name, so that an attacker cannot disguise a stolen device as another.
     name = (existing and existing.name) or _unique_name(state, user, command.name)
     if existing is not None:
-        if existing.user == user:
-            # The user has signed in again, which ends an operator's lockout of this peer.
-            changed = replace(
-                existing, session_id=session_id or existing.session_id, name=name, is_locked_out=False
-            )
-            state.peers.put(peer_id, changed)
-            return
-        raise RuleError(Error.PEER_OF_OTHER_USER, peer_id=peer_id)
+        # The user has signed in again, which ends an operator's lockout of this peer.
+        state.peers.put(peer_id, replace(existing, session_id=session_id, name=name, is_locked_out=False))
+        return
     users_peers = state.peers_by_user.get(user, ())
     if len(users_peers) >= limits.PEERS_PER_USER_MAX:
         oldest_first = sorted(users_peers, key=lambda other: (_bound_revision(state, other), other))

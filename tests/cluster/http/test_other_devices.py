@@ -105,3 +105,14 @@ async def test_an_invite_created_during_its_redemption_does_not_skip_the_proof_o
     await trackers.call("POST", "/v1/peers", body=body | {"csr_pem": "", "password_hash": "0" * 64})
     assert hash_secret(secret) in service.machine.state.invites_in_scope(DeviceGrant, "mal")
     assert peer_id("victim") not in service.machine.state.peers
+
+
+async def test_removing_a_device_leaves_no_session_of_an_earlier_login(trackers: Trackers) -> None:
+    phone = await trackers.user("ben")
+    await trackers.peer("phone", phone)
+    sessions = [await trackers.login("ben"), await trackers.login("ben")]
+    for session in sessions:
+        laptop = await trackers.peer("laptop", session)
+    assert (await trackers.call("DELETE", f"/v1/peers/{laptop}", session=phone)).status == 200
+    replies = [await trackers.call("GET", "/v1/peers", session=session) for session in (*sessions, phone)]
+    assert [reply.status for reply in replies] == [401, 401, 200]

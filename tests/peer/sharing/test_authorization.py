@@ -444,3 +444,14 @@ async def test_a_user_logs_in_and_out(devices: Devices) -> None:
     await logout()
     for call in (user, logout, lambda: ada.unshare("boats/x", force=True)):
         assert (await fails("unauthenticated", call())).exit_code is Exit.DENIED
+
+
+async def test_a_device_keeps_serving_after_a_new_login_has_revoked_its_session(
+    devices: Devices, tmp_path: Path
+) -> None:
+    ada, ben = await devices.add("ada"), await devices.add("ben")
+    (plan := tmp_path / "plan").write_text("monday")
+    await ada.share(plan)
+    await ada.login(PASSWORD)
+    await ben.get("boats/plan", tmp_path / "bens")
+    assert (tmp_path / "bens/plan").read_text() == "monday"
