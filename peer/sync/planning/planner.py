@@ -39,6 +39,7 @@ from peer.sync.planning.situation import (
     Step,
     Update,
 )
+from state_machine.schema.names import is_key_user
 from trimaran.formatting import format_names
 from trimaran.hints import command_line
 from trimaran.reports import SyncState
@@ -272,7 +273,9 @@ def _candidates(situation: Situation) -> Candidates:
     if not view.is_listed:
         yield STARTING
         return
-    if (successor := _successor(situation)) is not None:
+    successor = _successor(situation)
+    refusal = _why_not_followed(situation, successor) if successor is not None else None
+    if successor is not None and refusal is None:
         yield Rebind(successor.file_id)
         return
     candidates = _sync(situation, situation.folder) if situation.folder else iter([_compare(situation)])
@@ -283,7 +286,8 @@ def _candidates(situation: Situation) -> Candidates:
         is_final = isinstance(candidate, Status) and candidate.state is not SyncState.WAITING
         if is_final and copy.staging and not is_downloading:
             yield Discard()
-        yield candidate
+        # A refusal replaces only the status, so that taking the name does not stop a renamed share's updates.
+        yield refusal if refusal is not None and isinstance(candidate, Status) else candidate
 
 
 def _settle(situation: Situation, pending: PendingPublish) -> Step | Status:
@@ -351,7 +355,7 @@ def _successor(situation: Situation) -> t.FileView | None:
     other = situation.view.by_name(folder.name if folder and follows_name else copy.name)
     if other is None or other.file_id == copy.share_id:
         return None
-    # A server that syncs one name deploys whichever share has that name.
+    # A server that syncs one name deploys the share that has that name, subject to `_why_not_followed`.
     if follows_name:
         return None if situation.head is None and _is_rollback(situation, other) else other
     if situation.head is not None:
@@ -364,6 +368,33 @@ def _successor(situation: Situation) -> t.FileView | None:
     author = situation.user if copy.is_source and folder is None else copy.base.shared_by
     is_same = (other.manifest_id, other.shared_by) == (copy.base.manifest_id, author)
     return other if is_same else None
+
+
+def _why_not_followed(situation: Situation, successor: t.FileView) -> Status | None:
+    """Return why a folder that only receives must not switch to the share that has its name now, or None.
+
+    Any member can publish under a vacant name, so the new owner must be someone who could have changed the
+    previous share anyway. Admins could too, but the group view has no roles, so their shares are refused.
+    """
+    copy, folder = situation.copy, situation.folder
+    if folder is None or not folder.name or folder.publishes:
+        return None
+    previous = situation.head or copy.base
+    owner = previous.owner if previous is not None else copy.share_owner
+    if not owner:
+        return None  # This is the folder's first share.
+    is_open = previous is not None and previous.editors == "all"
+    # An access key that may publish may also replace any share.
+    if successor.owner == owner or is_open or is_key_user(successor.owner):
+        return None
+    label = f"{copy.group.name}/{folder.name}"
+    if copy.name == folder.name:
+        output = copy.folder if copy.top == copy.name else copy.path
+        remedy = command_line("get", label, output=output, replace=True)
+    else:  # `get` does not take over the working copy of a renamed share.
+        remedy = f"add the folder again after {command_line('sync remove', label)}"
+    message = f"the name now belongs to a share of {successor.owner}, not of {owner}; to accept it: {remedy}"
+    return Status(SyncState.BLOCKED, "owner-changed", message)
 
 
 def _sync(situation: Situation, folder: FolderConfig) -> Candidates:

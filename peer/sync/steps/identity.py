@@ -241,6 +241,7 @@ async def bind_to_share(context: SyncContext, live: LiveCopy, head: t.FileView) 
     async with live.lock:
         with context.copies.changing_base(live):
             copy.share_id, copy.name, copy.is_removed = head.file_id, head.name, False
+            copy.share_owner = head.owner
             copy.era = context.agent.views.get(copy.group).era
             copy.is_pinned = copy.is_dismissed = live.has_tried_adoption = False
             copy.base, copy.lost_base = head if manifest is not None else None, None
