@@ -50,10 +50,9 @@ async def test_a_share_of_another_member_is_deployed_only_on_request(
     await until_blocked(server, served)
     await eventually(lambda: ana.rollout(SITE), lambda report: report.failed == 1)
 
+    # A service repeats `sync add` at each start, which must not count as consent.
     await server.restart()
-    if how == "delete":
-        # A service repeats `sync add` at each start, which must not count as consent.
-        await server.sync.add(SITE, served, mode="mirror", command="true")
+    await server.sync.add(SITE, served, mode="mirror", command="true")
     await until_blocked(server, served)
 
     (report,) = await server.sync.list()
