@@ -88,12 +88,13 @@ class Folders:
             await asyncio.to_thread(check_command, command, path)
         for other in self.all():
             is_same = (other.group.name, other.path) == (folder.group.name, folder.path)
+            has_two_way = "two-way" in (folder.mode, other.mode)
             # A send-only folder needs no such check, because its exclusions are saved like those of `share`.
-            if is_same and folder.mode == "two-way" and (dropped := _dropped_patterns(folder, other)):
+            if is_same and has_two_way and (dropped := _dropped_patterns(folder, other)):
                 raise errors.drops_patterns(other, dropped)
             overlaps = path.is_relative_to(other.path) or Path(other.path).is_relative_to(path)
             # A two-way folder would publish the files of the other one, perhaps to another group.
-            if overlaps and "two-way" in (folder.mode, other.mode) and not _replaces(folder, other):
+            if overlaps and has_two_way and not _replaces(folder, other):
                 raise errors.already_synced(path, other)
             # The other folder would put unchecked files into a mirror with a check.
             if (
@@ -398,10 +399,13 @@ def _replaces(new: FolderConfig, old: FolderConfig) -> bool:
 
 def _dropped_patterns(new: FolderConfig, old: FolderConfig) -> list[tuple[str, str]]:
     """Return the option and pattern of each filter that `new` omits, and that kept files from being synced."""
-    dropped = [("--exclude", pattern) for pattern in old.exclude if pattern not in new.exclude]
-    if not new.include:
-        dropped += [("--include", pattern) for pattern in old.include]
-    return [(option, pattern) for option, pattern in dropped if not pattern.startswith("!")]
+    excludes = [pattern for pattern in old.exclude if not pattern.startswith("!")]
+    # Without any --include, everything is synced. Otherwise only its negated patterns keep files out.
+    includes = [pattern for pattern in old.include if pattern.startswith("!") or not new.include]
+    return [
+        *(("--exclude", pattern) for pattern in excludes if pattern not in new.exclude),
+        *(("--include", pattern) for pattern in includes if pattern not in new.include),
+    ]
 
 
 def _mirror_marker(folder: FolderConfig) -> Path:

@@ -223,6 +223,10 @@ async def test_repeating_sync_add_does_not_publish_files_that_were_not_included(
     ana, anas = await devices.add("ana"), write(tmp_path / "anas", brief="brief", salaries="private")
     await ana.sync.add("boats/campaign", anas, mode="receive-only", include=["brief"])
     await fails("drops-patterns", ana.sync.add("boats/campaign", anas, mode="two-way"))
+    await ana.sync.add("boats/campaign", anas, mode="two-way", include=["*", "!salaries"])
+    await fails("drops-patterns", ana.sync.add("boats/campaign", anas, include=["*"]))
+    # A switch back to two-way mode would publish the file.
+    await fails("drops-patterns", ana.sync.add("boats/campaign", anas, mode="receive-only"))
 
 
 @pytest.mark.parametrize("mode", ["two-way", "receive-only"])
