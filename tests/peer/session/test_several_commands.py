@@ -74,6 +74,7 @@ async def test_a_waiting_get_reports_that_its_download_was_cancelled(
     assert error.value.exit_code is Exit.UNFINISHED
     assert error.value.code == "cancelled"
     assert "kept" not in error.value.hint
+    assert list((tmp_path / "there").iterdir()) == []
 
 
 async def test_a_get_that_a_logout_interrupts_does_not_claim_that_its_data_was_deleted(
@@ -86,7 +87,6 @@ async def test_a_get_that_a_logout_interrupts_does_not_claim_that_its_data_was_d
     with pytest.raises(TrimaranError) as error:
         await waiting
     assert (error.value.code, error.value.outcome) == ("peer-stopped", "indefinite")
-    assert list((tmp_path / "there").iterdir()) == []
 
 
 async def test_get_waits_while_its_download_is_verified(two: tuple[Device, Device], tmp_path: Path) -> None:
