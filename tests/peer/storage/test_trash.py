@@ -72,6 +72,9 @@ def test_possible_last_copies_are_never_evicted(ben: Receiver) -> None:
 
 def test_edit_with_unchanged_size_and_mtime_is_detected_before_eviction(ben: Receiver) -> None:
     get_versions(ben, b"old")
+    # Without a recorded ctime, as in a mirror, the update cannot see the edit.
+    row = replace(ben.store.index.rows(ben.copy)["boat/file"], ctime_ns=0)
+    ben.store.index.apply_row_changes(ben.copy, {"boat/file": row})
     (ben.target / "file").write_bytes(b"own")
     os.utime(ben.target / "file", ns=(10**18, 10**18))
     get_versions(ben, b"new")
