@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
@@ -140,6 +141,11 @@ class Downloads:
         )
         return await self.checked_manifest(Fetcher(self._context, request), file, saves=True)
 
+    async def saved_manifest(self, file: t.FileView) -> Manifest | None:
+        """Return a version's manifest if the home has it, and it matches what the trackers list."""
+        manifest = await asyncio.to_thread(self._context.store.manifest, file.manifest_id)
+        return manifest if manifest is not None and _matches_listing(manifest, file) else None
+
     async def checked_manifest(self, fetcher: Fetcher, file: t.FileView, *, saves: bool) -> Manifest:
         """Fetch a manifest, and check it against what the trackers list.
 
@@ -147,12 +153,13 @@ class Downloads:
         """
         try:
             manifest = await fetcher.manifest(saves=saves)
-            if (manifest.kind, manifest.size_bytes, manifest.pieces) != (
-                file.kind,
-                file.size_bytes,
-                file.pieces,
-            ):
+            if not _matches_listing(manifest, file):
                 raise ManifestError("its kind or size differs from the group's listing")
         except ManifestError as error:
             raise errors.bad_manifest(file, error) from error
         return manifest
+
+
+def _matches_listing(manifest: Manifest, file: t.FileView) -> bool:
+    """Whether a version's listing is true. A member can list any manifest with any kind and size."""
+    return (manifest.kind, manifest.size_bytes, manifest.pieces) == (file.kind, file.size_bytes, file.pieces)

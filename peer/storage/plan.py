@@ -172,8 +172,14 @@ class Selector:
         )
 
 
-def target_entries(manifest: Manifest, top: str, selector: Selector) -> dict[str, TargetEntry]:
-    """Return the selected entries of a version by path, for a working copy named `top`."""
+def target_entries(
+    manifest: Manifest, top: str, selector: Selector, *, follows_links: bool = False
+) -> dict[str, TargetEntry]:
+    """Return the selected entries of a version by path, for a working copy named `top`.
+
+    `follows_links` adds the targets of the selected links. A synced folder must not use it, because an editor
+    could then reach any path that the user has not included.
+    """
     if manifest.kind == "file":
         return {top: TargetEntry(manifest.files[0].file_hash, manifest.files[0], 0)}
     folder = TargetEntry(FOLDER)
@@ -192,7 +198,7 @@ def target_entries(manifest: Manifest, top: str, selector: Selector) -> dict[str
         # its name, and could then never be published.
         parents = with_ancestors({path.rpartition("/")[0] for path in all_entries.keys() - wanted.keys()})
         wanted |= {path: folder for path in parents if selector.selects(path, is_folder=True)}
-    if manifest.links and len(wanted) < len(all_entries):
+    if follows_links and manifest.links and len(wanted) < len(all_entries):
         _add_link_targets(wanted, all_entries, selector)
     return wanted | dict.fromkeys(with_ancestors({path.rpartition("/")[0] for path in wanted}), folder)
 

@@ -235,7 +235,7 @@ async def bind_to_share(context: SyncContext, live: LiveCopy, head: t.FileView) 
         await discard_download(context, live, keeps_copy=True)
     manifest = None
     if base is not None and (base.manifest_id, base.shared_by) == (head.manifest_id, head.shared_by):
-        manifest = await asyncio.to_thread(context.store.manifest, head.manifest_id)
+        manifest = await context.downloads.saved_manifest(head)
     if manifest is not None:
         await context.offers.offer(copy.group, head, manifest)
     async with live.lock:

@@ -274,7 +274,7 @@ async def recover_rows(context: SyncContext, live: LiveCopy) -> None:
 
 async def manifest_of_version(context: SyncContext, version: t.FileView) -> Manifest:
     """Return the manifest of a version from the home, or else from a peer. Raises `TrimaranError`."""
-    saved = await asyncio.to_thread(context.store.manifest, version.manifest_id)
+    saved = await context.downloads.saved_manifest(version)
     return saved or await context.downloads.fetch_manifest(version, context.timings.unavailable_seconds)
 
 

@@ -97,7 +97,7 @@ _DISK_AWAY: Final = (errno.ENOENT, errno.ENOTDIR, errno.EIO, errno.ESTALE, errno
 _NAME_CLASH: Final = PathIssue("name-clash", "this disk cannot tell its name from another one")
 _EXPOSING_LINK: Final = PathIssue(
     "unsafe-link",
-    "it links to an unsafe or excluded path; skip it with --exclude, or accept it with --allow-unsafe",
+    "it links to a path that is unsafe or not synced; skip it with --exclude, or accept it with --allow-unsafe",
 )
 _CAPTURING_LINK: Final = PathIssue(
     "unsafe-link",
@@ -384,7 +384,7 @@ class _Updating:
         local file instead of trusting its metadata. The caller must hold `live.lock`.
         """
         copy, store, selector = self._copy, self.context.store, Selector(self.selection)
-        wanted = target_entries(manifest, copy.top, selector)
+        wanted = target_entries(manifest, copy.top, selector, follows_links=self.request is not None)
         if not wanted:
             raise errors.nothing_selected(copy.group.name, copy.name)
         self._result.download.size_bytes = sum(item.size_bytes for item in wanted.values())

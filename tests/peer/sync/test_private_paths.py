@@ -143,8 +143,9 @@ async def test_links_need_permission_if_patterns_depend_on_directories(
 async def test_a_link_cannot_capture_a_path_that_is_not_included(devices: Devices, tmp_path: Path) -> None:
     project = tmp_path / "project"
     await start_victim(devices, project, include=["/docs/", "readme", "zz-last"])
-    await receive(devices, project, ["docs/index"], link_entries({"docs/link": "../notes", "notes": "docs"}))
-    assert links_in(project) == {"docs/link"}
+    links = link_entries({"docs/home": "index", "docs/link": "../notes", "notes": "docs"})
+    await receive(devices, project, ["docs/index"], links)
+    assert links_in(project) == {"docs/home"}
 
 
 async def test_a_link_that_is_in_place_already_is_not_reported(devices: Devices, tmp_path: Path) -> None:
