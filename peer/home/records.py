@@ -281,13 +281,10 @@ class WorkingCopy(Struct, kw_only=True, eq=False):
     def output(self) -> Path:
         """The `--output` with which `get` updates this working copy.
 
-        That is normally the parent folder. A path that was shared under another name is its own output.
+        That is normally the parent folder. A path that was shared or synced under another name is its own output.
         """
-        return (
-            Path(self.path)
-            if self.top != self.name and (self.has_own_name or self.is_source)
-            else self.folder
-        )
+        is_named_by_user = self.has_own_name or self.is_source or bool(self.synced_as)
+        return Path(self.path) if is_named_by_user and self.top != self.name else self.folder
 
     @property
     def is_whole(self) -> bool:

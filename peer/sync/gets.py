@@ -57,16 +57,14 @@ class Gets:
     def target(self, group: str, name: str, folder: Path) -> Path:
         """Return the path of a download into a folder.
 
-        A path that was shared under another name is its own target.
+        A path that was shared or synced under another name is its own target.
         """
         errors.require_file_name(name)
         target = Path(os.path.realpath(folder.expanduser()), name)
         path_as_utf8(target)
         is_own_target = any(
-            live.copy.path == str(target.parent) and live.copy.top != name
+            live.copy.output == Path(live.copy.path) == target.parent and live.copy.top != name
             for live in self._copies.by_name(group, name)
-            if live.copy.is_source
-            or ((synced := self._copies.synced_folder(live.copy)) is not None and synced.name)
         )
         return target.parent if is_own_target else target
 

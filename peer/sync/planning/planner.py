@@ -392,8 +392,7 @@ def _why_not_followed(situation: Situation, successor: t.FileView) -> Status | N
         return None
     label = f"{copy.group.name}/{folder.name}"
     if copy.name == folder.name:
-        output = copy.folder if copy.top == copy.name else copy.path
-        remedy = command_line("get", label, output=output, replace=True)
+        remedy = command_line("get", label, output=copy.output, replace=True)
     else:  # `get` does not take over the working copy of a renamed share.
         remedy = f"add the folder again after {command_line('sync remove', label)}"
     message = f"the name now belongs to a share of {successor.owner}, not of {owner}; to accept it: {remedy}"
