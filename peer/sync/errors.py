@@ -295,13 +295,14 @@ def not_renamed(copy: WorkingCopy, error: OSError | TrimaranError) -> TrimaranEr
     return ConflictError(f"not renamed from {copy.top}: {why}", code="rename-blocked")
 
 
-def drops_patterns(folder: FolderConfig, dropped: list[tuple[str, str]]) -> TrimaranError:
-    shared = f"{folder.group.name}/{folder.name}".rstrip("/")
-    options = " ".join(map(shlex.join, dropped))
+def drops_patterns(folder: FolderConfig, dropped: list[tuple[str, str, str]]) -> TrimaranError:
+    """Return the error for omitted patterns. Each is given as its option, itself, and its opposite."""
+    options = " ".join(shlex.join((option, pattern)) for option, pattern, _ in dropped)
+    opposites = " ".join(dict.fromkeys(shlex.join((option, opposite)) for option, _, opposite in dropped))
     return ConflictError(
-        f"{folder.path} is synced with {options}. Without that, private files could be published. Nothing was changed.",
+        f"{folder.path} was synced with {options}. Without that, private files could be published. Nothing was changed.",
         code="drops-patterns",
-        hint=f"Repeat these options. To publish those files, first run: {command_line('sync remove', shared)}",
+        hint=f"Repeat these options; a pattern with a slash starts at the synced folder. To publish those files, pass: {opposites}",
     )
 
 

@@ -27,7 +27,7 @@ from peer.storage.secret_files import secret_reason
 from peer.storage.staging import file_system_id
 from peer.storage.unsafe_paths import reject_group_folder, reject_homes
 from peer.storage.update import unchanged_entries
-from peer.sync import errors
+from peer.sync import errors, pattern_guard
 from peer.sync.changes import LocalState, is_disk_unavailable, nearest_directory
 from peer.sync.context import SyncContext
 from peer.sync.copies import LiveCopy
@@ -90,8 +90,8 @@ class Folders:
             is_same = (other.group.name, other.path) == (folder.group.name, folder.path)
             has_two_way = "two-way" in (folder.mode, other.mode)
             # A send-only folder needs no such check, because its exclusions are saved like those of `share`.
-            if is_same and has_two_way and (dropped := _dropped_patterns(folder, other)):
-                raise errors.drops_patterns(other, dropped)
+            if is_same and has_two_way:
+                pattern_guard.require_patterns(folder, other)
             overlaps = path.is_relative_to(other.path) or Path(other.path).is_relative_to(path)
             # A two-way folder would publish the files of the other one, perhaps to another group.
             if overlaps and has_two_way and not _replaces(folder, other):
@@ -114,6 +114,12 @@ class Folders:
                 if folder.name in map(self._copies.current_name, members):
                     exists = await asyncio.to_thread(os.path.lexists, other.path)
                     raise errors.synced_elsewhere(folder, other, is_gone=not exists)
+        replaced = [self._as_earlier(other) for other in self.all() if _replaces(folder, other)]
+        await asyncio.to_thread(pattern_guard.require_earlier_patterns, context.database, folder, replaced)
+
+    def _as_earlier(self, folder: FolderConfig) -> pattern_guard.EarlierFolder:
+        names = map(self._copies.current_name, self._copies.in_folder(folder))
+        return pattern_guard.EarlierFolder(folder, frozenset(names))
 
     async def add(self, folder: FolderConfig) -> FolderConfig:
         """Start syncing a checked folder, and return it as saved.
@@ -144,6 +150,7 @@ class Folders:
                 directory = await asyncio.to_thread(nearest_directory, Path(folder.path))
                 folder = replace(folder, file_system=await asyncio.to_thread(file_system_id, directory))
             await asyncio.to_thread(context.database.put_folder, context.records_owner, folder)
+            await asyncio.to_thread(pattern_guard.forget_superseded, context.database, folder)
             self.unavailable.pop(previous or folder, None)
             await self._review_records(folder, is_new=previous is None)
             self._activate(folder)
@@ -223,6 +230,7 @@ class Folders:
         for live in members:
             with suppress(FileNotFoundError):  # A folder whose disk is gone can still be removed.
                 await forget_excluded_deletions(context, live, folder)
+        await asyncio.to_thread(pattern_guard.remember, context.database, self._as_earlier(folder))
         await asyncio.to_thread(context.database.delete_folder, context.records_owner, folder)
         del copies.folders[folder.group, folder.path]
         self.unavailable.pop(folder, None)
@@ -395,17 +403,6 @@ def _replaces(new: FolderConfig, old: FolderConfig) -> bool:
     A group has one group folder, and a path syncs one thing per group.
     """
     return new.group.name == old.group.name and (new.path == old.path or not (new.name or old.name))
-
-
-def _dropped_patterns(new: FolderConfig, old: FolderConfig) -> list[tuple[str, str]]:
-    """Return the option and pattern of each filter that `new` omits, and that kept files from being synced."""
-    excludes = [pattern for pattern in old.exclude if not pattern.startswith("!")]
-    # Without any --include, everything is synced. Otherwise only its negated patterns keep files out.
-    includes = [pattern for pattern in old.include if pattern.startswith("!") or not new.include]
-    return [
-        *(("--exclude", pattern) for pattern in excludes if pattern not in new.exclude),
-        *(("--include", pattern) for pattern in includes if pattern not in new.include),
-    ]
 
 
 def _mirror_marker(folder: FolderConfig) -> Path:

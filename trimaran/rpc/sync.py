@@ -39,7 +39,7 @@ class Sync(RpcNamespace):
         """Keep `path` in sync with a GROUP, or with one share (GROUP/NAME).
 
         A second call replaces all options, but keeps the mode unless `mode` is given. In two-way mode, it
-        must repeat the patterns (`drops-patterns`). To drop one, call `remove` first.
+        must repeat the patterns (`drops-patterns`), even after `remove`. To drop one, pass its negation, or `include=["*"]`.
 
         A folder for a group contains each share under its name. `path` defaults to the previous folder, and at first
         to one below `~/Trimaran`. Patterns are as in `.gitignore`, and 0 bytes means unlimited.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shlex
 import shutil
 from pathlib import Path
 
@@ -203,9 +204,61 @@ async def test_repeating_sync_add_does_not_publish_excluded_files(devices: Devic
     await ana.sync.add("boats/campaign", anas, exclude=["*.iso", "salaries"])
     assert await ana.file_paths("boats/campaign") == ["brief"]
 
-    await ana.sync.remove("boats/campaign")
-    await ana.sync.add("boats/campaign", anas)
+    error = await fails("drops-patterns", ana.sync.add("boats/campaign", anas, exclude=["*.iso"]))
+    assert error.hint.endswith("--exclude '!salaries'")
+    await ana.sync.add("boats/campaign", anas, exclude=["*.iso", "!salaries"])
     await eventually(lambda: ana.file_paths("boats/campaign"), lambda paths: "salaries" in paths)
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "removes"),
+    [
+        ("boats/campaign", "boats/campaign", True),
+        ("boats/campaign", "boats", True),
+        ("boats", "boats/campaign", True),
+        ("boats", "boats", False),
+    ],
+)
+async def test_moving_a_folder_does_not_publish_excluded_files(
+    devices: Devices, tmp_path: Path, before: str, after: str, removes: bool
+) -> None:
+    ana, old = await devices.add("ana"), write(tmp_path / "old/campaign", brief="brief", salaries="private")
+    await ana.sync.add(before, old.parent if before == "boats" else old, exclude=["salaries"])
+    await ana.until_sync(lambda report: report.present == 1)
+    moved = old.parent.rename(tmp_path / "new")
+    path = moved if after == "boats" else moved / "campaign"
+    if removes:
+        await ana.sync.remove(before)
+        await ana.restart()
+
+    await fails("drops-patterns", ana.sync.add(after, path))
+    await ana.sync.add(after, path, exclude=["salaries"])
+    write(moved / "campaign", last="last")
+    paths = await eventually(lambda: ana.file_paths("boats/campaign"), lambda paths: "last" in paths)
+    assert paths == ["brief", "last"]
+
+
+async def test_the_patterns_of_a_removed_folder_do_not_concern_other_files(
+    devices: Devices, tmp_path: Path
+) -> None:
+    ana = await devices.add("ana")
+    await ana.sync.add("boats/campaign", write(tmp_path / "anas", brief="brief"), exclude=["salaries"])
+    await ana.sync.remove("boats/campaign")
+    await ana.sync.add("boats/other", write(tmp_path / "other", notes="notes"))
+    await ana.sync.add("boats/campaign", tmp_path / "empty")
+
+
+@pytest.mark.parametrize("mode", ["two-way", "mirror"])
+async def test_the_hint_for_an_unsafe_path_updates_a_folder_with_another_name(
+    devices: Devices, tmp_path: Path, mode: SyncMode
+) -> None:
+    ana, ben, bens = await devices.add("ana"), await devices.add("ben"), tmp_path / "bens"
+    await ana.share(write(tmp_path / "campaign", {"brief": "brief", "app/.vscode/tasks": "tasks"}))
+    await ben.sync.add("boats/campaign", bens, mode=mode)
+    report = await ben.until_sync(lambda report: report.reason_code == "unsafe-path")
+    hint = shlex.split(report.reason.rpartition(": ")[2])
+    await ben.get("boats/campaign", Path(hint[hint.index("--output") + 1]), replace=True)
+    assert (bens / "app/.vscode/tasks").read_text() == "tasks"
 
 
 async def test_a_send_only_folder_remembers_its_exclusions(devices: Devices, tmp_path: Path) -> None:
