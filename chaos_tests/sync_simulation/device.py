@@ -546,10 +546,10 @@ class Device:
     # --- Changing the share or the base ---
 
     def _adopt(self, situation: s.Situation) -> Running:
-        """Take an earlier version as the base if the disk is equal to it."""
+        """Take a listed version as the base if the disk is equal to it."""
         yield
         files = {path: entry.as_row() for path, entry in self.disk.items() if self.takes(path)}
-        for version in reversed((situation.history or ())[:-1]):
+        for version in reversed((situation.history or ())[: None if self.folder.publishes else -1]):
             tree = self._tree(version.manifest_id)
             is_equal = tree.keys() == files.keys() and all(
                 has_same_content(files[path], tree[path]) for path in tree

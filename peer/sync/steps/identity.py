@@ -73,7 +73,7 @@ async def record(context: SyncContext, live: LiveCopy, situation: Situation, ste
 
 
 async def adopt(context: SyncContext, live: LiveCopy, situation: Situation, step: Adopt) -> None:
-    """Recognize files that are an earlier version of the share, so that their update causes no conflicts."""
+    """Recognize files that are a version of the share, so that their update causes no conflicts."""
     copy, folder, views = live.copy, situation.folder, context.agent.views
     assert folder is not None
     if not folder.name:
@@ -109,8 +109,8 @@ async def _adopt_matching_version(context: SyncContext, live: LiveCopy, situatio
         lambda: scan(Path(copy.path), scan_options(context.store, choices, folder))
     )
     size_bytes = sum(seen.signature.size_bytes for seen in found.files.values() if seen.target is None)
-    # A folder that receives needs no base for files that equal the head, because the merge keeps them.
-    versions = list(situation.history or ())[: -1 if folder.receives else None]
+    # A folder that only receives needs no base for files that equal the head, because the merge keeps them.
+    versions = list(situation.history or ())[: None if folder.publishes else -1]
     candidates = [version for version in reversed(versions) if version.size_bytes == size_bytes]
     if not candidates or not found.files or str(found.path) != copy.path:
         return

@@ -238,6 +238,19 @@ async def test_moving_a_folder_does_not_publish_excluded_files(
     assert paths == ["brief", "last"]
 
 
+async def test_a_moved_folder_keeps_publishing_its_own_unsafe_paths(devices: Devices, tmp_path: Path) -> None:
+    ana, old = await devices.add("ana"), write(tmp_path / "old", {"app/.vscode/tasks": "tasks"})
+    await ana.sync.add("boats/campaign", old)
+    await ana.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
+    moved = old.rename(tmp_path / "new")
+    await ana.sync.remove("boats/campaign")
+    await ana.sync.add("boats/campaign", moved)
+    report = await ana.until_sync(lambda report: report.sync_state in ("blocked", "up-to-date"))
+    assert report.conflicts == []
+    write(moved, {"app/.vscode/tasks": "edited"})
+    await eventually(lambda: ana.log("boats/campaign"), lambda versions: len(versions) == 2)
+
+
 async def test_the_patterns_of_a_removed_folder_do_not_concern_other_files(
     devices: Devices, tmp_path: Path
 ) -> None:
