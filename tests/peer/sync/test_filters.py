@@ -76,10 +76,8 @@ async def test_files_that_were_deleted_while_excluded_return_when_the_exclusion_
         await ben.sync.remove("boats")
     if change == "rename":
         await ana.mv("boats/trip", name := "voyage")
-    elif change == "options":
-        await ben.sync.add("boats", crew, exclude=["trip/videos/", "!trip/videos/"])
     else:
-        await ben.sync.add("boats", crew)
+        await ben.sync.add("boats", crew, exclude=["!trip/videos/"])
 
     async def has_reacted() -> bool:
         return (crew / name / "videos/x").exists() or len(await ana.log(f"boats/{name}")) > 1
