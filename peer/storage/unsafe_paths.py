@@ -75,12 +75,13 @@ def iter_unsafe_paths(name: str, paths: Iterable[str] = ()) -> Iterator[str]:
             yield path
 
 
-def git_markers_above(root: Path, path: str) -> list[str]:
-    """Return the existing entries that, with or without `path`, could make one of its parents a Git repository.
+def git_markers_above(root: Path, paths: Iterable[str]) -> list[str]:
+    """Return the existing entries that, with or without `paths`, could make one of their parents a Git repository.
 
-    `path` and the results are relative to `root`. Blocks.
+    `paths` and the results are relative to `root`. Blocks.
     """
-    markers = (folder / name for folder in Path(path).parents for name in ("HEAD", "refs", "commondir"))
+    parents = {"", *with_ancestors({path.rpartition("/")[0] for path in paths})}
+    markers = (Path(folder, name) for folder in parents for name in ("HEAD", "refs", "commondir"))
     return [str(marker) for marker in markers if os.path.lexists(root / marker)]
 
 

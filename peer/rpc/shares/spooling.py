@@ -101,7 +101,7 @@ async def save_into(
 
     def place(trash: Trash) -> None:
         # This check holds the working copy's lock, so that concurrent uploads cannot each add a part of a repository.
-        if unsafe := first_unsafe_path("share", [path, *git_markers_above(Path(copy.path), path)]):
+        if unsafe := first_unsafe_path("share", [path, *git_markers_above(Path(copy.path), [path])]):
             raise DeniedError(
                 f"Other programs act on {unsafe!r} automatically. Nothing was uploaded.", code="unsafe-path"
             )

@@ -71,7 +71,7 @@ from peer.storage.staging import file_system_id
 from peer.storage.switch import cannot_switch
 from peer.storage.threads import OnRead
 from peer.storage.trash import is_evictable_version
-from peer.storage.unsafe_paths import first_unsafe_path, iter_unsafe_paths, reject_homes
+from peer.storage.unsafe_paths import first_unsafe_path, git_markers_above, iter_unsafe_paths, reject_homes
 from peer.storage.untracked import untracked
 from peer.storage.update import DiskInspector, Outcome, Updater, clashing_paths, recover
 from peer.sync import errors
@@ -454,18 +454,21 @@ class _Updating:
         if self.folder is None:
             return {}
         copy, allowed = self._copy, Patterns(self.folder.allow_unsafe)
+        changed = {
+            path for path in chain(wanted, rows) if not has_same_content(wanted.get(path), rows.get(path))
+        }
+        # Parts of a Git repository may be on disk without a row, because an earlier version has left them behind.
+        markers = git_markers_above(Path(copy.path), (path.partition("/")[2] for path in changed))
+        paths = (path.partition("/")[2] for path in chain(wanted, rows))
         unsafe = set()
-        for relative in iter_unsafe_paths("", (path.partition("/")[2] for path in chain(wanted, rows))):
+        for relative in iter_unsafe_paths("", chain(paths, markers)):
             if not allowed.match(relative, is_folder=True):
                 parent, _, name = f"{copy.top}/{relative}".rpartition("/")
                 # HEAD makes its whole parent a bare Git repository.
                 unsafe.add(parent if canonical_name(name) == "head" else f"{parent}/{name}")
         if unsafe:
-            changed = (
-                path for path in chain(wanted, rows) if not has_same_content(wanted.get(path), rows.get(path))
-            )
             # A deletion that the user has already made by hand changes nothing on disk.
-            changed = (path for path in changed if path in wanted or os.path.lexists(copy.folder / path))
+            changed = {path for path in changed if path in wanted or os.path.lexists(copy.folder / path)}
             unsafe.intersection_update(with_ancestors(changed))
         issue = PathIssue("unsafe-path", errors.unsafe_path_message(copy))
         if copy.top in unsafe:
