@@ -78,7 +78,9 @@ async def adopt(context: SyncContext, live: LiveCopy, situation: Situation, step
     assert folder is not None
     if not folder.name:
         await asyncio.to_thread(require_safe_name, copy, folder)
-    if await asyncio.to_thread(os.path.lexists, copy.path):
+    # In a group folder, a member has chosen the name, and must not take over the files of another share with it.
+    is_taken = not folder.name and bool(context.copies.others_within(live))
+    if not is_taken and await asyncio.to_thread(os.path.lexists, copy.path):
         await context.scanner.scan(live)
         views.track(copy.group, copy.share_id)
         await views.wait_for_histories(copy.group, [copy.share_id])
@@ -113,6 +115,10 @@ async def _adopt_matching_version(context: SyncContext, live: LiveCopy, situatio
     versions = list(situation.history or ())[: None if folder.publishes else -1]
     candidates = [version for version in reversed(versions) if version.size_bytes == size_bytes]
     if not candidates or not found.files or str(found.path) != copy.path:
+        return
+    # Adopted files are served, and a member can list a hash without having the content.
+    is_selected = all(map(Selector(folder.selection).selects, found.files))
+    if folder.publishes and (not is_selected or copy.top in live.local.observation.issues):
         return
     tree, updates = await hash_whole_copy(context, live, found)
     # The files did not come from the group, so a folder that only receives must not serve them.
