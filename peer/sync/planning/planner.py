@@ -367,9 +367,9 @@ def _successor(situation: Situation) -> t.FileView | None:
     # content first.
     author = situation.user if copy.is_source and folder is None else copy.base.shared_by
     is_same = (other.manifest_id, other.shared_by) == (copy.base.manifest_id, author)
-    # The folder would publish its later changes to the new share, so its owner must not be a mere editor.
-    if folder is not None and folder.publishes and other.owner not in (copy.base.owner, situation.user):
-        return None
+    # The folder would publish its later changes to the new share, which a mere editor must not bring about.
+    if folder is not None and folder.publishes:
+        is_same &= {other.owner, other.shared_by} <= {copy.base.owner, situation.user}
     return other if is_same else None
 
 
