@@ -118,7 +118,8 @@ class Folders:
         await asyncio.to_thread(pattern_guard.require_earlier_patterns, context.database, folder, replaced)
 
     def _as_earlier(self, folder: FolderConfig) -> pattern_guard.EarlierFolder:
-        names = map(self._copies.current_name, self._copies.in_folder(folder))
+        members = self._copies.in_folder(folder)
+        names = {*map(self._copies.current_name, members), *(live.copy.top for live in members), folder.name}
         return pattern_guard.EarlierFolder(folder, frozenset(names))
 
     async def add(self, folder: FolderConfig) -> FolderConfig:

@@ -22,7 +22,7 @@ class EarlierFolder(msgspec.Struct, frozen=True):
     """A folder that was removed, or is about to be replaced."""
 
     config: FolderConfig
-    share_names: frozenset[str]  # These identify its files after they have been moved.
+    share_names: frozenset[str]  # In the group and on disk. They identify its files after a move.
 
 
 def require_patterns(new: FolderConfig, old: FolderConfig) -> None:
