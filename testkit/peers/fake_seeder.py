@@ -24,7 +24,7 @@ class FakeSeeder:
     def __init__(self, trackers: TrackerClient, peer_id: str) -> None:
         self.address = ""
         self.sent_manifests: set[str] = set()  # Manifest ids.
-        self._trackers = trackers
+        self.trackers = trackers
         self._peer_id = peer_id
         self._manifests: dict[str, bytes] = {}  # by id
         self._lists: dict[str, list[bytes]] = {}  # by manifest id and file number; empty if unknown
@@ -50,14 +50,14 @@ class FakeSeeder:
             replace=True,
             is_busy=bool(manifest.busy),
         )
-        await self._trackers.publish_file(msgspec.structs.replace(version, **fields))
+        await self.trackers.publish_file(msgspec.structs.replace(version, **fields))
         fact = t.SwarmUpdateBody(group=GROUP, name=name, manifest_id=manifest.id, complete=True)
-        await self._trackers.announce(self._peer_id, t.AnnounceBody(addresses=[self.address], updates=[fact]))
+        await self.trackers.announce(self._peer_id, t.AnnounceBody(addresses=[self.address], updates=[fact]))
 
     async def leave(self) -> None:
         """Leave all swarms, as a daemon does when it stops."""
         goodbye = t.AnnounceBody(addresses=[], updates=[], whole=True, leaving=True)
-        await self._trackers.announce(self._peer_id, goodbye)
+        await self.trackers.announce(self._peer_id, goodbye)
 
     async def answer(self, request: web.Request) -> web.Response:
         """Serve a manifest or its chunk lists. Every other request gets 404."""

@@ -1,15 +1,17 @@
-"""An editor cannot use a deleted share, a link or a forged listing to reach files that are not synced."""
+"""An editor can neither reach files that are not synced, nor assemble a Git repository from several versions."""
 
 from __future__ import annotations
 
+import shutil
 from pathlib import Path
 
 import pytest
 
 from peer.chunks import blake3_digest
 from peer.manifest import FileEntry, LinkEntry, Manifest
+from state_machine.commands import RevertFile
 from testkit.files import arrives, read, write
-from testkit.peers.devices import Devices
+from testkit.peers.devices import Devices, fails
 from testkit.peers.fake_seeder import fake_seeder
 from testkit.waiting import eventually, until
 from trimaran.reports import SyncMode, SyncState
@@ -81,3 +83,98 @@ async def test_a_saved_manifest_is_checked_against_the_listing(devices: Devices,
         await mal.publish("taxes.csv", manifest, kind="folder", editors="all")
         await ana.until_skipped("taxes.csv", "bad-manifest")
     assert len(await ana.log("boats/taxes.csv")) == 1
+
+
+async def test_the_last_editor_cannot_bind_an_old_folder_to_the_owners_new_share(
+    devices: Devices, tmp_path: Path
+) -> None:
+    ana, mal = await devices.add("ana"), await devices.add("mal")
+    old, mals = write(tmp_path / "old", readme="hi"), tmp_path / "mals/project"
+    await ana.sync.add(PROJECT, old)
+    await mal.get(PROJECT, mals.parent)
+    await mal.share(write(mals, edit="by mal"), replace=True)
+    await arrives(old / "edit", "by mal")
+    await ana.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
+    await ana.rm(PROJECT)
+    await ana.until_sync(lambda report: report.reason_code == "removed")
+    write(old, diary="private")
+    new = write(tmp_path / "new", readme="clean")
+    await ana.sync.add(PROJECT, new)
+
+    await mal.share(mals, replace=True, force=True)
+    await arrives(new / "edit", "by mal")
+    reports = {report.folder: report for report in await ana.sync.list()}
+    assert reports[str(old)].reason_code == "removed"
+
+
+@pytest.mark.parametrize(("path", "include"), [("vault.kdbx", []), ("hr/pay.csv", ["*.md"])])
+async def test_a_private_file_is_not_adopted_for_its_hash(
+    devices: Devices, tmp_path: Path, path: str, include: list[str]
+) -> None:
+    ana, anas = await devices.add("ana"), write(tmp_path / "anas", {path: "private"})
+    await ana.sync.add("boats", anas, include=include)
+    name, _, inner = path.partition("/")
+    manifest = Manifest.of("folder" if inner else "file", [FileEntry(inner, 7, blake3_digest(b"private"))])
+    async with fake_seeder(devices, "mal") as mal:
+        await mal.publish(name, manifest)
+        report = await ana.until_sync(lambda report: report.present or report.skipped)
+    assert report.present == 0
+
+
+async def test_the_files_of_another_groups_share_are_not_adopted(devices: Devices, tmp_path: Path) -> None:
+    ana, mal = await devices.add("ana"), await devices.add("mal")
+    await ana.call(lambda client: client.groups.create("board"))
+    await ana.share(write(tmp_path / "anas/hr", template="public"), group="board")
+    await ana.sync.add("boats", tmp_path / "anas")
+    await mal.share(write(tmp_path / "mals/hr", template="public"))
+    await ana.until_skipped("hr", "target-exists")
+
+
+async def test_a_members_rename_does_not_lift_the_patterns_of_a_moved_folder(
+    devices: Devices, tmp_path: Path
+) -> None:
+    ana, mal, old = await devices.add("ana"), await devices.add("mal"), tmp_path / "old"
+    await mal.share(write(tmp_path / "project", brief="brief"))
+    await ana.sync.add("boats", old, exclude=["salaries"])
+    await ana.until_sync(lambda report: report.present == 1)
+    moved = old.rename(tmp_path / "new")
+    await mal.mv(PROJECT, "boats/other")
+    await ana.until_cached("other")
+    await fails("drops-patterns", ana.sync.add("boats", moved))
+
+
+async def test_directories_of_a_renamed_share_do_not_complete_a_git_repository(
+    devices: Devices, tmp_path: Path
+) -> None:
+    ana, mal, anas = await devices.add("ana"), await devices.add("mal"), tmp_path / "anas"
+    await ana.sync.add("boats", anas, mode="receive-only")
+    (tmp_path / "first/project/d/refs").mkdir(parents=True)
+    await mal.share(tmp_path / "first/project")
+    await ana.until_sync(lambda report: report.present == 1)
+    await mal.mv(PROJECT, "boats/other")
+    await until((anas / "other/d/refs").is_dir)
+    await mal.share(write(tmp_path / "second/project", {"d/HEAD": "head", "last": "last"}))
+    await ana.until_sync(lambda report: report.present == 2)
+    assert not ((anas / "project/d/HEAD").exists() and (anas / "project/d/refs").exists())
+
+
+async def test_a_forged_skip_does_not_complete_a_git_repository(devices: Devices, tmp_path: Path) -> None:
+    ana, mal, anas = await devices.add("ana"), await devices.add("mal"), write(tmp_path / "anas", readme="hi")
+    await ana.sync.add(PROJECT, anas)
+    await mal.get(PROJECT, tmp_path / "mals")
+    mals = write(tmp_path / "mals/project", {"d/HEAD": "head"})
+    await mal.share(mals, replace=True)
+    await arrives(anas / "d/HEAD", "head")
+    shutil.rmtree(mals / "d")
+    await mal.share(mals, replace=True)
+    await until(lambda: not (anas / "d").exists())
+    (mals / "d/refs").mkdir(parents=True)
+    await mal.share(mals, replace=True)
+    await until((anas / "d/refs").is_dir)
+    await ana.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
+
+    head = ana.internals.engine.agent.views.by_name("boats").by_name("project")
+    async with fake_seeder(devices, "eve") as eve:
+        await eve.trackers.send(RevertFile("boats", "project", 2, skipped_after=head.parent_id))
+        await ana.until_sync(lambda report: report.reason_code == "unsafe-path" or (anas / "d/HEAD").exists())
+    assert not (anas / "d/HEAD").exists()
