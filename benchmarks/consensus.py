@@ -1,8 +1,8 @@
 """Compares the write performance and failover time of the trackers with etcd, on the same machine.
 
-    python -m benchmarks.consensus [--rounds 3] [--seconds 5] [--clients 1,16,64,256] [--trials 20]
+    python -m benchmarks.consensus [--rounds 3] [--seconds 5] [--clients 1,16,256] [--trials 20]
 
-Each system runs as three processes with fsync and plain HTTP, and `wrk` sends writes to its leader. An etcd write
+Each system runs as three processes with fsync and TLS, and `wrk` sends writes to its leader. An etcd write
 is a `put` through the HTTP gateway. A Trimaran write publishes a file version, which includes authentication,
 authorization and the idempotency cache.
 
@@ -20,7 +20,8 @@ import statistics
 import sys
 import tempfile
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -42,7 +43,7 @@ def main() -> int:
     )
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=int, default=5)
-    parser.add_argument("--clients", default="1,16,64,256")
+    parser.add_argument("--clients", default="1,16,256")
     parser.add_argument("--trials", type=int, default=20, help="number of leader kills")
     parser.add_argument("--only", choices=["trimaran", "etcd"])
     parser.add_argument("--writes-only", action="store_true", help="skip the rolling restart")
@@ -65,22 +66,15 @@ def main() -> int:
         print(row, flush=True)
 
     before = os.getloadavg()[0]
-    with tempfile.TemporaryDirectory(prefix="trimaran-bench-") as folder:
-        clusters = [kind(Path(folder) / kind.name) for kind in kinds]
-        try:
-            for cluster in clusters:
-                cluster.folder.mkdir()
-                cluster.start()
-            for clients in map(int, options.clients.split(",")):
-                compare_writes(clusters, clients, options.rounds, options.seconds, record)
-            if options.trials:
-                kill_leaders(clusters, options.trials, record)
-            for cluster in clusters:
-                if isinstance(cluster, Trimaran) and not options.writes_only:
-                    record(cluster=cluster.name, **rolling_restart.measure(cluster))
-        finally:
-            for cluster in clusters:
-                cluster.stop()
+    with tempfile.TemporaryDirectory(prefix="trimaran-bench-") as folder, running(kinds, Path(folder)) as clusters:
+        for clients in map(int, options.clients.split(",")):
+            for row in compare_writes(clusters, clients, options.rounds, options.seconds):
+                record(**row)
+        if options.trials:
+            kill_leaders(clusters, options.trials, record)
+        for cluster in clusters:
+            if isinstance(cluster, Trimaran) and not options.writes_only:
+                record(cluster=cluster.name, **rolling_restart.measure(cluster))
     note = f"load average before {before:.1f}, after {os.getloadavg()[0]:.1f}, which includes this benchmark"
     if options.no_keep:
         print(results.table(rows))
@@ -89,10 +83,22 @@ def main() -> int:
     return 0
 
 
-def compare_writes(
-    clusters: list[Cluster], clients: int, rounds: int, seconds: int, record: Callable[..., None]
-) -> None:
-    """Record the median write performance of each cluster. Runs alternate, so that machine noise affects all alike."""
+@contextmanager
+def running(kinds: list[type[Cluster]], folder: Path) -> Iterator[list[Cluster]]:
+    """Run a cluster of each kind while the block runs."""
+    clusters = [kind(folder / kind.name) for kind in kinds]
+    try:
+        for cluster in clusters:
+            cluster.folder.mkdir()
+            cluster.start()
+        yield clusters
+    finally:
+        for cluster in clusters:
+            cluster.stop()
+
+
+def compare_writes(clusters: list[Cluster], clients: int, rounds: int, seconds: int) -> Iterator[dict[str, Any]]:
+    """Yield the median write performance of each cluster. Runs alternate, so that machine noise affects all alike."""
     samples: Samples = {cluster.name: [] for cluster in clusters}
     loads: list[float] = []
     for _ in range(rounds):
@@ -100,10 +106,10 @@ def compare_writes(
         for cluster in clusters:
             samples[cluster.name].append(write_load(cluster, clients, seconds))
     for cluster in clusters:
-        record(
-            cluster=cluster.name, clients=clients, **medians(samples[cluster.name]),
-            peak_mib=round(cluster.peak_bytes() / 2**20), load_average=round(statistics.median(loads), 1),
-        )  # fmt: skip
+        yield {
+            "cluster": cluster.name, "clients": clients, **medians(samples[cluster.name]),
+            "peak_mib": round(cluster.peak_bytes() / 2**20), "load_average": round(statistics.median(loads), 1),
+        }  # fmt: skip
 
 
 def write_load(cluster: Cluster, clients: int, seconds: int) -> dict[str, float]:

@@ -1,4 +1,4 @@
-"""The etcd baseline: three processes on loopback, with fsync and plain HTTP."""
+"""The etcd baseline: three processes on loopback, with fsync and TLS."""
 
 from __future__ import annotations
 
@@ -19,15 +19,15 @@ class Etcd(Cluster):
 
     def start(self) -> None:
         ports = free_ports(6)
-        self.urls = [f"http://127.0.0.1:{port}" for port in ports[:3]]
-        peers = [f"http://127.0.0.1:{port}" for port in ports[3:]]
+        self.urls = [f"https://127.0.0.1:{port}" for port in ports[:3]]
+        peers = [f"https://127.0.0.1:{port}" for port in ports[3:]]
         members = ",".join(f"n{i}={url}" for i, url in enumerate(peers))
         self._commands = [
             [
                 "etcd", "--name", f"n{i}", "--data-dir", str(self.folder / f"etcd-{i}"), "--log-level", "error",
                 "--listen-client-urls", self.urls[i], "--advertise-client-urls", self.urls[i],
                 "--listen-peer-urls", peers[i], "--initial-advertise-peer-urls", peers[i],
-                "--initial-cluster", members, "--initial-cluster-state", "new",
+                "--initial-cluster", members, "--initial-cluster-state", "new", "--auto-tls", "--peer-auto-tls",
             ]
             for i in range(3)
         ]  # fmt: skip

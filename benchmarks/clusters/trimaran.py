@@ -1,4 +1,4 @@
-"""Trimaran's trackers in the consensus benchmark: three processes on loopback, with fsync and plain HTTP."""
+"""Trimaran's trackers in the consensus benchmark: three processes on loopback, with fsync and TLS."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ class Trimaran(Cluster):
     def start(self) -> None:
         # Lift the per-user rate limit, because one user makes all the writes. The trackers inherit the variable.
         os.environ["TRIMARAN_SERVICE_USER_CHANGES_PER_SECOND"] = "1000000"
-        self._trackers = Trackers(self.folder / "trimaran", insecure=True)
-        self.urls = self._trackers.urls
+        self._trackers = Trackers(self.folder / "trimaran")
+        self.urls, self.ca = self._trackers.urls, self._trackers.ca
         asyncio.run(self._trackers.start())
         self._adopt_processes()
         self.session = self._sign_in()
