@@ -66,7 +66,10 @@ def main() -> int:
         print(row, flush=True)
 
     before = os.getloadavg()[0]
-    with tempfile.TemporaryDirectory(prefix="trimaran-bench-") as folder, running(kinds, Path(folder)) as clusters:
+    with (
+        tempfile.TemporaryDirectory(prefix="trimaran-bench-") as folder,
+        running(kinds, Path(folder)) as clusters,
+    ):
         for clients in map(int, options.clients.split(",")):
             for row in compare_writes(clusters, clients, options.rounds, options.seconds):
                 record(**row)
@@ -97,7 +100,9 @@ def running(kinds: list[type[Cluster]], folder: Path) -> Iterator[list[Cluster]]
             cluster.stop()
 
 
-def compare_writes(clusters: list[Cluster], clients: int, rounds: int, seconds: int) -> Iterator[dict[str, Any]]:
+def compare_writes(
+    clusters: list[Cluster], clients: int, rounds: int, seconds: int
+) -> Iterator[dict[str, Any]]:
     """Yield the median write performance of each cluster. Runs alternate, so that machine noise affects all alike."""
     samples: Samples = {cluster.name: [] for cluster in clusters}
     loads: list[float] = []
@@ -116,13 +121,15 @@ def write_load(cluster: Cluster, clients: int, seconds: int) -> dict[str, float]
     """Run `wrk` against the leader once, and check that every acknowledged write raised the revision."""
     before = cluster.revision()
     result, cpu = _run_wrk(cluster, cluster.load_script(), clients, seconds)
+    if not result["acknowledged"]:
+        raise RuntimeError(f"{cluster.name} acknowledged no write in {seconds} s")
     changed = cluster.revision() - before
     assert changed >= result["acknowledged"], f"{result['acknowledged']} acknowledged, {changed} changes"
     return {
         "writes_per_second": result["per_second"],
         "p50_ms": result["p50_ms"],
         "p99_ms": result["p99_ms"],
-        "cpu_seconds_per_1000": cpu / max(result["acknowledged"], 1) * 1000,
+        "cpu_seconds_per_1000": cpu / result["acknowledged"] * 1000,
     }
 
 

@@ -54,31 +54,16 @@ class Etcd(Cluster):
         return int(header["revision"])
 
     def load_script(self) -> str:
+        # The gateway expects base64. Any eight letters and digits are valid, so the script need not encode keys.
         value = base64.b64encode(b"v" * VALUE_BYTES).decode()
         return f"""
-local n = 0
 local threads = 0
 function setup(thread) thread:set("id", threads); threads = threads + 1 end
 function init(args) math.randomseed(id + 1) end
 request = function()
-  n = n + 1
-  local key = string.format("bench-%04d", math.random(0, {KEYS - 1}))
+  local key = string.format("key0%04d", math.random(0, {KEYS - 1}))
   return wrk.format("POST", "/v3/kv/put", {{["Content-Type"]="application/json"}},
-    '{{"key":"' .. enc(key) .. '","value":"{value}"}}')
-end
-local chars = 'ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/'
-function enc(s)
-  local out = {{}}
-  for i = 1, #s, 3 do
-    local a, b, c = s:byte(i, i + 2)
-    local x = a * 65536 + (b or 0) * 256 + (c or 0)
-    for k = 3, 0, -1 do
-      local d = math.floor(x / 64 ^ k) % 64 + 1
-      out[#out + 1] = chars:sub(d, d)
-    end
-    if not b then out[#out - 1] = '='; out[#out] = '=' elseif not c then out[#out] = '=' end
-  end
-  return table.concat(out)
+    '{{"key":"' .. key .. '","value":"{value}"}}')
 end
 """
 

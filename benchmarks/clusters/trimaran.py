@@ -25,6 +25,8 @@ class Trimaran(Cluster):
         asyncio.run(self._trackers.start())
         self._adopt_processes()
         self.session = self._sign_in()
+        self._create_group("bench")
+        self._runs = 0
 
     def _adopt_processes(self) -> None:
         self.nodes = [node.process for node in self._trackers.nodes.values() if node.process is not None]
@@ -37,11 +39,12 @@ class Trimaran(Cluster):
         assert status == 200, (status, body)
         status, body = ask(f"{self.urls[0]}/v1/sessions", "POST", user, seconds=20)
         assert status == 200, (status, body)
-        session = str(body["session"])
-        headers = {"Idempotency-Key": new_idempotency_key(), "Authorization": f"Bearer {session}"}
-        status, body = ask(f"{self.urls[0]}/v1/groups", "POST", {"name": "bench"}, headers, 20)
+        return str(body["session"])
+
+    def _create_group(self, name: str) -> None:
+        headers = {"Idempotency-Key": new_idempotency_key(), "Authorization": f"Bearer {self.session}"}
+        status, body = ask(f"{self.urls[0]}/v1/groups", "POST", {"name": name}, headers, 20)
         assert status == 200, (status, body)
-        return session
 
     def restart(self, number: int) -> None:
         self._trackers.nodes[f"n{number + 1}"].start()
@@ -60,6 +63,11 @@ class Trimaran(Cluster):
 
     def load_script(self) -> str:
         """Return a script that publishes versions. Each request is authenticated, authorized, replicated and synced."""
+        # Each run gets a new group. Otherwise the histories would grow until the trackers throttle the user, and
+        # then reject further versions.
+        self._runs += 1
+        group = f"load-{self._runs}"
+        self._create_group(group)
         return f"""
 local n = 0
 local threads = 0
@@ -73,7 +81,7 @@ request = function()
     id % 4096, math.floor(n / 4096) % 65536, seed)
   local manifest = string.format("%08x%056x", n % 4294967296, id)
   local name = string.format("bench-%04d", math.random(0, {KEYS - 1}))
-  return wrk.format("PUT", "/v1/groups/bench/files/" .. name,
+  return wrk.format("PUT", "/v1/groups/{group}/files/" .. name,
     {{["Content-Type"]="application/json", ["Authorization"]="Bearer {self.session}", ["Idempotency-Key"]=key}},
     '{{"kind":"file","size_bytes":1048576,"pieces":4,"piece_bytes":262144,"manifest_id":"' .. manifest .. '","replace":true}}')
 end
