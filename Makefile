@@ -71,10 +71,12 @@ CAMPAIGNS := $(sort $(patsubst campaign.%,%,$(filter campaign.%,$(.VARIABLES))))
 campaign: setup ## Run a long test: make campaign NAME=fuzz ARGS="--seed 13". Without NAME, list the campaigns.
 	$(or $(campaign.$(NAME)),$(error Set NAME to one of: $(CAMPAIGNS))) $(ARGS)
 
-bench: $(VENV)/.test-tools ## Run the benchmarks (over 40 minutes; see docs/benchmarks.md). FULL=1 runs more rounds.
+bench: $(VENV)/.test-tools ## Run the benchmarks (over an hour; see docs/benchmarks.md). FULL=1 runs more rounds.
+	$(BIN)/python -m benchmarks.goals $(if $(FULL),--rounds 5)
+	$(BIN)/python -m benchmarks.two_way
+	$(BIN)/python -m benchmarks.report
 	$(BIN)/python -m benchmarks.swarm $(if $(FULL),--full)
 	$(BIN)/python -m benchmarks.versions
-	$(BIN)/python -m benchmarks.two_way
 	$(BIN)/python -m benchmarks.reading
 	$(BIN)/python -m benchmarks.consensus $(if $(FULL),,--rounds 2 --trials 5)
 	$(BIN)/python -m benchmarks.commands

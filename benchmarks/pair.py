@@ -7,6 +7,7 @@ the kernel, not from the peers' own statistics.
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 import time
 from collections.abc import Iterator, Mapping
@@ -24,18 +25,32 @@ from testkit.trackers.processes import Trackers
 
 GROUP = "bench"
 WAIT_SECONDS_MAX = 1800
-IDLE_SECONDS = 1.0  # The peers are idle once their counters grow by less than IDLE_BYTES in this time.
+# The peers are idle once they use less than IDLE_BYTES and IDLE_CPU_SECONDS in IDLE_SECONDS.
+IDLE_SECONDS = 1.0
 IDLE_BYTES = 50_000
+IDLE_CPU_SECONDS = 0.1
+
+
+class Refused(RuntimeError):
+    """A command reported an error. `code` is the error's code."""
+
+    def __init__(self, message: str, code: str) -> None:
+        super().__init__(message)
+        self.code = code
 
 
 class Counters(NamedTuple):
-    """Byte counters. `wire` is the traffic between the two hosts in both directions, with headers, without trackers."""
+    """The CPU time of both peers together, and byte counters.
 
-    wire: int
-    sharer_read: int
-    sharer_written: int
-    receiver_read: int
-    receiver_written: int
+    `wire` is the traffic between the two hosts in both directions, with headers, without trackers.
+    """
+
+    cpu_seconds: float
+    wire: float
+    sharer_read: float
+    sharer_written: float
+    receiver_read: float
+    receiver_written: float
 
     def since(self, before: Counters) -> Counters:
         return Counters(*(now - then for now, then in zip(self, before, strict=True)))
@@ -69,14 +84,18 @@ class Pair:
         while time.monotonic() < deadline:
             time.sleep(IDLE_SECONDS)
             now = self._counters_now()
-            if sum(now.since(before)) < IDLE_BYTES:
+            cpu_seconds, *byte_counts = now.since(before)
+            if cpu_seconds < IDLE_CPU_SECONDS and sum(byte_counts) < IDLE_BYTES:
                 return now
             before = now
         raise TimeoutError("the peers did not become idle")
 
     def _counters_now(self) -> Counters:
         sharer, receiver = self.peers
-        return Counters(self._wire_bytes(), *_read_and_written(sharer), *_read_and_written(receiver))
+        cpu_seconds = sharer.cpu_seconds() + receiver.cpu_seconds()
+        return Counters(
+            cpu_seconds, self._wire_bytes(), *_read_and_written(sharer), *_read_and_written(receiver)
+        )
 
     def _wire_bytes(self) -> int:
         """Return the bytes that the bridge delivered to both hosts, minus those that the trackers sent."""
@@ -104,9 +123,9 @@ def run(person: Person, *words: str) -> None:
     finally:
         command.kill()
     if command.exit_code:
-        raise RuntimeError(
-            f"trimaran {' '.join(words)}: exit {command.exit_code}: {command.output()[-2000:]}"
-        )
+        message = f"trimaran {' '.join(words)}: exit {command.exit_code}: {command.output()[-2000:]}"
+        error = re.search(r'"error":{"code":"(.+?)"', command.output())
+        raise Refused(message, error[1]) if error else RuntimeError(message)
 
 
 def check(source: Path, copy: Path) -> None:

@@ -71,7 +71,7 @@ def one_column(rows_in_group: int, trial: Trial) -> Iterator[Measurement]:
         raise Unavailable("fsspec, pandas or pyarrow is not installed")
     column_bytes = write_table(trial.source, int(500 * MB * trial.scale) // (8 * COLUMNS), rows_in_group)
 
-    def wire_bytes() -> int:
+    def wire_bytes() -> float:
         with fresh_share(trial) as pair:
             before, url = pair.counters(), f"trimaran://{GROUP}/{trial.source.name}"
             run_on_receiver(

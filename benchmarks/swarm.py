@@ -88,8 +88,6 @@ _CROWD, _CROWD_BOUND = one_to_many(32, 5_000_000)
 _UNEQUAL = [2_000_000, 8_000_000, 32_000_000]
 
 SCENARIOS = (
-    Scenario("one-to-one", "1 GiB, CPU-bound, loopback", 1024 * MIB, loopback(1),
-             (Trimaran, Libtorrent, Rsync, Scp, Syncthing)),
     Scenario("one-to-eight", "256 MiB to eight, CPU-bound, loopback", 256 * MIB, loopback(8),
              (Trimaran, Libtorrent, Rsync, Scp, Syncthing)),
     Scenario("one-to-eight-limited", "128 MiB to eight, 20 MB/s of upload each", 128 * MIB, _EIGHT,
@@ -104,8 +102,6 @@ SCENARIOS = (
              bound_seconds=lambda size: size / 125e6, distance=WanLink(0.02, 125_000_000)),
     Scenario("one-by-one", "200 files of 1 to 200 KiB, each shared and fetched separately", 20 * MIB, loopback(1),
              (TrimaranOneByOne, RsyncOneByOne), files=200),
-    Scenario("folder", "10,000 files of 1 to 200 KiB, to a fresh target", 1000 * MIB, loopback(1),
-             (Trimaran, Libtorrent, Rsync, Scp, Syncthing), files=10_000),
 )  # fmt: skip
 
 

@@ -131,7 +131,7 @@ def edit(trial: Trial) -> Iterator[Measurement]:
 
     ours, theirs = compare(trial, files, measure)
     yield Measurement(
-        "seconds until a small edit arrives", ours, min(3.0, theirs), f"Syncthing: {theirs:.1f}"
+        "seconds until a small edit arrives", ours, min(3.0, theirs), others={"Syncthing": theirs}
     )
 
 
@@ -143,7 +143,7 @@ def burst(trial: Trial) -> Iterator[Measurement]:
         return statistics.median(devices.sync(files) for files in bursts)
 
     ours, theirs = compare(trial, random_files("old", 1), measure)
-    yield Measurement("seconds until a burst of saves arrives", ours, theirs, f"Syncthing: {theirs:.1f}")
+    yield Measurement("seconds until a burst of saves arrives", ours, theirs, others={"Syncthing": theirs})
 
 
 def idle(trial: Trial) -> Iterator[Measurement]:
@@ -158,7 +158,7 @@ def idle(trial: Trial) -> Iterator[Measurement]:
         return 100 * max(used) / seconds
 
     ours, theirs = compare(trial, random_files("old", IDLE_FILES * trial.scale), measure)
-    yield Measurement("percent of a core while idle", ours, 1, f"Syncthing: {theirs:.2f}")
+    yield Measurement("percent of a core while idle", ours, 1, others={"Syncthing": theirs})
 
 
 SCENARIOS: Scenarios = {"edit": edit, "burst": burst, "idle": idle}

@@ -12,14 +12,16 @@ from __future__ import annotations
 import argparse
 import os
 import shutil
+import statistics
 import subprocess
 import sys
 import tempfile
+import time
 import zipfile
 import zlib
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -33,9 +35,6 @@ from testkit.network_namespaces import Unavailable
 from testkit.processes import ROOT, wait_until
 
 MB, MIB = 1_000_000, 1 << 20
-DEBOUNCE_SECONDS = (
-    DEFAULT_TIMINGS.settle_seconds
-)  # How long the file watcher waits before it publishes a change.
 WHEELS = ROOT / ".benchmarks" / "wheels"
 
 
@@ -55,13 +54,16 @@ class Measurement:
     """One measurement and its goal."""
 
     what: str
-    measured: float
+    measured: float | None  # None if Trimaran refused the work, which misses the goal.
     goal: float  # An upper limit, unless `is_more_better` is set.
-    beside: str = ""  # The baseline from which the goal is derived.
+    note: str = ""
+    others: Mapping[str, float] = field(default_factory=dict)  # The same measurement of other programs.
     is_more_better: bool = False
 
     @property
     def is_met(self) -> bool:
+        if self.measured is None:
+            return False
         return self.measured >= self.goal if self.is_more_better else self.measured <= self.goal
 
 
@@ -128,13 +130,13 @@ def next_release(old: str, new: str, trial: Trial) -> Iterator[Measurement]:
             rsync.stop()
         check(source, rsync.targets()[0])
         check(source, pair.arrivals / source.name)
-    yield Measurement("MB on the wire", ours, 2 * theirs + 0.5, f"rsync -z: {theirs:.2f}")
+    yield Measurement("MB on the wire", ours, 2 * theirs + 0.5, others={"rsync -z": theirs})
 
 
-def watched_change(trial: Trial, files: int, file_bytes: int) -> tuple[float, Counters, list[int]]:
+def watched_change(trial: Trial, files: int, file_bytes: int) -> tuple[Counters, list[int]]:
     """Append one byte to a small file in a watched folder that the receiver syncs.
 
-    Return the seconds until the change arrives, its cost, and the peak memory of each peer since its start.
+    Return the median cost of such a change, and the peak memory of each peer since its start.
     """
     source, small = trial.source, "settings.txt"
     names = [
@@ -159,29 +161,27 @@ def watched_change(trial: Trial, files: int, file_bytes: int) -> tuple[float, Co
         pair.watch(source)
         pair.follow()
         wait_until(has_all, WAIT_SECONDS_MAX, "the initial sync", pair.peers)
-        before = pair.counters()
-        with (source / small).open("ab") as file:
-            file.write(b"!")
-        seconds = wait_until(has_change, WAIT_SECONDS_MAX, "the change", pair.peers)
-        cost = pair.counters().since(before)
+        costs = []
+        for _ in range(trial.rounds):
+            before = pair.counters()
+            with (source / small).open("ab") as file:
+                file.write(b"!")
+            wait_until(has_change, WAIT_SECONDS_MAX, "the change", pair.peers)
+            # The receiver's file watcher reacts to the update only after a delay, and that work counts too.
+            time.sleep(DEFAULT_TIMINGS.settle_seconds)
+            costs.append(pair.counters().since(before))
         check(source, copy)
-        return seconds, cost, [peer.peak_bytes() for peer in pair.peers]
+        cost = Counters(*map(statistics.median, zip(*costs, strict=True)))
+        return cost, [peer.peak_bytes() for peer in pair.peers]
 
 
 def one_byte(trial: Trial) -> Iterator[Measurement]:
-    _, cost, _ = watched_change(trial, 1000, 2 * MB)
+    cost, _ = watched_change(trial, 1000, 2 * MB)
     yield Measurement("MB on the wire", cost.wire / MB, 1)
     yield Measurement("MB that the publisher reads", cost.sharer_read / MB, 20)
     yield Measurement("MB that the publisher writes", cost.sharer_written / MB, 20)
     yield Measurement("MB that the receiver reads", cost.receiver_read / MB, 20)
     yield Measurement("MB that the receiver writes", cost.receiver_written / MB, 20)
-
-
-def many_files(trial: Trial) -> Iterator[Measurement]:
-    seconds, _, (sharer_bytes, receiver_bytes) = watched_change(trial, 100_000, 1000)
-    yield Measurement("seconds after the debounce delay", seconds - DEBOUNCE_SECONDS, 10)
-    yield Measurement("MB of the publisher's memory", sharer_bytes / MB, 300)
-    yield Measurement("MB of the receiver's memory", receiver_bytes / MB, 300)
 
 
 def large_file(trial: Trial) -> Iterator[Measurement]:
@@ -217,7 +217,6 @@ SCENARIOS: Scenarios = {
     "scipy": partial(next_release, "scipy==1.14.0", "scipy==1.14.1"),
     "one-byte": one_byte,
     "large-file": large_file,
-    "many-files": many_files,
 }
 
 
@@ -225,27 +224,32 @@ def row_of(scenario: str, figure: Measurement) -> dict[str, Any]:
     return {
         "scenario": scenario,
         "what": figure.what,
-        "measured": round(figure.measured, 3),
+        "measured": None if figure.measured is None else round(figure.measured, 3),
         "goal": round(figure.goal, 3),
+        "is_more_better": figure.is_more_better,
         "verdict": "met" if figure.is_met else "missed",
-        "beside": figure.beside,
+        "others": {name: round(value, 3) for name, value in figure.others.items()},
+        "note": figure.note,
     }
 
 
 def run_scenarios(module: str, about: str, scenarios: Scenarios) -> int:
-    """Parse the command line and run the selected scenarios. Other benchmarks use this too."""
+    """Parse the command line and run the selected scenarios. Other benchmarks use this too.
+
+    Each scenario has its own results file, so that it can be repeated alone.
+    """
     parser = argparse.ArgumentParser(prog=f"python -m benchmarks.{module}", description=about.splitlines()[0])
     parser.add_argument("--only", default="", help=f"comma-separated subset of {','.join(scenarios)}")
     parser.add_argument("--scale", type=float, default=1.0)
     parser.add_argument("--rounds", type=int, default=3, help="repetitions in scenarios that report medians")
-    parser.add_argument("--keep", default=module, help="name of the results file; empty to save nothing")
+    parser.add_argument("--keep", default=module, help="prefix of the results files; empty to save nothing")
     options = parser.parse_args()
     chosen = options.only.split(",") if options.only else list(scenarios)
     if unknown := set(chosen) - set(scenarios):
         parser.error(f"no such scenario: {', '.join(sorted(unknown))}")
-    rows = []
     has_failed = False
     for name in chosen:
+        rows = []
         with tempfile.TemporaryDirectory(prefix="trimaran-bench-") as folder:
             try:
                 for figure in scenarios[name](Trial(Path(folder), options.scale, options.rounds)):
@@ -256,8 +260,10 @@ def run_scenarios(module: str, about: str, scenarios: Scenarios) -> int:
             except (RuntimeError, OSError, subprocess.SubprocessError) as error:
                 has_failed = True
                 print(f"{name}: failed: {error}", file=sys.stderr)
-    if options.keep and rows:
-        results.keep(options.keep, rows, note=f"scale {options.scale}, {options.rounds} rounds")
+            else:
+                if options.keep:
+                    note = f"scale {options.scale}, {options.rounds} rounds"
+                    results.keep(f"{options.keep}-{name}", rows, note)
     return 1 if has_failed else 0
 
 

@@ -9,7 +9,9 @@ from pathlib import Path
 
 import pytest
 
+from benchmarks import report, results
 from benchmarks.swarm import SCENARIOS, Scenario
+from benchmarks.versions import Measurement, row_of
 from testkit.processes import Process, wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
@@ -30,13 +32,40 @@ def output_of(folder: Path, command: str) -> str:
     return benchmark.output()
 
 
-@pytest.mark.parametrize(
-    "scenario",
-    [
-        pytest.param(each, id=each.name, marks=[pytest.mark.long] * (each.name != "one-to-one"))
-        for each in SCENARIOS
-    ],
-)
+def test_a_download_is_timed_beside_the_other_programs(tmp_path: Path) -> None:
+    output = output_of(tmp_path, "benchmarks.goals --only one-file --scale 0.01 --rounds 1 --keep=")
+    for figure in ("'verdict'", "`share`", "'rsync'", "'scp'", "'libtorrent'", "'Syncthing'"):
+        assert figure in output
+
+
+@pytest.mark.long
+def test_every_goal_gets_a_verdict(tmp_path: Path) -> None:
+    output = output_of(tmp_path, "benchmarks.goals --scale 0.001 --rounds 1 --keep=")
+    assert output.count("'verdict'") == 8
+
+
+def test_the_report_shows_the_latest_results(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(results, "FOLDER", tmp_path)
+    old = results.keep("goals-folder", [row_of("folder", Measurement("seconds", 99, 7.7))])
+    old.rename(tmp_path / "2000-01-01-goals-folder.json")
+    results.keep("goals-folder", [row_of("folder", Measurement("seconds", 5.5, 7.7, others={"rsync": 7.7}))])
+    results.keep("goals-million-files", [row_of("million-files", Measurement("CPU seconds", None, 3))])
+    page = tmp_path / "benchmarks.md"
+    page.write_text("Before\n<!-- goals -->\nstale\n<!-- /goals -->\nAfter\n")
+    (tmp_path / "pictures").mkdir()
+
+    report.update(page, "goals")
+
+    text = page.read_text()
+    assert "| 5.5 | rsync 7.7 | at most 7.7 | met |" in text
+    assert "| refused |  | at most 3 | **missed** |" in text
+    assert "| not measured |" in text
+    assert text.startswith("Before\n") and text.endswith("After\n") and "stale" not in text
+    assert ">rsync<" in (tmp_path / "pictures" / "benchmarks-goals.svg").read_text()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda scenario: scenario.name)
 def test_a_scenario_gives_a_row_for_each_contender(scenario: Scenario, tmp_path: Path) -> None:
     only = "libtorrent" if scenario.name in VARIANTS else ""
     output = output_of(

@@ -28,7 +28,7 @@ _DISABLED_OPTIONS = (
 
 
 class Syncthing(Contender):
-    name = "syncthing"
+    name = "Syncthing"
 
     @staticmethod
     def missing() -> str | None:

@@ -59,7 +59,7 @@ class Trimaran(Contender):
             Peer("bench", self.work.folder / f"home-{number}", self._urls, self._ca, prefix=host.prefix)
             for number, host in enumerate(hosts)
         ]
-        self.homes = [peer.home for peer in peers]
+        self.peers, self.homes = peers, [peer.home for peer in peers]
         await peers[0].run("register", peers[0].name)
         await peers[0].run("group", "create", GROUP)
         for peer in peers[1:]:
@@ -117,6 +117,26 @@ class Trimaran(Contender):
 
     def targets(self) -> list[Path]:
         return [self.work.folder / f"leecher-{i}" / self.shared_as for i in range(len(self.work.leechers))]
+
+
+class TrimaranCommands(Trimaran):
+    """Runs `share` and `get` as commands, as a user does. The note `share_seconds` is the duration of `share`."""
+
+    async def share(self, home: Path, path: Path, name: str) -> None:
+        started_at = time.monotonic()
+        await self._run(home, "share", str(path), "--group", GROUP, "--name", name)
+        self._share_seconds = time.monotonic() - started_at
+
+    async def get(self, home: Path, name: str, folder: Path) -> None:
+        await self._run(home, "get", f"{GROUP}/{name}", "--output", str(folder))
+
+    async def _run(self, home: Path, *words: str) -> None:
+        await self.peers[self.homes.index(home)].run(*words, seconds=self.work.seconds_max)
+
+    def go(self) -> Run:
+        run = super().go()
+        run.notes["share_seconds"] = self._share_seconds
+        return run
 
 
 class TrimaranInsecure(Trimaran):

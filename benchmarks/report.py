@@ -1,0 +1,108 @@
+"""Writes the latest saved results of the goals and two-way benchmarks into docs/benchmarks.md, with charts.
+
+    python -m benchmarks.report
+
+Each benchmark's section replaces the text between the comments `<!-- NAME -->` and `<!-- /NAME -->`.
+"""
+
+from __future__ import annotations
+
+import html
+import json
+from pathlib import Path
+from typing import Any
+
+from benchmarks import results
+from testkit.processes import ROOT
+
+Row = dict[str, Any]
+
+# The title of each scenario, by benchmark.
+TITLES = {
+    "goals": {
+        "folder": "10,000 files, 1 GB",
+        "one-file": "One file of 1 GiB",
+        "one-change": "One change among 100,000 files",
+        "million-files": "One change among 1,000,000 files",
+        "writes": "Tracker writes, 64 clients",
+    },
+    "two_way": {
+        "edit": "One edit among 1,000 files",
+        "burst": "1,000 new files",
+        "idle": "10,000 unchanged files",
+    },
+}
+# The chart's dimensions, in pixels.
+WIDTH, BAR_LEFT, BAR_WIDTH_MAX, LINE_HEIGHT = 640, 100, 470, 22
+
+
+def update(page: Path, benchmark: str) -> None:
+    """Replace a benchmark's section of the page, and its chart."""
+    lines = ["| Work | Measurement | Trimaran | Others | Goal | Result |", "|---|---|---|---|---|---|"]
+    compared: list[tuple[str, Row]] = []
+    runs: set[str] = set()
+    for scenario, title in TITLES[benchmark].items():
+        # File names start with the date, so the last one is the latest.
+        paths = sorted(results.FOLDER.glob(f"????-??-??-{benchmark}-{scenario}.json"))
+        if not paths:
+            lines.append(f"| {title} | | | | | not measured |")
+            continue
+        saved = json.loads(paths[-1].read_text())
+        runs.add(f"{saved['at'][:10]} ({saved['machine']['cores']} cores, {saved['note']})")
+        lines += [table_row(title, row) for row in saved["rows"]]
+        compared += [(title, row) for row in saved["rows"] if row["others"]]
+    if compared:
+        picture = f"pictures/benchmarks-{benchmark}.svg"
+        (page.parent / picture).write_text(chart(compared))
+        lines += ["", f"![Bar charts of the comparisons in the table above]({picture})"]
+    if runs:
+        lines += ["", f"Measured on {' and '.join(sorted(runs))}."]
+    start, end = f"<!-- {benchmark} -->", f"<!-- /{benchmark} -->"
+    before, rest = page.read_text().split(start)
+    _, after = rest.split(end)
+    page.write_text("\n\n".join([before + start, "\n".join(lines), end + after]))
+
+
+def table_row(title: str, row: Row) -> str:
+    ours = "refused" if row["measured"] is None else number(row["measured"])
+    if row["note"]:
+        ours += f" ({row['note']})"
+    others = ", ".join(f"{name} {number(value)}" for name, value in row["others"].items())
+    goal = f"{'at least' if row['is_more_better'] else 'at most'} {number(row['goal'])}"
+    verdict = "met" if row["verdict"] == "met" else "**missed**"
+    return f"| {title} | {row['what']} | {ours} | {others} | {goal} | {verdict} |"
+
+
+def number(value: float) -> str:
+    """Format a number with three significant digits, or as a whole number if it has more."""
+    return f"{value:,.0f}" if value >= 100 else f"{value:.3g}"
+
+
+def chart(compared: list[tuple[str, Row]]) -> str:
+    """Return an SVG image with one group of bars for each titled row. Each group has its own scale from zero."""
+    shapes, y = [], 0
+    for title, row in compared:
+        y += LINE_HEIGHT
+        better = "higher" if row["is_more_better"] else "lower"
+        heading = html.escape(f"{title}: {row['what'].replace('`', '')} ({better} is better)")
+        shapes.append(f'<text x="10" y="{y}" font-weight="bold">{heading}</text>')
+        bars = {"Trimaran": row["measured"], **row["others"]}
+        longest = max(bars.values()) or 1
+        for name, value in bars.items():
+            y += LINE_HEIGHT
+            width = round(BAR_WIDTH_MAX * value / longest)
+            color = "#2980b9" if name == "Trimaran" else "#aab2b8"
+            shapes += [
+                f'<text x="{BAR_LEFT - 8}" y="{y}" text-anchor="end">{name}</text>',
+                f'<rect x="{BAR_LEFT}" y="{y - 13}" width="{width}" height="16" fill="{color}"/>',
+                f'<text x="{BAR_LEFT + width + 6}" y="{y}">{number(value)}</text>',
+            ]
+        y += LINE_HEIGHT // 2
+    size = f'width="{WIDTH}" height="{y}" viewBox="0 0 {WIDTH} {y}"'
+    opening = f'<svg xmlns="http://www.w3.org/2000/svg" {size} font-family="sans-serif" font-size="13">'
+    return "\n".join([opening, '<rect width="100%" height="100%" fill="white"/>', *shapes, "</svg>\n"])
+
+
+if __name__ == "__main__":
+    for name in TITLES:
+        update(ROOT / "docs" / "benchmarks.md", name)
