@@ -196,10 +196,23 @@ def stale_copy(copy: WorkingCopy, head: t.FileView) -> TrimaranError:
     )
 
 
-def mass_deletion(copy: WorkingCopy, loss: str) -> TrimaranError:
-    """Return the error for a version that would lose most of a share. `loss` describes what is lost."""
+def would_delete_excluded(copy: WorkingCopy, paths: list[str]) -> TrimaranError:
+    """Return the error for a manual version that lacks index `paths`, because a two-way folder excludes them."""
+    named = format_names(sorted(path.partition("/")[2] or path for path in paths))
+    return ConflictError(
+        f"{label(copy)} has files that this folder's patterns leave out ({named}). Nothing was shared.",
+        code="stale-copy",
+        hint="The folder publishes your other changes by itself. To delete those files for everyone, add --force.",
+    )
+
+
+def mass_deletion(copy: WorkingCopy, loss: str, *, is_filtered: bool = False) -> TrimaranError:
+    """Return the error for a version that would lose most of a share. `loss` describes what is lost.
+
+    `is_filtered` says that a two-way folder's patterns may leave out files, which `share` would delete too.
+    """
     again = command_line("share", copy.path, group=copy.group.name, replace=True, allow_mass_deletion=True)
-    if not copy.is_whole and copy.base is not None:
+    if is_filtered or (not copy.is_whole and copy.base is not None):
         again = "repeat your whole `sync add` command with --allow-mass-deletion"
     message = f"{label(copy)} was not published, because {loss}. If that is intended: {again}"
     return ConflictError(message, code="mass-deletion")

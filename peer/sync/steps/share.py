@@ -21,7 +21,7 @@ from peer.manifest import Manifest, ManifestError
 from peer.paths import conflict_original_path
 from peer.sharing.fetcher import Fetcher, FetchRequest
 from peer.sharing.file_rights import FilePermissions
-from peer.storage.index import link_target
+from peer.storage.index import FOLDER, link_target
 from peer.storage.plan import Selector
 from peer.storage.scanner import Scan, raise_for_issues, scan
 from peer.sync import errors
@@ -204,8 +204,11 @@ async def _check_against_head(
             return theirs if theirs.files[0].file_hash == manifest.files[0].file_hash else manifest
         if await asyncio.to_thread(theirs.has_content_of, manifest):
             return theirs
-    if request.replace and not request.force and _would_undo(context, live, head):
-        raise errors.stale_copy(copy, head)
+    if request.replace and not request.force:
+        if _would_undo(context, live, head):
+            raise errors.stale_copy(copy, head)
+        if left_out := await asyncio.to_thread(_excluded_group_files, context, copy):
+            raise errors.would_delete_excluded(copy, left_out)
     if checks_loss and theirs is not None:
         before = await asyncio.to_thread(tree_from_manifest, theirs, copy)
         if loss := merge.mass_deletion(before, tree):
@@ -258,6 +261,15 @@ def _would_undo(context: SyncContext, live: LiveCopy, head: t.FileView) -> bool:
         for other in siblings
         if head.shared_by == context.signed_in_as and context.copies.synced_folder(other) is None
     )
+
+
+def _excluded_group_files(context: SyncContext, copy: WorkingCopy) -> list[str]:
+    """Return the files of the base that a two-way folder's patterns leave out, so that `share` would drop them. Blocks."""
+    folder = context.copies.synced_folder(copy)
+    if folder is None or folder.mode != "two-way" or not folder.selection.has_patterns:
+        return []
+    selector, rows = Selector(folder.selection), context.store.index.iter_rows(copy)
+    return [path for path, row in rows if row.content != FOLDER and not selector.selects(path)]
 
 
 async def _reject_conflict_copies(context: SyncContext, copy: WorkingCopy, tree: merge.Tree) -> None:
