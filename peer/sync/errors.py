@@ -45,10 +45,10 @@ def require_file_name(name: str) -> None:
         raise IntegrityError(message, code="bad-name", hint="Nothing was written.") from error
 
 
-def unsafe_path_message(copy: WorkingCopy) -> str:
-    """Explain why an unsafe path was skipped, and how to accept it."""
-    once = command_line("get", label(copy), output=copy.output, replace=True)
-    return f"it can make other programs run code. If you trust the group, repeat your whole `sync add` command with --allow-unsafe, or once: {once}"
+def unsafe_path_message(pattern: str) -> str:
+    """Explain why an unsafe path was skipped, and how to accept it. `pattern` matches the path."""
+    option = shlex.join(("--allow-unsafe", pattern))
+    return f"it can make other programs run code. If you trust the group, repeat your whole `sync add` command with {option}"
 
 
 def nothing_selected(group: str, name: str) -> TrimaranError:

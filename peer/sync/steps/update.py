@@ -85,6 +85,7 @@ from peer.sync.private_paths import PrivatePaths, has_other_spelling
 from trimaran.errors import DeniedError, TrimaranError
 from trimaran.formatting import format_names
 from trimaran.reports import State
+from trimaran.values import exact_pattern
 
 log = logging.getLogger("trimaran.peer.sync")
 
@@ -154,7 +155,10 @@ async def get(context: SyncContext, live: LiveCopy, situation: Situation, step: 
     request, head = step.request, situation.head
     version = head if head is not None and head.version_id == step.version_id else request.version
     policy = Policy.REPLACE if request.replace else Policy.ADD
-    updating = _Updating(context, live, version, policy, request.selection, None, request)
+    # A synced folder's patterns protect its own files, unless the user names the paths to download.
+    folder = context.copies.synced_folder(live.copy)
+    selection = request.selection if folder is None or request.selection.has_patterns else folder.selection
+    updating = _Updating(context, live, version, policy, selection, None, request)
     try:
         await updating.run()
     except TrimaranError as error:
@@ -216,7 +220,9 @@ def require_safe_name(copy: WorkingCopy, folder: FolderConfig) -> None:
     if Patterns(folder.allow_unsafe).match(copy.name, is_folder=True):
         return
     if first_unsafe_path(copy.name) is not None:
-        raise DeniedError(f"{copy.name!r}: {errors.unsafe_path_message(copy)}", code="unsafe-path")
+        raise DeniedError(
+            f"{copy.name!r}: {errors.unsafe_path_message(exact_pattern(copy.name))}", code="unsafe-path"
+        )
     # The user expects such a path to stay private, even if it appears later, unless they have shared or downloaded it.
     is_ignored = any(
         _TOP_LEVEL_IGNORES.match(fold_case(copy.name), is_folder=is_folder) for is_folder in (False, True)
@@ -245,6 +251,7 @@ class _Updating:
         self._copy = copy = self.live.copy
         self._was_resumed = bool(copy.staging)
         self._download: Download | None = None
+        self._is_partial_get = self.request is not None and self.request.selection.has_patterns
         self._changed_before = set(self.live.local.disk.changes) if self.policy is Policy.MIRROR else set()
         base, head = copy.base, self.context.copies.current_version(self.live) or self.version
         self._was_whole = base is not None and base.manifest_id == self.version.manifest_id and copy.is_whole
@@ -384,7 +391,7 @@ class _Updating:
         local file instead of trusting its metadata. The caller must hold `live.lock`.
         """
         copy, store, selector = self._copy, self.context.store, Selector(self.selection)
-        wanted = target_entries(manifest, copy.top, selector, follows_links=self.request is not None)
+        wanted = target_entries(manifest, copy.top, selector, follows_links=self._is_partial_get)
         if not wanted:
             raise errors.nothing_selected(copy.group.name, copy.name)
         self._result.download.size_bytes = sum(item.size_bytes for item in wanted.values())
@@ -417,7 +424,7 @@ class _Updating:
         self._check_permission(manifest, plan, wanted, rows)
 
         outside = [path for path in rows.keys() - wanted.keys() if not selector.selects(path)]
-        if self.request is not None:
+        if self._is_partial_get:
             self._result.outdated_files = sum(_is_outdated(manifest, path, rows[path]) for path in outside)
         takes_all = not outside and all(
             f"{copy.top}/{path}".rstrip("/") in wanted for path in manifest.paths()
@@ -439,7 +446,7 @@ class _Updating:
         folder = self.context.copies.synced_folder(self._copy)
         if folder is None or not folder.check:
             return None
-        if self.request is not None and self.selection.has_patterns:
+        if self._is_partial_get:
             raise cannot_switch(
                 "a mirror with --check takes only whole versions; download the part elsewhere"
             )
@@ -460,21 +467,21 @@ class _Updating:
         # Parts of a Git repository may be on disk without a row, because an earlier version has left them behind.
         markers = git_markers_above(Path(copy.path), (path.partition("/")[2] for path in changed))
         paths = (path.partition("/")[2] for path in chain(wanted, rows))
-        unsafe = set()
+        unsafe: dict[str, PathIssue] = {}
         for relative in iter_unsafe_paths("", chain(paths, markers)):
             if not allowed.match(relative, is_folder=True):
                 parent, _, name = f"{copy.top}/{relative}".rpartition("/")
                 # HEAD makes its whole parent a bare Git repository.
-                unsafe.add(parent if canonical_name(name) == "head" else f"{parent}/{name}")
+                path = parent if canonical_name(name) == "head" else f"{parent}/{name}"
+                unsafe[path] = PathIssue("unsafe-path", errors.unsafe_path_message(exact_pattern(relative)))
         if unsafe:
             # A deletion that the user has already made by hand changes nothing on disk.
             changed = {path for path in changed if path in wanted or os.path.lexists(copy.folder / path)}
-            unsafe.intersection_update(with_ancestors(changed))
-        issue = PathIssue("unsafe-path", errors.unsafe_path_message(copy))
-        if copy.top in unsafe:
+            unsafe = {path: unsafe[path] for path in with_ancestors(changed) if path in unsafe}
+        if issue := unsafe.get(copy.top):
             raise DeniedError(f"{copy.name!r}: {issue.message}", code=issue.code)
         links = _exposing_links(wanted, rows, Selector(self.selection), allowed)
-        return dict.fromkeys(links, _EXPOSING_LINK) | dict.fromkeys(unsafe, issue)
+        return dict.fromkeys(links, _EXPOSING_LINK) | unsafe
 
     def _private_paths(self, folder: FolderConfig) -> PrivatePaths:
         return private_paths_of(self.context.store, self.context.database, self._copy, folder)
@@ -728,7 +735,7 @@ class _Updating:
         has_failed = any(issue.code not in _LASTING_ISSUES for issue in copy.issues.values())
         is_whole = work.takes_all or self._was_whole
         # In a synced folder, a partial `get` leaves the rest to the next automatic update.
-        is_partial = request is not None and not is_whole and context.copies.synced_folder(copy) is not None
+        is_partial = self._is_partial_get and not is_whole and context.copies.synced_folder(copy) is not None
         await self._claim_quota(Plan())
         if live.local.observation.modified or context.copies.synced_folder(copy) is not None:
             await context.scanner.scan(live, changed_paths, may_hash=False)

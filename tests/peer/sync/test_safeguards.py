@@ -262,16 +262,35 @@ async def test_the_patterns_of_a_removed_folder_do_not_concern_other_files(
 
 
 @pytest.mark.parametrize("mode", ["two-way", "mirror"])
-async def test_the_hint_for_an_unsafe_path_updates_a_folder_with_another_name(
+async def test_the_hints_of_a_folder_with_another_name_work_and_spare_excluded_files(
     devices: Devices, tmp_path: Path, mode: SyncMode
 ) -> None:
     ana, ben, bens = await devices.add("ana"), await devices.add("ben"), tmp_path / "bens"
-    await ana.share(write(tmp_path / "campaign", {"brief": "brief", "app/.vscode/tasks": "tasks"}))
-    await ben.sync.add("boats/campaign", bens, mode=mode)
+    anas = write(tmp_path / "campaign", {"brief": "first", "notes": "ana's", "app/.vscode/tasks": "tasks"})
+    await ana.share(anas)
+    await ben.sync.add("boats/campaign", bens, mode=mode, exclude=["notes"])
     report = await ben.until_sync(lambda report: report.reason_code == "unsafe-path")
+    pattern = shlex.split(report.reason.rpartition("--allow-unsafe")[2])
+    await ben.sync.add("boats/campaign", bens, exclude=["notes"], allow_unsafe=pattern)
+    await arrives(bens / "app/.vscode/tasks", "tasks")
+
+    write(bens, notes="ben's")
+    await ana.share(write(anas, brief="second"), replace=True)
+    await ben.get("boats/campaign@1", bens, replace=True)
+    report = await ben.until_sync(lambda report: report.reason_code == "pinned")
     hint = shlex.split(report.reason.rpartition(": ")[2])
     await ben.get("boats/campaign", Path(hint[hint.index("--output") + 1]), replace=True)
-    assert (bens / "app/.vscode/tasks").read_text() == "tasks"
+    assert ((bens / "brief").read_text(), (bens / "notes").read_text()) == ("second", "ben's")
+
+
+async def test_sharing_a_two_way_folder_by_hand_does_not_delete_excluded_files(
+    devices: Devices, tmp_path: Path
+) -> None:
+    ana, anas = await devices.add("ana"), write(tmp_path / "campaign", brief="brief", video="video")
+    await ana.sync.add("boats/campaign", anas)
+    await ana.sync.add("boats/campaign", anas, exclude=["video"])
+    error = await fails("stale-copy", ana.share(anas, replace=True))
+    assert "(video)" in error.message
 
 
 async def test_a_send_only_folder_remembers_its_exclusions(devices: Devices, tmp_path: Path) -> None:
