@@ -127,7 +127,7 @@ def add(
     the version replaces the old one in a single rename. Otherwise the old one stays, and `rollout` reports the failure.
 
     To change options, run the command again with all the options that you want. To drop a pattern from a two-way folder,
-    run `sync remove` first.
+    state its opposite once, as in --exclude '!*.iso'.
 
     For example:
 
