@@ -173,7 +173,7 @@ async def test_a_forged_skip_does_not_complete_a_git_repository(devices: Devices
     await until((anas / "d/refs").is_dir)
     await ana.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
 
-    head = ana.internals.engine.agent.views.by_name("boats").by_name("project")
+    (head,) = (await ana.internals.engine.client.list_files("boats")).files
     async with fake_seeder(devices, "eve") as eve:
         await eve.trackers.send(RevertFile("boats", "project", 2, skipped_after=head.parent_id))
         await ana.until_sync(lambda report: report.reason_code == "unsafe-path" or (anas / "d/HEAD").exists())
