@@ -24,7 +24,7 @@ from typing import Final, Generic, Protocol, TypeVar
 
 from msgspec.structs import replace
 
-from peer.bitfield import PieceSet, full_mask, mask_from_indices, without
+from peer.bitfield import PieceSet, full_mask, mask_from_indices
 from peer.chunks import (
     SMALL_BYTES_MAX,
     Chunk,
@@ -180,26 +180,17 @@ class Store:
 
         Files whose hashes are in `staged` count as partly present.
         """
-        missing_hashes = {entry.file_hash for entry in manifest.files if entry.size_bytes}
-        statuses = self.index.statuses(group, missing_hashes)
+        file_hashes = {entry.file_hash for entry in manifest.files if entry.size_bytes}
+        statuses = self.index.statuses(group, file_hashes)
         if (replica := self.replicas.get(group)) is not None:
-            for file_hash, place in replica.locate(missing_hashes, for_reading=False):
+            for file_hash, place in replica.locate(file_hashes, for_reading=False):
                 statuses[file_hash] = min(place.status, statuses.get(file_hash, place.status))
-        if len(statuses) == len(missing_hashes) and set(statuses.values()) <= {FileStatus.UNCHANGED}:
+        if len(statuses) == len(file_hashes) and set(statuses.values()) <= {FileStatus.UNCHANGED}:
             return full_mask(manifest.pieces), True
-        missing_hashes.difference_update(statuses, staged)
-        missing_files = {
-            number for number, entry in enumerate(manifest.files) if entry.file_hash in missing_hashes
-        }
-        affected_pieces = {index for number in missing_files for index in manifest.pieces_of_file(number)}
-        empty_pieces = {
-            index
-            for index in affected_pieces
-            if all(
-                number in missing_files for number, _, _ in manifest.files_in(*manifest.piece_range(index))
-            )
-        }
-        return without(full_mask(manifest.pieces), mask_from_indices(empty_pieces)), False
+        present = {*statuses, *staged}
+        numbers = (number for number, entry in enumerate(manifest.files) if entry.file_hash in present)
+        pieces = {index for number in numbers for index in manifest.pieces_of_file(number)}
+        return mask_from_indices(pieces), False
 
     # --- Reading ---
 
