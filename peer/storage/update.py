@@ -204,6 +204,7 @@ class Updater:
         umask: int | None = None,
     ) -> None:
         self._copy = copy
+        self._parent = str(copy.folder)
         self._rows = rows
         self._store = store
         self._staging = staging
@@ -358,7 +359,7 @@ class Updater:
     def _set_metadata(self, staged: DirEntryRef, path: str, entry: FileEntry) -> None:
         """Set the mode, group and mtime of a staged file. It inherits the mode and group of the file that it replaces."""
         mode, mtime_ns = (0o777 if entry.executable else 0o666) & ~self._umask, entry.mtime_ns
-        if old := _regular_file_status(self._copy.folder / path):
+        if old := _regular_file_status(f"{self._parent}/{path}"):
             mode = old.st_mode & 0o777 | stat.S_IRUSR
             if self._sets_executable_bit(path, executable=entry.executable):
                 mode = _with_executable_bit(mode, executable=entry.executable)
@@ -619,9 +620,9 @@ def _is_as_planned(at: DirEntryRef, row: TrashRow) -> bool:
     return row.reason is TrashReason.CHANGED or Signature.from_stat(at.status()) == row.signature
 
 
-def _regular_file_status(path: Path) -> os.stat_result | None:
+def _regular_file_status(path: Path | str) -> os.stat_result | None:
     try:
-        status = path.lstat()
+        status = os.lstat(path)
     except OSError:
         return None
     return status if stat.S_ISREG(status.st_mode) else None
