@@ -12,9 +12,10 @@ boundaries within the size limits.
 from __future__ import annotations
 
 import struct
+import sys
 from array import array
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import lru_cache
 from itertools import accumulate
 from typing import BinaryIO, Final, NamedTuple
@@ -82,30 +83,39 @@ def _hash_of_zeros(length: int) -> bytes:
     return blake3_digest(bytes(length))
 
 
+def _lengths(encoded: bytes) -> array[int]:
+    """Return the chunk lengths of an encoded list. A loop in Python would make each miss of the list cache slow."""
+    lengths = array("I", memoryview(encoded).cast("I")[:: _ROW.size // 4].tobytes())
+    if sys.byteorder == "little":
+        lengths.byteswap()
+    return lengths
+
+
 class ChunkList:
     """The chunks of one file, indexed by chunk number. Create one with `chunk_file`, `of_small_file` or `decode`."""
 
     __slots__ = ("_offsets", "encoded")
 
-    def __init__(self, encoded: bytes) -> None:
+    def __init__(self, encoded: bytes, offsets: Sequence[int] = ()) -> None:
+        """`offsets` are the start of each chunk and the end of the last, if the caller already knows them."""
         self.encoded = encoded
-        self._offsets = array("q", accumulate((row[0] for row in _ROW.iter_unpack(encoded)), initial=0))
+        self._offsets = offsets or array("q", accumulate(_lengths(encoded), initial=0))
 
     @classmethod
     def of_small_file(cls, size_bytes: int, file_hash: bytes) -> ChunkList:
         """Return a small file's implied list: one chunk with the file's hash, or none if it is empty."""
-        return cls(_ROW.pack(size_bytes, file_hash) if size_bytes else b"")
+        return cls(_ROW.pack(size_bytes, file_hash), (0, size_bytes)) if size_bytes else cls(b"")
 
     @classmethod
     def decode(cls, encoded: bytes, size_bytes: int) -> ChunkList:
         """Validate the chunk list of a large file. The caller has verified its hash. Raises ChunkListError."""
         if len(encoded) % _ROW.size or len(encoded) > list_bytes_max(size_bytes):
             raise ChunkListError(f"a chunk list of {len(encoded)} bytes")
-        max_bytes = chunk_bytes_max(size_bytes)
-        if not all(0 < length <= max_bytes for length, _ in _ROW.iter_unpack(encoded)):
+        lengths, max_bytes = _lengths(encoded), chunk_bytes_max(size_bytes)
+        if 0 in lengths or max(lengths, default=0) > max_bytes:
             raise ChunkListError(f"a chunk that is empty, or longer than {max_bytes} bytes")
         min_bytes = _average_bytes(size_bytes) // _SPREAD
-        if any(length < min_bytes for length, _ in _ROW.iter_unpack(encoded[: -_ROW.size])):
+        if min(lengths[:-1], default=min_bytes) < min_bytes:
             # Tiny chunks would be an oracle: an attacker could guess a user's local edits by testing which
             # chunks the peer serves.
             raise ChunkListError(f"a chunk that is not the last, and shorter than {min_bytes} bytes")
