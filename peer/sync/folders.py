@@ -89,8 +89,8 @@ class Folders:
         for other in self.all():
             is_same = (other.group.name, other.path) == (folder.group.name, folder.path)
             has_two_way = "two-way" in (folder.mode, other.mode)
-            # A send-only folder needs no such check, because its exclusions are saved like those of `share`.
-            if is_same and has_two_way:
+            # A detour through a mode that does not publish must not drop the patterns either.
+            if is_same and other.mode == "two-way":
                 pattern_guard.require_patterns(folder, other)
             overlaps = path.is_relative_to(other.path) or Path(other.path).is_relative_to(path)
             # A two-way folder would publish the files of the other one, perhaps to another group.

@@ -7,15 +7,20 @@ after `sync remove`, because moving a folder needs it.
 from __future__ import annotations
 
 import os
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
+from typing import Final
 
 import msgspec
 
 from peer.home.records import FolderConfig
 from peer.home.state_db import StateDatabase
 from peer.paths import may_overlap
+from peer.patterns import Patterns
 from peer.sync import errors
+from trimaran.values import exact_pattern
+
+SETTING_PREFIX: Final = "removed-folders/"  # The group's name follows.
 
 
 class EarlierFolder(msgspec.Struct, frozen=True):
@@ -27,14 +32,13 @@ class EarlierFolder(msgspec.Struct, frozen=True):
 
 def require_patterns(new: FolderConfig, old: FolderConfig) -> None:
     """Raise `ConflictError` if `new` omits a pattern that kept files of `old` from being synced."""
+    exclude, include = (_translated(patterns, old, new) for patterns in (old.exclude, old.include))
     # Each tuple holds an option, its pattern, and the pattern that states the opposite.
-    filters = [
-        ("--exclude", pattern, f"!{pattern}") for pattern in old.exclude if not pattern.startswith("!")
-    ]
+    filters = [("--exclude", pattern, f"!{pattern}") for pattern in exclude if not pattern.startswith("!")]
     # Without any --include, everything is synced. Otherwise only its negated patterns keep files out.
     filters += [
         ("--include", pattern, pattern[1:] if pattern.startswith("!") else "*")
-        for pattern in old.include
+        for pattern in include
         if pattern.startswith("!") or not new.include
     ]
     given = {"--exclude": new.exclude, "--include": new.include}
@@ -47,24 +51,41 @@ def require_patterns(new: FolderConfig, old: FolderConfig) -> None:
         raise errors.drops_patterns(old, dropped)
 
 
+def _translated(patterns: Iterable[str], old: FolderConfig, new: FolderConfig) -> Iterator[str]:
+    """Yield the patterns that match in `new` what these matched in `old`.
+
+    A pattern with an inner slash starts at the synced folder, which is one level higher for a whole group.
+    """
+    for pattern in patterns:
+        negation, body = ("!", pattern[1:]) if pattern.startswith("!") else ("", pattern)
+        first, _, rest = body.lstrip("/").partition("/")
+        if bool(old.name) == bool(new.name) or "/" not in body.rstrip("/") or first == "**":
+            yield pattern
+        elif old.name:
+            yield f"{negation}{exact_pattern(old.name)}/{body.lstrip('/')}"
+        elif Patterns([f"/{first}"]).match(new.name):
+            yield f"{negation}/{rest or '*'}"
+
+
 def require_earlier_patterns(
     database: StateDatabase, new: FolderConfig, replaced: Iterable[EarlierFolder]
 ) -> None:
     """Apply `require_patterns` to each removed or `replaced` folder whose files `new` may publish. Blocks."""
     if new.publishes:
         for earlier in (*_load(database, new), *replaced):
-            if earlier.config.mode == "two-way" and _may_have_files_of(new, earlier):
+            if earlier.config.receives and _may_have_files_of(new, earlier):
                 require_patterns(new, earlier.config)
 
 
 def remember(database: StateDatabase, removed: EarlierFolder) -> None:
-    """Save the patterns of a two-way folder that is being removed. Blocks. Raises `OSError`.
+    """Save the patterns of a folder that is being removed. Blocks. Raises `OSError`.
 
     A send-only folder's exclusions are saved like those of `share` instead.
     """
     config = removed.config
-    if config.mode == "two-way" and config.selection.has_patterns:
-        _save(database, config, [*_load(database, config), removed])
+    saved = _load(database, config)
+    if config.receives and config.selection.has_patterns and removed not in saved:
+        _save(database, config, [*saved, removed])
 
 
 def forget_superseded(database: StateDatabase, new: FolderConfig) -> None:
@@ -90,9 +111,9 @@ def _may_have_files_of(new: FolderConfig, earlier: EarlierFolder) -> bool:
 
 
 def _load(database: StateDatabase, folder: FolderConfig) -> list[EarlierFolder]:
-    body = database.setting(f"removed-folders/{folder.group.name}")
+    body = database.setting(SETTING_PREFIX + folder.group.name)
     return msgspec.msgpack.decode(body, type=list[EarlierFolder]) if body else []
 
 
 def _save(database: StateDatabase, folder: FolderConfig, removed: list[EarlierFolder]) -> None:
-    database.put_setting(f"removed-folders/{folder.group.name}", msgspec.msgpack.encode(removed))
+    database.put_setting(SETTING_PREFIX + folder.group.name, msgspec.msgpack.encode(removed))

@@ -38,6 +38,7 @@ from peer.storage.index import (
     link_content,
     link_target,
 )
+from peer.sync import pattern_guard
 from peer.sync.choices import choices_of, save_exclusions
 from peer.tracker import cache, group_view, saved_permissions
 from trimaran import home as layout
@@ -136,6 +137,7 @@ def test_the_types_in_a_home_are_unchanged() -> None:
         f"setting {cache._SETTING}": cache._Content,
         f"setting {group_view._SETTING}": group_view._Saved,
         f"setting {links._SETTING}": links._Saved,
+        f"setting {pattern_guard.SETTING_PREFIX}GROUP": list[pattern_guard.EarlierFolder],
         f"setting {replicas._SETTING_PREFIX}USER": list[ReplicaConfig],
         f"setting {saved_permissions._SETTING}": saved_permissions._Content,
     }
