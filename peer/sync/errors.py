@@ -58,6 +58,15 @@ def nothing_selected(group: str, name: str) -> TrimaranError:
     return NotFoundError(f"{shared} has no such file.", code="not-selected", hint=hint)
 
 
+def nothing_included(copy: WorkingCopy) -> TrimaranError:
+    """Return the error for a `get` into a synced folder whose patterns match no file of the share."""
+    return NotFoundError(
+        f"The patterns of the synced folder leave out every file of {label(copy)}. Nothing was written.",
+        code="not-selected",
+        hint="Download it to another directory with --output.",
+    )
+
+
 def target_exists(copy: WorkingCopy, paths: list[str]) -> TrimaranError:
     """Return the error for a download that would overwrite local files, naming the index `paths` if any."""
     inner = sorted(filter(None, (path.partition("/")[2] for path in paths)))
@@ -201,7 +210,7 @@ def would_delete_excluded(copy: WorkingCopy, paths: list[str]) -> TrimaranError:
     named = format_names(sorted(path.partition("/")[2] or path for path in paths))
     return ConflictError(
         f"{label(copy)} has files that this folder's patterns leave out ({named}). Nothing was shared.",
-        code="stale-copy",
+        code="deletes-excluded",
         hint="The folder publishes your other changes by itself. To delete those files for everyone, add --force.",
     )
 
@@ -313,9 +322,9 @@ def drops_patterns(folder: FolderConfig, dropped: list[tuple[str, str, str]]) ->
     options = " ".join(shlex.join((option, pattern)) for option, pattern, _ in dropped)
     opposites = " ".join(dict.fromkeys(shlex.join((option, opposite)) for option, _, opposite in dropped))
     return ConflictError(
-        f"{folder.path} was synced with {options}. Without that, private files could be published. Nothing was changed.",
+        f"{folder.path} was synced with patterns that amount to {options}. Without that, private files could be published. Nothing was changed.",
         code="drops-patterns",
-        hint=f"Repeat these options; a pattern with a slash starts at the synced folder. To publish those files, pass: {opposites}",
+        hint=f"Repeat these options. To publish those files, pass: {opposites}",
     )
 
 

@@ -269,7 +269,8 @@ def _excluded_group_files(context: SyncContext, copy: WorkingCopy) -> list[str]:
     if folder is None or folder.mode != "two-way" or not folder.selection.has_patterns:
         return []
     selector, rows = Selector(folder.selection), context.store.index.iter_rows(copy)
-    return [path for path, row in rows if row.content != FOLDER and not selector.selects(path)]
+    files = (path for path, row in rows if row.content != FOLDER and path != copy.top)
+    return [path for path in files if not selector.selects(path)]
 
 
 async def _reject_conflict_copies(context: SyncContext, copy: WorkingCopy, tree: merge.Tree) -> None:

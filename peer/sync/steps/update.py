@@ -155,9 +155,10 @@ async def get(context: SyncContext, live: LiveCopy, situation: Situation, step: 
     request, head = step.request, situation.head
     version = head if head is not None and head.version_id == step.version_id else request.version
     policy = Policy.REPLACE if request.replace else Policy.ADD
-    # A synced folder's patterns protect its own files, unless the user names the paths to download.
-    folder = context.copies.synced_folder(live.copy)
-    selection = request.selection if folder is None or request.selection.has_patterns else folder.selection
+    # A synced folder's patterns protect its own files, unless the user asks for paths or a share that they leave out.
+    folder, selection = context.copies.synced_folder(live.copy), request.selection
+    if folder is not None and not selection.has_patterns and not situation.exclusion:
+        selection = folder.selection
     updating = _Updating(context, live, version, policy, selection, None, request)
     try:
         await updating.run()
@@ -391,7 +392,10 @@ class _Updating:
         local file instead of trusting its metadata. The caller must hold `live.lock`.
         """
         copy, store, selector = self._copy, self.context.store, Selector(self.selection)
-        wanted = target_entries(manifest, copy.top, selector, follows_links=self._is_partial_get)
+        follows_links = self._is_partial_get and self.context.copies.synced_folder(copy) is None
+        wanted = target_entries(manifest, copy.top, selector, follows_links=follows_links)
+        if not wanted and self.request is not None and not self._is_partial_get:
+            raise errors.nothing_included(copy)
         if not wanted:
             raise errors.nothing_selected(copy.group.name, copy.name)
         self._result.download.size_bytes = sum(item.size_bytes for item in wanted.values())
@@ -473,7 +477,8 @@ class _Updating:
                 parent, _, name = f"{copy.top}/{relative}".rpartition("/")
                 # HEAD makes its whole parent a bare Git repository.
                 path = parent if canonical_name(name) == "head" else f"{parent}/{name}"
-                unsafe[path] = PathIssue("unsafe-path", errors.unsafe_path_message(exact_pattern(relative)))
+                message = errors.unsafe_path_message(exact_pattern(relative))
+                unsafe.setdefault(path, PathIssue("unsafe-path", message))  # `.git` comes before `.git/HEAD`.
         if unsafe:
             # A deletion that the user has already made by hand changes nothing on disk.
             changed = {path for path in changed if path in wanted or os.path.lexists(copy.folder / path)}
@@ -589,7 +594,7 @@ class _Updating:
             known = {target / path for path in manifest.paths()}
             return bool(plan.puts or plan.issues) or not known.issuperset(_files_below(target))
         has_file = any(step.new and step.new.content != FOLDER for step in plan.keeps)
-        return bool(plan.puts) and not has_file and not self.selection.only
+        return bool(plan.puts) and not has_file and not self._is_partial_get
 
     def _trusted_content(self, plan: Plan, rows: Mapping[str, Row]) -> set[bytes]:
         """Return the content that is in place already, and is known to belong to the group."""

@@ -223,7 +223,8 @@ async def test_moving_a_folder_does_not_publish_excluded_files(
     devices: Devices, tmp_path: Path, before: str, after: str, removes: bool
 ) -> None:
     ana, old = await devices.add("ana"), write(tmp_path / "old/campaign", brief="brief", salaries="private")
-    await ana.sync.add(before, old.parent if before == "boats" else old, exclude=["salaries"])
+    anchored = {"boats": "/campaign/salaries", "boats/campaign": "/salaries"}
+    await ana.sync.add(before, old.parent if before == "boats" else old, exclude=[anchored[before]])
     await ana.until_sync(lambda report: report.present == 1)
     moved = old.parent.rename(tmp_path / "new")
     path = moved if after == "boats" else moved / "campaign"
@@ -232,7 +233,9 @@ async def test_moving_a_folder_does_not_publish_excluded_files(
         await ana.restart()
 
     await fails("drops-patterns", ana.sync.add(after, path))
-    await ana.sync.add(after, path, exclude=["salaries"])
+    if before != after:
+        await fails("drops-patterns", ana.sync.add(after, path, exclude=[anchored[before]]))
+    await ana.sync.add(after, path, exclude=[anchored[after]])
     write(moved / "campaign", last="last")
     paths = await eventually(lambda: ana.file_paths("boats/campaign"), lambda paths: "last" in paths)
     assert paths == ["brief", "last"]
@@ -283,13 +286,26 @@ async def test_the_hints_of_a_folder_with_another_name_work_and_spare_excluded_f
     assert ((bens / "brief").read_text(), (bens / "notes").read_text()) == ("second", "ben's")
 
 
+async def test_get_into_a_group_folder_with_patterns(devices: Devices, tmp_path: Path) -> None:
+    ana, ben, bens = await devices.add("ana"), await devices.add("ben"), tmp_path / "bens"
+    write(bens, {"own/diary.md": "private"})
+    await ben.sync.add("boats", bens, mode="receive-only", include=["*.md"], exclude=["big"])
+    for name, path in (("big", "a.md"), ("own", "a.md"), ("media", "a.png")):
+        await ana.share(write(tmp_path / name, {path: "content"}))
+        await ben.until_cached(name)
+    await ben.get("boats/big", bens)
+    assert (bens / "big/a.md").exists()
+    await fails("target-exists", ben.get("boats/own", bens))
+    assert "patterns" in (await fails("not-selected", ben.get("boats/media", bens))).message
+
+
 async def test_sharing_a_two_way_folder_by_hand_does_not_delete_excluded_files(
     devices: Devices, tmp_path: Path
 ) -> None:
     ana, anas = await devices.add("ana"), write(tmp_path / "campaign", brief="brief", video="video")
     await ana.sync.add("boats/campaign", anas)
     await ana.sync.add("boats/campaign", anas, exclude=["video"])
-    error = await fails("stale-copy", ana.share(anas, replace=True))
+    error = await fails("deletes-excluded", ana.share(anas, replace=True))
     assert "(video)" in error.message
 
 
@@ -308,6 +324,8 @@ async def test_repeating_sync_add_does_not_publish_files_that_were_not_included(
     ana, anas = await devices.add("ana"), write(tmp_path / "anas", brief="brief", salaries="private")
     await ana.sync.add("boats/campaign", anas, mode="receive-only", include=["brief"])
     await fails("drops-patterns", ana.sync.add("boats/campaign", anas, mode="two-way"))
+    await ana.sync.remove("boats/campaign")
+    await fails("drops-patterns", ana.sync.add("boats/campaign", anas))
     await ana.sync.add("boats/campaign", anas, mode="two-way", include=["*", "!salaries"])
     await fails("drops-patterns", ana.sync.add("boats/campaign", anas, include=["*"]))
     # A switch back to two-way mode would publish the file.
