@@ -29,6 +29,7 @@ from typing import Annotated, Final, Literal, TypeAlias
 import msgspec
 from msgspec import Meta, Struct
 
+from cluster.api.decoding import DECODE_ERRORS
 from peer.chunks import FILE_BYTES_MAX, HASH_BYTES, blake3_digest
 from peer.compression import DecompressionError, compress, decompress
 from peer.paths import PATH_BYTES_MAX, PathError, check_entry, check_link, check_paths, iter_with_ancestors
@@ -191,7 +192,7 @@ class Manifest:
             raise ManifestMismatchError("the bytes have another hash")
         try:
             wire = _decoder.decode(encoded)
-        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        except DECODE_ERRORS as error:
             raise ManifestError(f"not a manifest: {error}") from None
         manifest = cls(wire, manifest_id, is_checked=is_checked)
         if not is_checked and msgspec.msgpack.encode(wire) != encoded:

@@ -21,6 +21,7 @@ from typing import Annotated, Final
 import aiohttp
 import msgspec
 
+from cluster.api.decoding import DECODE_ERRORS
 from cluster.api.network.addresses import host_and_port
 from cluster.api.types import Status, StatusResponse
 from cluster.client.http_exchange import Exchange, Succeeded, encode_request, exact_timeout
@@ -77,7 +78,7 @@ async def read_urls(content: aiohttp.StreamReader, size_bytes: int | None) -> li
         raise ValueError("the list of trackers is too long, or has no length")
     try:
         urls = msgspec.json.decode(await content.readexactly(size_bytes), type=TrackerUrls).trackers
-    except (msgspec.DecodeError, asyncio.IncompleteReadError) as error:
+    except (*DECODE_ERRORS, asyncio.IncompleteReadError) as error:
         raise ValueError("invalid list of trackers") from error
     for url in urls:
         host_and_port(url)

@@ -45,6 +45,7 @@ from aiohttp.web_exceptions import HTTPException
 from msgspec.structs import asdict
 
 from cluster.api import problems as kinds
+from cluster.api.decoding import DECODE_ERRORS
 from cluster.api.routes import BY_NAME, ROUTES
 from cluster.api.tokens import SessionClaims
 from cluster.api.types import Announce, ApiResponse, Watch
@@ -506,7 +507,7 @@ def decode_body(data: bytes, body: type) -> Any:
         return msgspec.json.decode(data, type=body)
     except msgspec.ValidationError as error:
         raise _invalid(error) from None
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+    except DECODE_ERRORS as error:
         raise ProblemError(kinds.INVALID, f"The body is not JSON: {error}.", field="body") from None
 
 

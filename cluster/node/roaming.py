@@ -162,12 +162,17 @@ class AddressMonitor:
         """Send the current addresses to `peers`. Return the ids of the peers that acknowledged."""
         tls = await asyncio.to_thread(self._authority.peer_client_context)
         update = TrackerUrls(self._service.addresses)
-        responses = await asyncio.gather(
-            *(call_daemon(tls, peer_id, self._addresses_of(peer), update) for peer_id, peer in peers)
-        )
-        return [
-            peer_id for (peer_id, _), response in zip(peers, responses, strict=True) if response is not None
-        ]
+        acknowledged: list[str] = []
+
+        async def notify(peer_id: str, peer: Peer) -> None:
+            try:
+                if await call_daemon(tls, peer_id, self._addresses_of(peer), update) is not None:
+                    acknowledged.append(peer_id)
+            except Exception:  # One peer's response must not end the notifications of the others.
+                _log.exception("notifying peer %s failed", peer_id)
+
+        await asyncio.gather(*(notify(peer_id, peer) for peer_id, peer in peers))
+        return acknowledged
 
     def _addresses_of(self, peer: Peer) -> tuple[str, ...]:
         """Return the addresses at which to notify a peer, if any. `peer.addresses` must not be empty."""

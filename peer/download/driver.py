@@ -20,6 +20,7 @@ import msgspec
 from msgspec import Struct
 
 from cluster.api import types as t
+from cluster.api.decoding import DECODE_ERRORS
 from cluster.api.tasks import (
     TaskSet,
     cancel_and_wait,
@@ -513,7 +514,7 @@ def _rejection(answer: Response) -> FetchError:
         case 429 | 503:
             try:
                 retry_after = msgspec.json.decode(answer.body, type=RetryAfter)
-            except msgspec.DecodeError:
+            except DECODE_ERRORS:
                 retry_after = RetryAfter()
             return FetchError(Failure.BUSY, "", min(max(retry_after.retry_after_seconds, 0.01), 60.0))
         case _:

@@ -38,7 +38,10 @@ def nat_pmp(port: int, external_port: int, seconds: int) -> Mapping:
         # Opcode 0 asks for the external address, and opcode 2 maps a TCP port.
         (host,) = _nat_pmp_request(router, bytes(2), "4s")
         request = struct.pack("!xB2xHHI", 2, port, external_port if seconds else 0, seconds)
-        return Mapping(socket.inet_ntoa(host), *_nat_pmp_request(router, request, "2xHI"))
+        mapping = Mapping(socket.inet_ntoa(host), *_nat_pmp_request(router, request, "2xHI"))
+    if seconds and not mapping.port:
+        raise OSError("it assigned no port by NAT-PMP")
+    return mapping
 
 
 def _nat_pmp_request(router: socket.socket, request: bytes, fields: str) -> list[Any]:

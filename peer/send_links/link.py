@@ -22,6 +22,7 @@ from urllib.parse import quote, unquote
 import msgspec
 from msgspec import Meta, Struct
 
+from cluster.api.decoding import DECODE_ERRORS
 from cluster.api.invite_links import SURROUNDING_CHARS, LinkError
 from cluster.api.network.addresses import host_and_port
 from peer.paths import PathError, check_name
@@ -97,7 +98,7 @@ def parse_send_link(text: str) -> SendLink:
         for address in addresses:
             host_and_port(address)
         check_name(name)
-    except (ValueError, PathError) as error:
+    except (*DECODE_ERRORS, ValueError, PathError) as error:
         raise LinkError("That link is not valid.", "Ask for a new link.") from error
     return SendLink(
         name=name,

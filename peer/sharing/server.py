@@ -25,6 +25,7 @@ import msgspec
 import orjson
 from aiohttp import web
 
+from cluster.api.decoding import DECODE_ERRORS
 from cluster.api.network.abort import abort
 from cluster.api.network.addresses import HELLO_PATH
 from cluster.api.tokens import Claims
@@ -449,7 +450,7 @@ async def _read_body(request: web.BaseRequest, kind: type[T]) -> T:
         body = await request.read()
     try:
         return msgspec.msgpack.decode(body, type=kind)
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+    except DECODE_ERRORS as error:
         raise _bad_body(error) from error
 
 

@@ -18,6 +18,7 @@ from typing import Annotated, Final, TypeAlias
 import msgspec
 from msgspec import Meta, Struct
 
+from cluster.api.decoding import DECODE_ERRORS
 from cluster.api.types import PeerId
 from peer.bitfield import PieceSet, from_wire, mask_from_indices, mask_indices, to_wire
 from state_machine import limits
@@ -103,7 +104,7 @@ def decode(data: bytes) -> Frame:
     try:
         frame: Frame = _decoder.decode(data)
         return frame
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+    except DECODE_ERRORS as error:
         raise FrameError(str(error)) from error
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from peer.router.port_mapping import PortMapping
-from peer.router.protocols import Mapping
+from peer.router.protocols import Mapping, nat_pmp
 
 
 @pytest.mark.parametrize(
@@ -19,3 +19,12 @@ async def test_a_private_address_of_the_router_is_not_announced(
     told: list[str] = []
     await PortMapping(7300, told.append).renew()
     assert told == [outside]
+
+
+def test_a_mapping_to_port_zero_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
+    """An invalid address of this peer would end the DHT and LAN discovery of a send link."""
+    responses = iter([[bytes([11, 1, 1, 1])], [0, 60]])
+    monkeypatch.setattr("peer.router.protocols._gateway", lambda: "127.0.0.1")
+    monkeypatch.setattr("peer.router.protocols._nat_pmp_request", lambda *_: next(responses))
+    with pytest.raises(OSError, match="no port"):
+        nat_pmp(7300, 7300, 60)

@@ -8,6 +8,7 @@ received from the network must therefore pass `host_and_port` before it is diall
 from __future__ import annotations
 
 import re
+from ipaddress import IPv6Address
 from typing import Final
 
 HELLO_PATH: Final = "/v1/hello"  # Returns the peer's id. Needs no token.
@@ -29,4 +30,12 @@ def host_and_port(address: str, *, is_encrypted: bool = True) -> tuple[str, int]
     port = int(match["port"] or port)
     if not 0 < port < 1 << 16:
         raise ValueError(f"the port is not between 1 and 65535: {address[:300]!a}")
+    try:
+        if match["ipv6"]:
+            IPv6Address(match["ipv6"])
+        else:
+            # For an empty or overlong label, the resolver raises UnicodeError, which callers do not expect.
+            match["host"].encode("idna")
+    except ValueError:
+        raise ValueError(f"the host is not a valid name or IP address: {address[:300]!a}") from None
     return match["host"] or match["ipv6"], port

@@ -13,6 +13,7 @@ import struct
 
 import msgspec
 
+from cluster.api.decoding import DECODE_ERRORS
 from cluster.raft.messages import Message
 
 FRAME_BYTES_MAX = 8 * 1024 * 1024
@@ -75,14 +76,14 @@ def encode(message: Message | Greeting) -> bytearray:
 def decode_message(body: bytes | memoryview) -> Message:
     try:
         return _messages.decode(body)
-    except (msgspec.DecodeError, RecursionError, UnicodeDecodeError) as error:
+    except DECODE_ERRORS as error:
         raise FrameError(f"not a message: {error}") from error
 
 
 def decode_greeting(body: bytes | memoryview) -> Greeting:
     try:
         return _greetings.decode(body)
-    except (msgspec.DecodeError, RecursionError, UnicodeDecodeError) as error:
+    except DECODE_ERRORS as error:
         raise FrameError(f"not a greeting: {error}") from error
 
 

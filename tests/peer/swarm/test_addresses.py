@@ -19,6 +19,7 @@ from testkit.waiting import until
     ("address", "expected"),
     [
         ("https://files.example:7300", ("files.example", 7300)),
+        ("https://files.example.:7300", ("files.example.", 7300)),
         ("https://10.0.0.7", ("10.0.0.7", 443)),
         ("https://[fd00::7]:7300", ("fd00::7", 7300)),
     ],
@@ -46,6 +47,11 @@ def test_a_peer_is_a_host_and_a_port(address: str, expected: tuple[str, int]) ->
         "host:7300",
         "file:///etc/passwd",
         "https://[::1%eth0]:7300",
+        "https://[..]:7300",
+        "https://[1.2]:7300",
+        "https://a..b:7300",
+        "https://.:7300",
+        f"https://{'a' * 64}.example:7300",
         "https://١.example:٧٣٠٠",
     ],
 )

@@ -15,6 +15,7 @@ import pytest
 from peer.chunks import blake3_digest
 from peer.manifest import FORMAT, FileEntry, LinkEntry, Manifest, _Wire
 from peer.swarm.client import Endpoint, FetchError, PeerClient, Request
+from peer.swarm.messages import FrameError, decode
 from testkit.files import corrupt
 from testkit.peers.devices import Device, Devices, fails
 from testkit.peers.fake_seeder import fake_seeder
@@ -192,3 +193,8 @@ async def test_a_malformed_response_is_an_error_or_has_the_requested_length(answ
         pass
     await fetcher.close()
     server.close()
+
+
+def test_a_deeply_nested_frame_is_rejected() -> None:
+    with pytest.raises(FrameError):
+        decode(b"\x93\xa4gone\xa0" + b"\x91" * 100_000)
