@@ -20,6 +20,7 @@ from typing import Final
 
 from aiohttp import web
 
+from peer.web.connections import LimitedSite
 from trimaran.errors import ConflictError
 
 _DARWIN_OF_MACOS_26: Final = 25
@@ -47,7 +48,7 @@ async def listen(runner: web.AppRunner, preferred_ports: Iterable[int] = ()) -> 
                 raise
             continue
         for listener in listeners:
-            await web.SockSite(runner, listener).start()
+            await LimitedSite(runner, listener).start()
         return int(listeners[0].getsockname()[1])
     raise ConflictError(
         "No free port is available for the web UI.",

@@ -26,6 +26,7 @@ from aiohttp import web
 
 from cluster.api.network.server_log import server_log
 from peer.web.access import is_same_user
+from peer.web.connections import CONNECTIONS, Connections
 from trimaran.errors import ErrorDocument, Exit, TrimaranError
 from trimaran.hints import command_line
 
@@ -65,10 +66,19 @@ def create_app(index_file: str, hostname: str, is_valid: Callable[[str], bool]) 
     `hostname` is the result of `new_hostname`. The caller adds its own routes. Routes below `/api/` require a
     bearer token that `is_valid` accepts.
     """
+    connections, user_check_lock = Connections(), asyncio.Lock()
+
+    async def check(request: web.Request) -> web.Response | None:
+        # The lock keeps another user's requests from occupying all worker threads.
+        async with user_check_lock:
+            if not await _is_from_same_user(request):
+                return reject(403, "other-user", "Only the OS user who runs the daemon can use the web UI.")
+        connections.mark(request.protocol, "logged-in" if is_valid(bearer_token(request)) else "same-user")
+        return _check_request(request, hostname, is_valid)
 
     @web.middleware
     async def guard(request: web.Request, handler: Handler) -> web.StreamResponse:
-        rejection = await _check_request(request, hostname, is_valid)
+        rejection = await check(request)
         if rejection is None:
             try:
                 response = await handler(request)
@@ -95,6 +105,7 @@ def create_app(index_file: str, hostname: str, is_valid: Callable[[str], bool]) 
         )
 
     app = web.Application(middlewares=[guard], client_max_size=BODY_BYTES_MAX)
+    app[CONNECTIONS] = connections
     app.router.add_get("/{file:[a-z._]{0,64}}", send_file)
     return app
 
@@ -107,13 +118,16 @@ def create_runner(app: web.Application, *, shutdown_seconds: float) -> web.AppRu
     )
 
 
-async def _check_request(
+async def _is_from_same_user(request: web.Request) -> bool:
+    """Return whether the request's connection is still open, and belongs to this process's OS user."""
+    client, server = request.get_extra_info("peername"), request.get_extra_info("sockname")
+    return bool(client and server) and await asyncio.to_thread(is_same_user, client[:2], server[:2])
+
+
+def _check_request(
     request: web.Request, hostname: str, is_valid: Callable[[str], bool]
 ) -> web.Response | None:
-    """Return an error response if the request is not allowed, and otherwise None."""
-    client, server = request.get_extra_info("peername"), request.get_extra_info("sockname")
-    if not (client and server and await asyncio.to_thread(is_same_user, client[:2], server[:2])):
-        return reject(403, "other-user", "Only the OS user who runs the daemon can use the web UI.")
+    """Return an error response if the request's host, origin or token is not allowed, and otherwise None."""
     host = request.headers.get("Host", "")
     try:
         is_local = urlsplit(f"//{host}").hostname in (hostname, *_LOOPBACK_HOSTS)

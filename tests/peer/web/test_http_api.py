@@ -19,6 +19,7 @@ import pytest
 from peer.embedded_tracker.request import request_hash
 from peer.web.access import is_same_user
 from peer.web.browsing import LISTED_MAX, LocalArguments, list_local
+from peer.web.connections import CONNECTIONS_MAX
 from peer.web.welcome import welcome
 from testkit import files
 from testkit.peers.devices import Device, Devices
@@ -89,6 +90,39 @@ async def test_requests_from_another_os_user_are_rejected(
         assert await status_for(5002, host, site, request) == 403, request
         assert await status_for(0, host, site, request) == own_status, request
     welcoming.cancel()
+
+
+@pytest.mark.parametrize(
+    "request_bytes", [b"", b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n"], ids=["idle", "used"]
+)
+async def test_connections_without_a_token_are_limited_and_do_not_evict_a_tab(
+    ana: Device, http: aiohttp.ClientSession, request_bytes: bytes
+) -> None:
+    page = WebUiClient(http, await ana.ui())
+    await page.enter()
+    port = urlsplit(page.site).port
+    tab_reader, tab = await asyncio.open_connection("127.0.0.1", port)
+    head = (
+        f"HEAD /api/none HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {page.token}\r\n\r\n".encode()
+    )
+    tab.write(head)
+    await tab_reader.readuntil(b"\r\n\r\n")
+    flood = []
+    try:
+        for _ in range(CONNECTIONS_MAX + 1):
+            reader, writer = await asyncio.open_connection("127.0.0.1", port)
+            flood.append((reader, writer))
+            if request_bytes:
+                writer.write(request_bytes)
+                await reader.readline()
+        with suppress(ConnectionResetError):
+            async with asyncio.timeout(20):
+                await flood[0][0].read()  # This returns when the server closes the connection.
+        tab.write(head)
+        assert (await tab_reader.readline()).startswith(b"HTTP/1.1 404")
+    finally:
+        for writer in (tab, *(writer for _, writer in flood)):
+            writer.close()
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux reports the owner of a socket")
