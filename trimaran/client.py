@@ -399,8 +399,8 @@ class Client(RpcNamespace):
         `on_ready` receives the link. After that, `on_progress` reports each recipient, with its address as `name`.
 
         `name` is the name that recipients see, by default that of the path. Sending the same path again reuses its
-        link, unless `new_link` is set. `addresses` (HOST:PORT) replace this device's addresses in the link.
-        `up_bytes_per_second` overrides the setting `limit_upload`.
+        link, unless the content has changed or `new_link` is set. `addresses` (HOST:PORT) replace this device's addresses
+        in the link. `up_bytes_per_second` overrides the setting `limit_upload`.
         """
 
     @rpc()

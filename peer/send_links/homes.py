@@ -1,8 +1,8 @@
 """The temporary homes of send links: a folder in `HOME/links` for each path sent and each link received.
 
 A separate home gives the transfer its own key and certificates, apart from the user's groups. It also makes transfers
-resumable: sending the same path again gives the same link and port, and a repeated download fetches only what is
-missing.
+resumable: sending the same content from the same path gives the same link and port, and a repeated download
+fetches only what is missing.
 
 A *send link* shares one file or folder without a tracker, with anyone who has the link's secret. A *home* is
 a directory with a device key and a database; the argument `home` is the user's own. Locking a home rewrites
@@ -23,6 +23,7 @@ from typing import Final
 
 import msgspec
 from msgspec import Struct
+from msgspec.structs import replace
 
 from cluster.api.durable_files import write_durably
 from peer.home.home import Home, HomeInUseError
@@ -40,16 +41,27 @@ class SendLinkHome(Struct, frozen=True, kw_only=True):
     folder: Path
     secret: bytes
     port: int = 0
+    manifest_id: str = ""  # The only content that may be sent with the secret. Empty until it is known.
+
+    def for_manifest(self, manifest_id: str) -> SendLinkHome:
+        """Return this home for sending `manifest_id`, with a new secret if the old one was used for other content.
+
+        Peers that have the same secret trust each other, so the holders of an old link could get the new content.
+        """
+        is_changed = self.manifest_id not in ("", manifest_id)
+        secret = secrets.token_bytes(SECRET_BYTES) if is_changed else self.secret
+        return replace(self, secret=secret, manifest_id=manifest_id)
 
     def save(self) -> None:
-        """Write the secret and the port durably. Raises `OSError`."""
-        content = {"secret": self.secret, "port": self.port}
+        """Write the secret, the port and the manifest id durably. Raises `OSError`."""
+        content = _Content(self.secret, self.port, self.manifest_id)
         write_durably(self.folder / _FILE, msgspec.json.encode(content), mode=0o600)
 
 
 class _Content(Struct):
     secret: bytes
     port: int
+    manifest_id: str
 
 
 def home_for_sending(home: Path, path: Path, *, new_link: bool) -> SendLinkHome:
@@ -62,7 +74,9 @@ def home_for_sending(home: Path, path: Path, *, new_link: bool) -> SendLinkHome:
         _delete(folder)
     with contextlib.suppress(FileNotFoundError, NotADirectoryError, msgspec.DecodeError):
         saved = msgspec.json.decode((folder / _FILE).read_bytes(), type=_Content)
-        return SendLinkHome(folder=folder, secret=saved.secret, port=saved.port)
+        return SendLinkHome(
+            folder=folder, secret=saved.secret, port=saved.port, manifest_id=saved.manifest_id
+        )
     made = SendLinkHome(folder=folder, secret=secrets.token_bytes(SECRET_BYTES))
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     made.save()

@@ -30,6 +30,7 @@ from peer.session.engine import Engine
 from peer.session.local import LocalSession, SessionEvents
 from peer.settings import PeerSettings
 from peer.swarm.connection import SwarmConnection
+from peer.tracker.saved_permissions import clear_saved_permissions
 from peer.tracker.trackers import Trackers
 
 
@@ -58,7 +59,10 @@ class LinkSession(LocalSession):
         keys = SendLinkKeys(secret)
         ca = home.folder / "ca.pem"
         write_durably(ca, keys.authority.pem.encode())
+        # The home may have had another secret. Its certificate chain and signing key must not stay trusted.
+        home.certificate_file.unlink(missing_ok=True)
         super().__init__(replace(settings, ca=ca), home, events)
+        clear_saved_permissions(self.database)
         # The engine requires a login. This one exists only in memory, and its session is never sent.
         self.identity.sign_in = SignIn(token_user_name(self.identity.peer_id), session="")
 

@@ -16,7 +16,7 @@ import functools
 import shutil
 import time
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Final
@@ -139,14 +139,25 @@ async def send(
         parse_host_port(address, "--address")
     advertise = tuple(f"https://{address}" for address in addresses)
     settings = replace(_without_trackers(host, up_bytes_per_second), advertise=advertise, map_port=map_port)
+    request = ShareRequest(exclude=exclude, allow_secrets=allow_secrets, dereference=dereference or None)
     try:
         home = await asyncio.to_thread(home_for_sending, settings.home, path, new_link=new_link)
-        async with await _link_host(host, settings, home, None, _places(discovery, on_note)) as linked:
-            session = await _start_on_port(linked, home, port)
-            request = ShareRequest(
-                exclude=exclude, allow_secrets=allow_secrets, dereference=dereference or None
-            )
-            shared = await (await linked.engine()).shares.share(path, GROUP, name, request, on_progress)
+        places = _places(discovery, on_note)
+        async with AsyncExitStack() as stack:
+            # The manifest is known only once the engine runs. If it needs a new secret, the engine restarts.
+            while True:
+                linked = await stack.enter_async_context(await _link_host(host, settings, home, None, places))
+                session = await _start_on_port(linked, home, port)
+                shared = await (await linked.engine()).shares.share(path, GROUP, name, request, on_progress)
+                secret = home.secret
+                home = replace(home, port=session.port).for_manifest(session.link(shared.name).manifest_id)
+                await asyncio.to_thread(home.save)
+                if home.secret == secret:
+                    break
+                await stack.aclose()
+                on_note(
+                    "The content has changed, so it gets a new link. The previous link does not work for it."
+                )
             for warning in shared.warnings:
                 on_note(warning)
             link = session.link(shared.name, lan=discovery.lan, dht=discovery.dht)
@@ -189,8 +200,6 @@ async def _start_on_port(linked: Host, home: SendLinkHome, port: int | None) -> 
             raise
         await linked.close()
         return await _start_on_port(linked, home, 0)
-    if session.port != home.port:
-        await asyncio.to_thread(replace(home, port=session.port).save)
     return session
 
 

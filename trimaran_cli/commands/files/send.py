@@ -76,7 +76,7 @@ def send(
     """Send a file or a folder to anyone with its link. No account or tracker is needed.
 
     Recipients run `trimaran get LINK`. They also download from each other, so you can stop as soon as one has a
-    complete copy. Sending the same path again reuses its link.
+    complete copy. Sending the same path again reuses its link, unless the content has changed.
 
     Transfers are encrypted, and only holders of the link can connect. Recipients who have the file can keep serving
     it. If this device is behind NAT, use `--map-port`, or forward a port and pass it with `--port` and `--address`.
