@@ -1,10 +1,24 @@
-"""Checks of a folder that the user has chosen as a destination."""
+"""Destination folders: the default location, and checks of a folder that the user has chosen."""
 
 from __future__ import annotations
 
 from pathlib import Path
+from typing import Final
 
 from trimaran.errors import usage_error
+from trimaran.home import primary_home
+
+# A nested home is named after its cluster's CA pin. This much of it is too long for another cluster to imitate.
+_PIN_CHARS: Final = 12
+
+
+def default_parent(home: Path) -> Path:
+    """Return the folder that contains the default folder of each group of a home, with `~` unexpanded. Blocks.
+
+    Groups in different clusters can have the same name, so each nested home has its own. It is outside `~/Trimaran`,
+    where every name could be a group of the first cluster.
+    """
+    return Path("~/Trimaran" if primary_home(home) == home else f"~/Trimaran-{home.name[:_PIN_CHARS]}")
 
 
 def require_folder(path: Path) -> None:

@@ -27,9 +27,9 @@ from cluster.api.invite_links import LinkError, parse_invite_link
 from peer.paths import may_overlap
 from peer.rpc.dispatch import dispatch
 from peer.rpc.errors import user_error
+from peer.rpc.folders import default_parent
 from peer.rpc.host import Host
 from peer.rpc.shares import conflicts, sync, working_copies
-from peer.rpc.shares.spooling import DOWNLOADS_FOLDER
 from peer.web import browsing
 from peer.web.access import WebUiAuth
 from peer.web.clusters import ClusterDocuments
@@ -211,7 +211,8 @@ class Actions:
                 else:
                     group = _parse(arguments.get("shared"), str)
                     synced = await conflicts.group_folder(self._host, group)
-                    directory = synced.folder if synced else f"~/{DOWNLOADS_FOLDER}/{group}"
+                    parent = await asyncio.to_thread(default_parent, self._host.options.home_folder)
+                    directory = synced.folder if synced else f"{parent}/{group}"
                 return arguments | {"path": str(await check_directory(directory))}
             case "replicas.add" if arguments.get("folder") is not None:
                 return arguments | {"folder": str(await check_directory(_parse(arguments["folder"], str)))}

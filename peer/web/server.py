@@ -30,6 +30,7 @@ import orjson
 from aiohttp import web
 
 from peer.rpc.errors import user_error
+from peer.rpc.folders import default_parent
 from peer.rpc.host import Host
 from peer.rpc.shares.spooling import group_folder, publishing_copy, save_copy, save_into
 from peer.web.access import WebUiAuth
@@ -99,6 +100,8 @@ class WebUiServer:
         return f"{self._origin}/#{self._access.new_code(operator_until)}"
 
     async def _start(self) -> None:
+        parent = await asyncio.to_thread(default_parent, self._host.options.home_folder)
+        self._store.put("default_parent", parent.name)
         hostname = new_hostname()
         app = create_app("index.html", hostname, self._access.is_valid)
         app.router.add_post("/api/enter", self._log_in)
@@ -162,9 +165,10 @@ class WebUiServer:
             except OSError as error:
                 raise user_error(error, self._host.home.folder) from None
         else:
-            directory = await check_directory(await asyncio.to_thread(group_folder, group))
+            home = self._host.options.home_folder
+            directory = await check_directory(await asyncio.to_thread(group_folder, home, group))
             (await self._host.engine()).copies.reject_checked_mirror(str(directory / name))
-            path = await save_copy(group, name, size_bytes, content)
+            path = await save_copy(home, group, name, size_bytes, content)
             self._actions.copies.add(str(path))
         return json_response({"result": {"path": str(path)}})
 

@@ -33,7 +33,7 @@ from peer.home.home import load_cluster
 from peer.replica import export
 from peer.replica.replicas import unusable_folder
 from peer.rpc.admin import groups
-from peer.rpc.folders import require_folder
+from peer.rpc.folders import default_parent, require_folder
 from peer.rpc.host import Host, call_daemon, handles
 from state_machine import commands as c
 from state_machine.schema.names import is_peer_id
@@ -78,7 +78,8 @@ async def add_replica(
     with translated_errors():
         await engine.agent.ensure_token(group)
     key = engine.agent.credentials.require_group(group)
-    folder = folder or engine.replicas.folder_of(key) or Path(f"~/Trimaran/{group}-replica").expanduser()
+    parent = await asyncio.to_thread(default_parent, host.options.home_folder)
+    folder = folder or engine.replicas.folder_of(key) or (parent / f"{group}-replica").expanduser()
     folder = Path(await asyncio.to_thread(os.path.realpath, folder))
     await asyncio.to_thread(require_folder, folder)
     replica_peer_ids = {replica.peer_id for replica in (await replicas(host, group)).replicas}

@@ -14,7 +14,7 @@ import asyncio
 import shutil
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
-from typing import Annotated, Final
+from typing import Annotated
 
 import msgspec
 
@@ -22,6 +22,7 @@ from peer.errors import require_valid_name, translate_system_error
 from peer.home.records import ShareRequest
 from peer.paths import METADATA_FOLDER, check_name
 from peer.rpc.admin import groups, replication
+from peer.rpc.folders import default_parent
 from peer.rpc.host import Host, handles
 from peer.rpc.shares import conflicts, files
 from peer.sharing.file_rights import FilePermissions
@@ -40,13 +41,11 @@ from trimaran.errors import (
 from trimaran.hints import command_line
 from trimaran.spool import Spool
 
-DOWNLOADS_FOLDER: Final = "Trimaran"  # Relative to the user's home directory.
 
-
-def group_folder(group: str) -> Path:
+def group_folder(home: Path, group: str) -> Path:
     """Create and return the default folder for a group's files. Raises `TrimaranError`."""
     require_valid_name(group, check_name)
-    folder = Path("~", DOWNLOADS_FOLDER, group)
+    folder = default_parent(home) / group
     try:
         folder = folder.expanduser()
         reject_group_folder(group, folder)
@@ -61,10 +60,13 @@ def group_folder(group: str) -> Path:
     return folder
 
 
-async def save_copy(group: str, name: str, size_bytes: int | None, content: AsyncIterator[bytes]) -> Path:
+async def save_copy(
+    home: Path, group: str, name: str, size_bytes: int | None, content: AsyncIterator[bytes]
+) -> Path:
     """Save an uploaded file in its group's folder, and return the path. Raises `TrimaranError`."""
     require_valid_name(name)
-    return await _spool(await asyncio.to_thread(group_folder, group), group, name, size_bytes, content, 0o600)
+    folder = await asyncio.to_thread(group_folder, home, group)
+    return await _spool(folder, group, name, size_bytes, content, 0o600)
 
 
 async def publishing_copy(host: Host, group: str, name: str) -> LiveCopy:
@@ -169,7 +171,7 @@ async def prepare_stream(
         if not replace or not rights.may_replace(current):
             raise rights.name_taken_error(current, "Nothing was read or shared.")
     try:
-        return str(await asyncio.to_thread(group_folder, group))
+        return str(await asyncio.to_thread(group_folder, host.options.home_folder, group))
     except DeniedError as error:
         error.hint = f"Write it to a file, and share that: {command_line('share', 'FILE', group=group)}"
         raise

@@ -17,7 +17,7 @@ from cluster.api import types as t
 from peer.errors import path_as_utf8, translated_errors
 from peer.home.records import FolderConfig, GroupKey, ShareRequest
 from peer.rpc.admin import groups
-from peer.rpc.folders import require_folder
+from peer.rpc.folders import default_parent, require_folder
 from peer.rpc.host import Host, handles
 from peer.rpc.shares import files
 from peer.session.engine import Engine
@@ -64,7 +64,7 @@ async def add(
             "Send-only mode needs the name of a share and a path. Nothing was changed.",
             f"For example: {command_line('sync add', 'GROUP/NAME', 'DIR', mode='send-only')}",
         )
-    real_path = await _resolve_path(engine, group, name, path)
+    real_path = await _resolve_path(engine, host.options.home_folder, group, name, path)
     folder = FolderConfig(
         group=GroupKey(group, 0),
         name=unicodedata.normalize("NFC", name),
@@ -114,13 +114,14 @@ async def add(
     return replace(await folder_report(engine, folder), warnings=warnings)
 
 
-async def _resolve_path(engine: Engine, group: str, name: str, path: Path | None) -> str:
-    """Return the real path of a folder. It defaults to the previous one, and at first to one below `~/Trimaran`."""
+async def _resolve_path(engine: Engine, home: Path, group: str, name: str, path: Path | None) -> str:
+    """Return the real path of a folder. It defaults to the previous one, and at first to one in `default_parent`."""
     if path is None:
         known = (
             folder for folder in engine.folders.all() if (folder.group.name, folder.name) == (group, name)
         )
-        path = Path(next((folder.path for folder in known), f"~/Trimaran/{group}/{name}"))
+        parent = await asyncio.to_thread(default_parent, home)
+        path = Path(next((folder.path for folder in known), f"{parent}/{group}/{name}"))
     path = path.expanduser()
     await asyncio.to_thread(require_folder, path.parent if name else path)
     return path_as_utf8(Path(await asyncio.to_thread(os.path.realpath, path)))

@@ -111,7 +111,8 @@ function ConnectedGroup({ group, route, me }) {
   const rows = useMemo(() => transfersByShare(group.name), [revisions.file, revisions.transfer]);
   return html`<${Group} group=${group} files=${files} rows=${rows} localOf=${(file) => localOf(file, rows.get(file.name))}
     problems=${documentsUnder(`problem/${group.name}/`)} synced=${documents.get(`synced/${group.name}`)} 
-    unsynced=${documents.get(`unsynced/${group.name}`)} route=${route} me=${me}/>`;
+    unsynced=${documents.get(`unsynced/${group.name}`)} route=${route} me=${me}
+    defaultFolder=${`${documents.get("default_parent")}/${group.name}`}/>`;
 }
 
 const FullPageMessage = ({ title, children }) => {

@@ -40,7 +40,7 @@ const SKIPPED_SHOWN = 100;
  * `localOf(file)` returns a share's local state, and `synced` is the document of the group's synced
  * folder, if it has one. `unsynced` has the conflicts and unpublished edits of all its synced folders.
  */
-export function Group({ group, files, rows, problems, localOf, synced, unsynced, route, me }) {
+export function Group({ group, files, rows, problems, localOf, synced, unsynced, route, me, defaultFolder }) {
   const [chosenMode, setSyncMode] = useState("two-way");
   const syncMode = canWrite(group) ? chosenMode : "receive-only";
   const [tab = "files", ...path] = route.parts.slice(2);
@@ -63,7 +63,7 @@ export function Group({ group, files, rows, problems, localOf, synced, unsynced,
   const share = (picked) =>
     folder?.kind === "folder"
       ? uploadInto(group.name, path, picked)
-      : uploadAndShare({ group, files, rows }, picked);
+      : uploadAndShare({ group, files, rows, defaultFolder }, picked);
   const listing = {
     key: JSON.stringify([path, search]),
     group,
@@ -138,7 +138,8 @@ export function Group({ group, files, rows, problems, localOf, synced, unsynced,
     }
     ${
       dialog === "sync" &&
-      html`<${SyncDialog} group=${group.name} synced=${synced} mode=${syncMode} onMode=${canWrite(group) && setSyncMode}
+      html`<${SyncDialog} group=${group.name} defaultFolder=${defaultFolder}
+        synced=${synced} mode=${syncMode} onMode=${canWrite(group) && setSyncMode}
       onChoose=${() => setDialog("sync-folder")}
       onClose=${close}/>`
     }
@@ -263,7 +264,7 @@ const SYNC_EFFECTS = {
  * The dialog that starts or stops syncing the group, and lists the skipped files. `mode` is the mode for a new
  * synced folder. `onMode` changes it, and is falsy if the user may not publish.
  */
-function SyncDialog({ group, synced, mode, onMode, onChoose, onClose }) {
+function SyncDialog({ group, defaultFolder, synced, mode, onMode, onChoose, onClose }) {
   const [busy, error, run] = useAction();
   const skippedFiles = synced?.skipped ?? [];
   const send = (action, options) => async () =>
@@ -285,7 +286,7 @@ function SyncDialog({ group, synced, mode, onMode, onChoose, onClose }) {
     <p>${
       synced
         ? html`New files and versions are downloaded automatically to <code>${synced.folder}</code>`
-        : html`Current and future files are downloaded automatically to <code>Trimaran/${group}</code> in your home folder`
+        : html`Current and future files are downloaded automatically to <code>${defaultFolder}</code> in your home folder`
     }. ${SYNC_EFFECTS[synced?.mode ?? mode]}</p>
     ${
       !synced &&

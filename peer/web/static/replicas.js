@@ -92,7 +92,7 @@ function AddReplicaDialog({ group, tracker = false, sizeBytes, onClose }) {
       ${" "}An operator must approve that, because a tracker holds the cluster's CA key.</p>`
     }
     <div class="row keep-folder"><label class="grow">A new or empty folder<input autocomplete="off" value=${folder}
-        placeholder=${`~/Trimaran/${group.name}-replica`} onInput=${(event) => setFolder(event.target.value)}/></label>
+        placeholder="Leave empty for the default folder" onInput=${(event) => setFolder(event.target.value)}/></label>
       <button type="button" onClick=${() => setChoosing(true)}>Choose…</button></div>${outcome}
     <div class="buttons"><button type="button" onClick=${() => onClose()}>Cancel</button>
       <button class="main" disabled=${busy}>${tracker ? "Add replica and tracker" : "Add replica"}</button></div></form><//>

@@ -53,7 +53,8 @@ const addShareHints = withHints({
 });
 
 /**
- * Upload and share browser `File` objects. `target` is {group, files, rows}, as the `Group` view has them.
+ * Upload and share browser `File` objects. `target` is {group, files, rows, defaultFolder}, as the `Group`
+ * view has them.
  */
 export async function uploadAndShare(target, picked) {
   const group = target.group.name;
@@ -66,14 +67,14 @@ export async function uploadAndShare(target, picked) {
   // because the daemon may not have noticed an edit yet.
   const workingCopies = replaceable
     .map((name) => target.rows.get(name.normalize()))
-    .filter((row) => row?.path.includes(`/Trimaran/${group}/`));
+    .filter((row) => row?.path.includes(`/${target.defaultFolder}/`));
   const edited = workingCopies.filter((row) => row.state === "changed").map((row) => row.name);
   let warning = "";
   if (edited.length) {
     warning = `Your changes to ${formatList(edited)} go to the trash, where they are kept for 30 days.`;
   } else if (workingCopies.length) {
     const subject = workingCopies.length > 1 ? "these names" : "this name";
-    warning = `Your copy in Trimaran/${group} under ${subject} goes to the trash, including any changes.`;
+    warning = `Your copy in ${target.defaultFolder} under ${subject} goes to the trash, including any changes.`;
   }
   const skipped = new Set(
     replaceable.length && !(await askToReplace(group, replaceable, warning)) ? replaceable : [],

@@ -110,3 +110,18 @@ async def test_the_last_queued_input_is_shared(devices: Devices, folder: Path) -
     await ada.until_transfers(lambda rows: "share-pending" not in [row.reason_code for row in rows])
     assert (texts(folder), await trashed(ada)) == ({"db.sql": "wednesday"}, ["monday", "tuesday"])
     assert [row.state for row in await ada.transfers.list()] == [State.COMPLETE]
+
+
+async def test_each_cluster_has_its_own_default_folder(
+    devices: Devices, folder: Path, tmp_path: Path
+) -> None:
+    """Groups in two clusters can have the same name, and one of them may be synced both ways."""
+    nested_home = tmp_path / "ada/clusters/0123456789abcdefghijkl"
+    nested_home.mkdir(parents=True)
+    (nested_home / "config.toml").touch()
+    ada = await devices.add("ada", home=nested_home)
+    own_folder = tmp_path / "user/Trimaran-0123456789ab/boats"
+    assert (await dump(ada, "one")).saved_at == str(own_folder / "db.sql")
+    assert (await ada.sync.add("boats")).folder == str(own_folder)
+    assert (await ada.replicas.add("boats")).folder == f"{own_folder}-replica"
+    assert not folder.parent.exists()
