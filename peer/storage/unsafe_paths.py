@@ -61,18 +61,18 @@ def iter_unsafe_paths(name: str, paths: Iterable[str] = ()) -> Iterator[str]:
     canonical = canonical_name(name)
     if _is_unsafe(name) or canonical == "head" or (canonical.startswith(".") and canonical not in _HARMLESS):
         yield name
-    # Maps (parent folder, canonical name) to the original path.
-    git_markers: dict[tuple[Path, str], str] = {}
+    # Maps (parent folder, canonical name) to the original paths.
+    git_markers: dict[tuple[Path, str], list[str]] = {}
     for path in sorted(with_ancestors(paths)):
         folder, _, basename = path.rpartition("/")
         if _is_unsafe(basename):
             yield path
         if (canonical := canonical_name(basename)) in ("head", "refs", "commondir"):
-            git_markers[_canonical_path(Path(folder)), canonical] = path
+            git_markers.setdefault((_canonical_path(Path(folder)), canonical), []).append(path)
     # Git recognizes a bare repository by these names; see gitrepository-layout(5).
-    for (parent, basename), path in git_markers.items():
+    for (parent, basename), spellings in git_markers.items():
         if basename == "head" and ((parent, "refs") in git_markers or (parent, "commondir") in git_markers):
-            yield path
+            yield from spellings
 
 
 def git_markers_above(root: Path, paths: Iterable[str]) -> list[str]:
