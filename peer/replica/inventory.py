@@ -301,7 +301,8 @@ class Inventory:
             await self.on_disk(share.save)
 
         def show() -> None:
-            if not share.missing_files(manifest):
+            # Without a name, which `_hide` may have cleared meanwhile, the paths would be outside the share.
+            if record.plain.name and not share.missing_files(manifest):
                 record.plain.manifest_id = ""
                 record.plain = plain_files.materialize(self.objects, share, manifest, max(self._clocks()))
                 share.save()
@@ -390,7 +391,13 @@ class Inventory:
         """
         self.republished = set()
         for share in [share for share in self.shares.values() if share.record.is_orphaned]:
-            if all(version.manifest_id in replicated for version in share.record.versions):
+            versions = share.record.versions
+            # Only a restore of the trackers counts. An owner can also orphan a share by flooding the list of removals.
+            is_lost = any(
+                version.is_orphaned or version.era != response.era or version.revision > response.revision
+                for version in versions
+            )
+            if is_lost and all(version.manifest_id in replicated for version in versions):
                 self.republished.add(share.id)
                 await self.delete_when_due(share, response)
             elif share.record.released_at is not None:

@@ -197,6 +197,11 @@ class ObjectStore:
                     if self.is_intact(str(location(row)), row.content):
                         rows[row.content] = row
         if rows:
+            # Republishing withdrawn content must not end its protection from eviction.
+            share.record.unevictable |= {
+                key for key, row in rows.items() if row.reason is TrashReason.DROPPED
+            }
+            share.save()
             self.add(share, {file_hash: location(row) for file_hash, row in rows.items()})
             self._store.index.delete_trash(rows.values())
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -17,7 +18,7 @@ from state_machine.commands import PublishVersion
 from state_machine.rules.content import history
 from testkit.files import arrives, write
 from testkit.peers.fake_seeder import fake_seeder
-from testkit.peers.replicas import BIG, Crew, stored_contents
+from testkit.peers.replicas import BIG, DAY_SECONDS, Crew, stored_contents
 from testkit.waiting import eventually, until
 
 
@@ -51,9 +52,8 @@ async def test_a_replica_is_full_rather_than_delete_a_withdrawn_version(crew: Cr
     await crew.until_replicated("junk", 1)
 
 
-@pytest.fixture
-def quick_pruning(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Treat every version as one from a synced folder, of which the trackers keep only three."""
+def publish_automatically(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Treat every later version as one from a synced folder."""
     publish = TrackerClient.publish_file
 
     async def publish_as_watch(
@@ -62,8 +62,14 @@ def quick_pruning(monkeypatch: pytest.MonkeyPatch) -> None:
         return await publish(client, replace(version, is_watch=True), **options)
 
     monkeypatch.setattr(TrackerClient, "publish_file", publish_as_watch)
-    monkeypatch.setattr(limits, "WATCH_VERSIONS_KEPT", 3)
     monkeypatch.setattr(history, "_HOUR_MS", 1 << 60)  # No hour may end during the test.
+
+
+@pytest.fixture
+def quick_pruning(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Treat every version as one from a synced folder, of which the trackers keep only three."""
+    publish_automatically(monkeypatch)
+    monkeypatch.setattr(limits, "WATCH_VERSIONS_KEPT", 3)
 
 
 @pytest.mark.usefixtures("quick_pruning")
@@ -137,3 +143,59 @@ async def test_the_manifest_of_a_withdrawn_version_does_not_recover_its_content(
         assert view is not None and secret is not None
         places = engine.store.locations(view.key, [secret.file_hash]).get(secret.file_hash, [])
         assert not existing_locations(places)
+
+
+async def survives_a_full_replica(crew: Crew, folder: Path) -> bool:
+    """Let mal fill ben's replica once its trash has an entry, and return whether it still has `BIG`."""
+    await until(crew["ben"].trash.list)
+    await crew.share(write(crew.directory / "junk", junk=BIG[::-1] + BIG[::-2]), "mal", wait=False)
+
+    async def is_decided() -> bool:
+        return (folder / "junk").exists() or (await crew.report("ben")).is_full
+
+    await until(is_decided)
+    return BIG in stored_contents(folder)
+
+
+async def test_republishing_a_withdrawn_version_does_not_make_it_evictable(
+    crew: Crew, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    folder = await crew.add_replica("ben", quota_bytes=5 << 20)
+    await crew.start("mal")
+    await crew.share(model := write(crew.directory / "model", weights=BIG), "mal")
+    await crew.share(write(model, weights=b"junk"), "mal")
+    await crew["mal"].rm("boats/model@1")
+    await until(crew["ben"].trash.list)
+
+    publish_automatically(monkeypatch)
+    await crew.share(write(model, weights=BIG), "mal")
+    await crew.share(write(model, weights=b"j" * (len(BIG) // 2 + 1)), "mal")
+    await crew.reconcile("ben")
+    await crew["mal"].rm("boats/model@3")
+    assert await survives_a_full_replica(crew, folder)
+
+
+async def test_an_evicted_removal_is_not_taken_for_a_restore_of_the_trackers(
+    crew: Crew, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "REMOVED_VERSIONS_PER_GROUP_MAX", 1)
+    folder = await crew.add_replica("ben", quota_bytes=6 << 20)
+    await crew.start("mal")
+    await crew.share(model := write(crew.directory / "model", weights=BIG), "mal")
+    await crew["mal"].rm("boats/model")
+    await crew.reconcile("ben")
+    await crew.share(write(crew.directory / "filler", x=b"x"), "mal")
+    await crew["mal"].rm("boats/filler")
+
+    publish_automatically(monkeypatch)
+    await crew.share(other := write(crew.directory / "other", weights=b"first"), "mal")
+    (other / "weights").unlink()
+    (other / "weights").hardlink_to(model / "weights")  # This gives the manifest of the removed share.
+    await crew.share(other, "mal")
+    (other / "weights").unlink()
+    await crew.share(write(other, weights=b"j" * (len(BIG) // 2 + 1)), "mal")
+    await crew.reconcile("ben")
+    crew.advance_clock("ben", 1.1 * DAY_SECONDS)
+    await crew.reconcile("ben")
+    await crew["mal"].rm("boats/other@2")
+    assert await survives_a_full_replica(crew, folder)
