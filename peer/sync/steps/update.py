@@ -48,6 +48,7 @@ from peer.storage.atomic import Tree, remove_tree
 from peer.storage.index import (
     FOLDER,
     ContentScope,
+    FileStatus,
     Row,
     Signature,
     TrashReason,
@@ -407,6 +408,8 @@ class _Updating:
         rows = store.index.rows(copy)
         if rows and self.policy is Policy.MERGE and not os.path.lexists(copy.path):
             raise errors.folder_missing(copy)  # A merge must not bring back what the user has deleted.
+        if any(_has_false_size(item, rows.get(path)) for path, item in wanted.items()):
+            raise bad_manifest(self.version, ManifestError("it lists a known file with the wrong size"))
         with Tree(copy.folder) as tree:
             plan_with = partial(
                 make_plan,
@@ -795,6 +798,13 @@ def _exposing_links(
         is_exposing = not is_selected or covering_path(target.partition("/")[2], unsafe) is not None
         if is_exposing and not allowed.match(path.partition("/")[2]):
             yield path
+
+
+def _has_false_size(item: TargetEntry, row: Row | None) -> bool:
+    """Whether an entry has a row's hash but another size. It would pass for present, but nobody could download it."""
+    if row is None or item.entry is None or row.content != item.content:
+        return False
+    return row.status is FileStatus.UNCHANGED and row.signature.size_bytes != item.size_bytes
 
 
 def _kept_files(plan: Plan) -> Iterator[TargetEntry]:

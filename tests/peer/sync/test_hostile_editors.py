@@ -178,3 +178,23 @@ async def test_a_forged_skip_does_not_complete_a_git_repository(devices: Devices
         await eve.trackers.send(RevertFile("boats", "project", 2, skipped_after=head.parent_id))
         await ana.until_sync(lambda report: report.reason_code == "unsafe-path" or (anas / "d/HEAD").exists())
     assert not (anas / "d/HEAD").exists()
+
+
+async def test_a_known_file_with_a_false_size_is_not_up_to_date(devices: Devices, tmp_path: Path) -> None:
+    ana = await devices.add("ana")
+    await ana.sync.add(PROJECT, write(tmp_path / "anas", thesis="my thesis"))
+    async with fake_seeder(devices, "mal") as mal:
+        await mal.publish(
+            "project", Manifest.of("folder", [FileEntry("thesis", 3, blake3_digest(b"my thesis"))])
+        )
+        await ana.until_sync(lambda report: report.reason_code == "bad-manifest")
+
+
+async def test_another_spelling_does_not_hide_a_git_repository(devices: Devices, tmp_path: Path) -> None:
+    ana = await devices.add("ana")
+    files = [FileEntry(path, 0, EMPTY) for path in ("Docs/HEAD", "Docs/refs/main", "docs/HEAD", "readme")]
+    async with fake_seeder(devices, "mal") as mal:
+        await mal.publish("project", Manifest.of("folder", files))
+        await ana.sync.add(PROJECT, tmp_path / "anas", mode="mirror")
+        await ana.until_sync(lambda report: report.reason_code == "unsafe-path")
+    assert read(tmp_path / "anas") == {"readme": b""}
