@@ -23,12 +23,11 @@ from array import array
 from bisect import bisect_left
 from collections import OrderedDict, deque
 from collections.abc import Callable, Hashable, Iterator, Sequence
-from operator import attrgetter
 from typing import Final, Literal, NamedTuple, TypeAlias
 
 from msgspec import Struct
 
-from peer.manifest import FileEntry, LinkEntry, Manifest
+from peer.manifest import Entry, FileEntry, LinkEntry, Manifest, path_of
 from peer.paths import PATH_BYTES_MAX, fold_case
 from trimaran.errors import ConflictError
 from trimaran.rpc.files import LINKS_MAX
@@ -42,7 +41,6 @@ _LENGTHS: Final = PATH_BYTES_MAX + 1
 _ENTRY_OVERHEAD_BYTES: Final = 500  # Estimated overhead of a cache entry, excluding its rows and key.
 _NUMBER: Final = re.compile(r"0*([0-9]+)")
 _NEWEST_NS: Final = 1 << 63
-_path_of: Final = attrgetter("path")
 
 
 class Folder(Struct, frozen=True, gc=False):
@@ -56,7 +54,6 @@ class Folder(Struct, frozen=True, gc=False):
 
 
 Item: TypeAlias = FileEntry | LinkEntry | Folder
-_Leaf: TypeAlias = FileEntry | LinkEntry | str  # A string is the path of an empty folder.
 
 
 class Order(NamedTuple):
@@ -77,6 +74,9 @@ class Tree:
 
     def __init__(self, manifest: Manifest) -> None:
         self._manifest = manifest
+        self._files = manifest.files.for_random_access()
+        self._links = manifest.links.for_random_access()
+        self._empty_folders = manifest.empty_folders.for_random_access()
         self._first_link = len(manifest.files)
         self._first_empty_folder = self._first_link + len(manifest.links)
         self._steps = 0
@@ -109,9 +109,9 @@ class Tree:
         """Return the entry at a row. For a folder, this takes time linear in the number of files below it."""
         if (leaf := self.leaf(row)) is not None:
             return leaf
-        path, files, starts = self.path(row), self._manifest.files, self._manifest.starts
+        path, files, starts = self.path(row), self._files, self._manifest.starts
         below = next(self._below(path))  # The first range has the files.
-        newest_ns = max(map(attrgetter("mtime_ns"), files[below.start : below.stop]), default=None)
+        newest_ns = max((files[number].mtime_ns for number in below), default=None)
         # `starts[number]` is the total size of the files before that one.
         return Folder(path, starts[below.stop] - starts[below.start], newest_ns)
 
@@ -161,7 +161,7 @@ class Tree:
         `STEPS_MAX` steps.
         """
         if self._targets is None:
-            self._targets = {link.path: link.target for link in self._manifest.links}
+            self._targets = {link.path: link.target for link in self._links}
         resolved = ""
         pending = path.split("/")[::-1]  # A stack: the next component is last.
         links = 0
@@ -225,15 +225,15 @@ class Tree:
         """Return the canonical row of a folder, which can be expressed through any leaf below it."""
         return self.row_at(self.path(row))
 
-    def _leaf(self, number: int) -> _Leaf:
+    def _leaf(self, number: int) -> Entry:
         if number < self._first_link:
-            return self._manifest.files[number]
+            return self._files[number]
         if number < self._first_empty_folder:
-            return self._manifest.links[number - self._first_link]
-        return self._manifest.empty_folders[number - self._first_empty_folder]
+            return self._links[number - self._first_link]
+        return self._empty_folders[number - self._first_empty_folder]
 
     def _leaf_path(self, number: int) -> str:
-        return leaf if isinstance(leaf := self._leaf(number), str) else leaf.path
+        return path_of(self._leaf(number))
 
     def _below(self, folder: str) -> Iterator[range]:
         """Yield the ranges of the leaves below a folder, as `_between` does. "" is the root."""
@@ -243,12 +243,11 @@ class Tree:
 
     def _between(self, start: str, end: str) -> Iterator[range]:
         """Yield three ranges of leaf numbers for the paths in [start, end): files, links and empty folders."""
-        manifest = self._manifest
-        for leaves, base in ((manifest.files, 0), (manifest.links, self._first_link)):
+        for leaves, base in ((self._files, 0), (self._links, self._first_link)):
             yield range(
-                base + bisect_left(leaves, start, key=_path_of), base + bisect_left(leaves, end, key=_path_of)
+                base + bisect_left(leaves, start, key=path_of), base + bisect_left(leaves, end, key=path_of)
             )
-        empty, base = manifest.empty_folders, self._first_empty_folder
+        empty, base = self._empty_folders, self._first_empty_folder
         yield range(base + bisect_left(empty, start), base + bisect_left(empty, end))
 
 

@@ -1,15 +1,19 @@
 """The manifest of one version of a share: its files and their hashes, its empty folders and its symlinks.
 
-A manifest plays the role of a torrent's info dictionary. Its id is the hex BLAKE3 hash of its canonical
-msgpack encoding, which is stored and sent compressed. It contains neither the share's name nor its publisher.
+A manifest plays the role of a torrent's info dictionary. It has a canonical msgpack encoding, which is hashed
+with BLAKE3, and is stored and sent compressed. It contains neither the share's name nor its publisher.
+
+The entries are sorted by path, and cut into *pages* at content-defined boundaries, so that two versions share
+all pages except those around a change. The id is the hash of the *root*, which holds the hashes of the full pages,
+and the last page itself. The manifest of a small share is thus only a root.
 
 Peers advertise what they have by *piece*. As in BitTorrent, the files are concatenated in path order and
 divided into ranges of `piece_bytes`. Unlike BitTorrent, piece k consists of the chunks that *start* in range
 k, and has no hash of its own. The piece count thus follows from the total size, and small files share a
 piece.
 
-A manifest from another peer is untrusted input. `Manifest.decode` validates all sizes, paths, links and
-limits.
+A manifest from another peer is untrusted input. `Root.decode`, `Page.decode` and `Root.complete` together
+validate all sizes, paths, links and limits.
 
 A *share* is a named file or folder in a group. A *chunk* is a content-defined part of one file, and the unit
 of verification. The trackers store only the manifest's id, so any change to the encoding changes every id and
@@ -19,12 +23,14 @@ needs a new `FORMAT`.
 from __future__ import annotations
 
 import re
+import zlib
 from array import array
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable, Iterator
-from itertools import accumulate, pairwise
-from operator import attrgetter
-from typing import Annotated, Final, Literal, TypeAlias
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from functools import cache, cached_property, lru_cache
+from itertools import accumulate, chain, pairwise
+from operator import attrgetter, ne
+from typing import Annotated, Final, Literal, TypeAlias, TypeVar
 
 import msgspec
 from msgspec import Meta, Struct
@@ -34,13 +40,20 @@ from peer.chunks import FILE_BYTES_MAX, HASH_BYTES, blake3_digest
 from peer.compression import DecompressionError, compress, decompress
 from peer.paths import PATH_BYTES_MAX, PathError, check_entry, check_link, check_paths, iter_with_ancestors
 
+T = TypeVar("T")
 Kind: TypeAlias = Literal["file", "folder"]
 
-FORMAT: Final = 2
+FORMAT: Final = 3
 FILES_MAX: Final = 200_000  # Includes links and empty folders.
 BUSY_PATHS_MAX: Final = 100
 _DEVICE_CHARS_MAX: Final = 200
-MANIFEST_BYTES_MAX: Final = 48 << 20
+MANIFEST_BYTES_MAX: Final = 48 << 20  # The encoded size of all pages.
+# A page ends after a path whose CRC-32 is a multiple of `_BOUNDARY_DIVISOR`, within these bounds.
+PAGE_ENTRIES_MIN: Final = 256
+PAGE_ENTRIES_MAX: Final = 1_024
+_BOUNDARY_DIVISOR: Final = 256
+# The size limit of a page or a root, compressed or not. A page of the longest links takes 2 MiB.
+PAGE_BYTES_MAX: Final = 5 << 19
 # The limit of `Manifest.expanded_bytes`. Planning a download takes about three times as much memory.
 EXPANDED_BYTES_MAX: Final = 128 << 20
 _ENTRY_BYTES: Final = 256  # the estimated memory for a file, link or directory, excluding its path
@@ -56,6 +69,7 @@ _PIECE_SIZE_TIERS: Final = ((4 * MIB, 128), (32 * MIB, 131_072))
 _WIDE_CHARACTER: Final = re.compile("[\U00010000-\U0010ffff]")
 _EMPTY_HASH: Final = blake3_digest(b"")
 _Path = Annotated[str, Meta(max_length=PATH_BYTES_MAX)]
+_Hash = Annotated[bytes, Meta(min_length=HASH_BYTES, max_length=HASH_BYTES)]
 
 
 class ManifestError(ValueError):
@@ -68,7 +82,7 @@ class ManifestError(ValueError):
 
 
 class ManifestMismatchError(ValueError):
-    """The bytes do not match the requested manifest id. Another peer may have the correct bytes."""
+    """The bytes do not match the requested manifest id or page hash. Another peer may have the correct bytes."""
 
 
 class FileEntry(Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
@@ -76,7 +90,7 @@ class FileEntry(Struct, frozen=True, array_like=True, forbid_unknown_fields=True
 
     path: _Path
     size_bytes: int
-    file_hash: Annotated[bytes, Meta(min_length=HASH_BYTES, max_length=HASH_BYTES)]
+    file_hash: _Hash
     executable: bool = False
     mtime_ns: Annotated[int, Meta(ge=0, le=(1 << 63) - 1)] = 0
 
@@ -100,17 +114,153 @@ class BusyPath(Struct, frozen=True, order=True, array_like=True, forbid_unknown_
     since_ms: Annotated[int, Meta(ge=0, le=(1 << 63) - 1)]
 
 
-class _Wire(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+Entry: TypeAlias = FileEntry | LinkEntry | str  # A string is the path of an empty folder.
+
+
+def path_of(entry: Entry) -> str:
+    return entry if isinstance(entry, str) else entry.path
+
+
+class _Entries(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+    """The encoded form of a page. Each list is sorted by path."""
+
+    files: Annotated[tuple[FileEntry, ...], Meta(max_length=PAGE_ENTRIES_MAX)]
+    empty_folders: Annotated[tuple[_Path, ...], Meta(max_length=PAGE_ENTRIES_MAX)]
+    links: Annotated[tuple[LinkEntry, ...], Meta(max_length=PAGE_ENTRIES_MAX)]
+
+    def __iter__(self) -> Iterator[Entry]:
+        return chain(self.files, self.empty_folders, self.links)
+
+
+class Root(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+    """The part of a manifest that its id is the hash of."""
+
     format: int
     kind: Kind
-    files: Annotated[tuple[FileEntry, ...], Meta(max_length=FILES_MAX)]
-    empty_folders: Annotated[tuple[_Path, ...], Meta(max_length=FILES_MAX)]
-    links: Annotated[tuple[LinkEntry, ...], Meta(max_length=FILES_MAX)]
+    page_hashes: Annotated[tuple[_Hash, ...], Meta(max_length=FILES_MAX // PAGE_ENTRIES_MIN)]
+    last_page: _Entries  # The entries after the last boundary, if any.
     busy: Annotated[tuple[BusyPath, ...], Meta(max_length=BUSY_PATHS_MAX)]
 
+    @staticmethod
+    def decode(compressed: bytes | memoryview, manifest_id: str) -> Root:
+        """Decode a compressed root.
 
-_decoder: Final = msgspec.msgpack.Decoder(_Wire)
-_path_of: Final = attrgetter("path")
+        Raises ManifestMismatchError if the bytes do not match the id, and ManifestError if they match but are
+        invalid.
+        """
+        root = _decode(_root_decoder, compressed, manifest_id)
+        if root.format != FORMAT:
+            raise ManifestError(f"a manifest of format {root.format}; this program reads format {FORMAT}")
+        return root
+
+    def complete(
+        self, pages: Mapping[bytes, Page], base: Manifest | None = None, *, is_checked: bool = False
+    ) -> Manifest:
+        """Return the manifest, given its full pages by hash. `Manifest` describes the options and errors."""
+        _validate_page(self.last_page, self.kind, is_full=False)
+        full_pages = (pages[page_hash] for page_hash in self.page_hashes)
+        return Manifest(
+            self.kind, (*full_pages, Page(self.last_page)), self.busy, base, is_checked=is_checked
+        )
+
+
+_root_decoder: Final = msgspec.msgpack.Decoder(Root)
+_page_decoder: Final = msgspec.msgpack.Decoder(_Entries)
+
+
+def _decode(decoder: msgspec.msgpack.Decoder[T], compressed: bytes | memoryview, hex_hash: str) -> T:
+    try:
+        encoded = decompress(compressed, PAGE_BYTES_MAX)
+    except DecompressionError as error:
+        raise ManifestMismatchError(str(error)) from None
+    if blake3_digest(encoded).hex() != hex_hash:
+        raise ManifestMismatchError("the bytes have another hash")
+    try:
+        decoded = decoder.decode(encoded)
+    except DECODE_ERRORS as error:
+        raise ManifestError(f"not a manifest: {error}") from None
+    if msgspec.msgpack.encode(decoded) != encoded:
+        raise ManifestError("the manifest is not in its canonical form")
+    return decoded
+
+
+class Page:
+    """Consecutive entries of a manifest, which have been validated. Versions share these immutable objects.
+
+    The entries stay compressed, which takes a sixth of the memory, and are decoded on demand. The other attributes
+    summarize them, so that most operations need not decode a page that has not changed.
+    """
+
+    def __init__(self, entries: _Entries) -> None:
+        encoded, paths = msgspec.msgpack.encode(entries), sorted(map(path_of, entries))
+        self.hash = blake3_digest(encoded)
+        self.compressed = compress(encoded)
+        self.encoded_bytes = len(encoded)
+        self.counts = {name: len(getattr(entries, name)) for name in entries.__struct_fields__}
+        self.entry_count = len(paths)
+        self.first_path, self.last_path = (paths[0], paths[-1]) if paths else ("", "")
+        # Only a prefix of the last path can also be the folder of an entry in a later page.
+        self.prefix_lengths = array("H", (len(path) for path in paths if self.last_path.startswith(path)))
+        self.sizes = array("q", (entry.size_bytes for entry in entries.files))
+        self.size_bytes = sum(self.sizes)
+        # Python's `hash` of each file hash, which is compact, and which another peer cannot predict.
+        self.fingerprints = array("q", (hash(entry.file_hash) for entry in entries.files))
+        targets = [link.target for link in entries.links]
+        self._width = _character_bytes("".join(paths + targets))
+        self._path_count, self._characters = 0, sum(map(len, targets))
+        for path in iter_with_ancestors(paths):
+            self._path_count += 1
+            self._characters += len(path)
+
+    @classmethod
+    def decode(cls, compressed: bytes, page_hash: bytes) -> Page:
+        """Decode and validate a full page. Raises errors as `Root.decode` does."""
+        entries = _decode(_page_decoder, compressed, page_hash.hex())
+        _validate_page(entries, "folder", is_full=True)
+        return cls(entries)
+
+    def expanded_bytes(self, share_name: str) -> int:
+        """Estimate the memory for the paths in a working copy, including the directories that they imply."""
+        characters = self._characters + self._path_count * (len(share_name) + 1)
+        return self._path_count * _ENTRY_BYTES + characters * max(self._width, _character_bytes(share_name))
+
+    @property
+    def entries(self) -> _Entries:
+        return _entries_of(self)
+
+
+@lru_cache(maxsize=32)
+def _entries_of(page: Page) -> _Entries:
+    return _page_decoder.decode(decompress(page.compressed, PAGE_BYTES_MAX))
+
+
+class _Column(Sequence[T]):
+    """The entries of one kind in all pages. Access in order is fast, whereas a random access may decode a page."""
+
+    def __init__(
+        self, pages: Sequence[Page], name: str, load: Callable[[Page], _Entries] = _entries_of
+    ) -> None:
+        self._pages, self._name, self._load = pages, name, load
+        # The index of each page's first entry, followed by the number of entries.
+        self.offsets = list(accumulate((page.counts[name] for page in pages), initial=0))
+
+    def for_random_access(self) -> Sequence[T]:
+        """Return a view that keeps every page that it has decoded."""
+        return _Column(self._pages, self._name, cache(_entries_of))
+
+    def __len__(self) -> int:
+        return self.offsets[-1]
+
+    def __getitem__(self, number: int) -> T:  # type: ignore[override]  # Slices are not supported.
+        if not 0 <= number < self.offsets[-1]:
+            raise IndexError(number)
+        index = bisect_right(self.offsets, number) - 1
+        entries: Sequence[T] = getattr(self._load(self._pages[index]), self._name)
+        return entries[number - self.offsets[index]]
+
+    def __iter__(self) -> Iterator[T]:
+        name = self._name
+        return chain.from_iterable(getattr(page.entries, name) for page in self._pages if page.counts[name])
 
 
 def piece_bytes_for(size_bytes: int) -> int:
@@ -123,28 +273,41 @@ def piece_bytes_for(size_bytes: int) -> int:
 
 
 class Manifest:
-    """A validated, immutable manifest. Create one with `of` or `decode`.
+    """A validated, immutable manifest. Create one with `of` or `Root.complete`.
 
     `files`, `links`, `empty_folders` and `busy` are sorted by path. A file's *number* is its index in `files`, and
     `starts[number]` is its offset in the concatenated files. `pieces` is the piece count.
 
-    The constructor enforces `EXPANDED_BYTES_MAX`, so the limit holds wherever a manifest comes from.
+    The constructor checks the rules that span pages, and raises ManifestError. `base` can be any other manifest.
+    It only saves time, because its pages are known to be consistent with each other. `is_checked` skips the
+    slowest check, for a manifest that this peer has saved itself.
     """
 
-    def __init__(self, wire: _Wire, manifest_id: str, *, is_checked: bool) -> None:
-        self.id = manifest_id
-        self.kind: Kind = wire.kind
-        self.files = wire.files
-        self.empty_folders = wire.empty_folders
-        self.links = wire.links
-        self.busy = wire.busy
-        self.memory_bytes = self.expanded_bytes(share_name="")
-        if not is_checked:
-            _validate(wire)
-        self.starts = array("q", accumulate((entry.size_bytes for entry in wire.files), initial=0))
-        self.size_bytes = self.starts[-1]
+    def __init__(
+        self,
+        kind: Kind,
+        pages: Sequence[Page],
+        busy: Iterable[BusyPath],
+        base: Manifest | None = None,
+        *,
+        is_checked: bool = False,
+    ) -> None:
+        self.kind: Kind = kind
+        self.pages = pages
+        self.busy = tuple(busy)
+        self.files: _Column[FileEntry] = _Column(pages, "files")
+        self.empty_folders: _Column[str] = _Column(pages, "empty_folders")
+        self.links: _Column[LinkEntry] = _Column(pages, "links")
+        self._boundaries = [page.last_path for page in pages[:-1]]
+        self.size_bytes = sum(page.size_bytes for page in pages)
         self.piece_bytes = piece_bytes_for(self.size_bytes)
         self.pieces = -(-self.size_bytes // self.piece_bytes)
+        check_limits(pages)
+        _validate_busy_paths(self.busy)
+        self._validate_boundaries()
+        if not is_checked:
+            _validate_sizes(pages, self.pages_not_in(base))
+        self.id = blake3_digest(self._encoded_root()).hex()
 
     @classmethod
     def of(
@@ -156,82 +319,93 @@ class Manifest:
         busy: Iterable[BusyPath] = (),
     ) -> Manifest:
         """Make a manifest from entries in any order. Raises ManifestError."""
-        wire = _Wire(
-            FORMAT,
-            kind,
-            tuple(sorted(files, key=_path_of)),
-            tuple(sorted(empty_folders)),
-            tuple(sorted(links, key=_path_of)),
-            tuple(sorted(busy)),
-        )
-        _validate(wire)
-        encoded = msgspec.msgpack.encode(wire)
-        if len(encoded) > MANIFEST_BYTES_MAX:
-            raise ManifestError(f"its names take more than {MANIFEST_BYTES_MAX} bytes")
-        return cls(wire, blake3_digest(encoded).hex(), is_checked=True)
+        pages, rest = _cut_pages(sorted(chain(files, empty_folders, links), key=path_of))
+        return cls(kind, (*pages, _make_page(rest, kind, is_full=False)), sorted(busy))
 
-    def encode(self) -> bytes:
-        """Return the compressed encoding. It is not cached, so that a large manifest is in memory only once."""
-        wire = _Wire(FORMAT, self.kind, self.files, self.empty_folders, self.links, self.busy)
-        return compress(msgspec.msgpack.encode(wire))
+    def _encoded_root(self) -> bytes:
+        *full_pages, last_page = self.pages
+        hashes = tuple(page.hash for page in full_pages)
+        return msgspec.msgpack.encode(Root(FORMAT, self.kind, hashes, last_page.entries, self.busy))
 
-    @classmethod
-    def decode(
-        cls, compressed: bytes | memoryview, manifest_id: str, *, is_checked: bool = False
-    ) -> Manifest:
-        """Decode a compressed manifest. Pass `is_checked` to skip validating one that this peer saved itself.
+    def encode_root(self) -> bytes:
+        """Return the compressed root."""
+        return compress(self._encoded_root())
 
-        Raises ManifestMismatchError if the bytes do not match the id, and ManifestError if they match but are
-        invalid.
-        """
-        try:
-            encoded = decompress(compressed, MANIFEST_BYTES_MAX)
-        except DecompressionError as error:
-            raise ManifestMismatchError(str(error)) from None
-        if blake3_digest(encoded).hex() != manifest_id:
-            raise ManifestMismatchError("the bytes have another hash")
-        try:
-            wire = _decoder.decode(encoded)
-        except DECODE_ERRORS as error:
-            raise ManifestError(f"not a manifest: {error}") from None
-        manifest = cls(wire, manifest_id, is_checked=is_checked)
-        if not is_checked and msgspec.msgpack.encode(wire) != encoded:
-            raise ManifestError("the manifest is not in its canonical form")
-        return manifest
+    def _validate_boundaries(self) -> None:
+        """Check that the pages are in order, and that no entry is also the folder of one in a later page."""
+        folders = []
+        for page, following in pairwise(page for page in self.pages if page.entry_count):
+            if page.last_path >= following.first_path:
+                raise ManifestError("the paths are not in order")
+            prefixes = (page.last_path[:length] + "/" for length in page.prefix_lengths)
+            folders += [prefix for prefix in prefixes if following.first_path[: len(prefix)] <= prefix]
+        for folder in sorted(folders):  # In this order, each page is decoded only once.
+            if any(self.entries_below(folder[:-1])):
+                raise ManifestError("both a folder that is not empty, and something else", folder[:-1])
+
+    @cached_property
+    def starts(self) -> Sequence[int]:
+        return array("q", accumulate(chain.from_iterable(page.sizes for page in self.pages), initial=0))
+
+    @property
+    def memory_bytes(self) -> int:
+        """The estimated memory of this object, including the pages that it shares with others."""
+        return sum(len(page.compressed) + 24 * len(page.sizes) + 2000 for page in self.pages)
 
     def expanded_bytes(self, share_name: str) -> int:
-        """Estimate the memory for all paths of a working copy, including the directories that they imply.
+        """Estimate the memory for all paths of a working copy. Raises ManifestError above `EXPANDED_BYTES_MAX`.
 
-        Each path in a working copy starts with `share_name`, which the publisher also chooses. Raises ManifestError
-        as soon as the estimate exceeds `EXPANDED_BYTES_MAX`, so this method itself uses bounded memory.
+        Each path in a working copy starts with `share_name`, which the publisher also chooses.
         """
-        total = sum(_string_bytes(link.target) for link in self.links)
-        for path in iter_with_ancestors(self.paths()):
-            total += _ENTRY_BYTES + _string_bytes(f"{share_name}/{path}")
-            if total > EXPANDED_BYTES_MAX:
-                raise ManifestError(
-                    f"it has too many or too long paths (they expand to more than {EXPANDED_BYTES_MAX // MIB} MiB)"
-                )
-        return total
+        return _expanded_bytes(self.pages, share_name)
+
+    def pages_not_in(self, other: Manifest | None) -> list[Page]:
+        shared = {page.hash for page in other.pages} if other is not None else set()
+        return [page for page in self.pages if page.hash not in shared]
 
     def has_content_of(self, other: Manifest) -> bool:
         """Whether two manifests differ at most in modification times, and so count as the same version."""
         content = attrgetter("path", "file_hash", "executable")
-        return (
-            (self.kind, len(self.files), self.empty_folders, self.links, self.busy)
-            == (other.kind, len(other.files), other.empty_folders, other.links, other.busy)
+
+        def contents(page: Page) -> object:
+            return list(map(content, page.entries.files)), page.entries.empty_folders, page.entries.links
+
+        return (self.kind, self.busy, self._boundaries) == (
+            other.kind,
+            other.busy,
+            other._boundaries,
         ) and all(
-            content(left) == content(right) for left, right in zip(self.files, other.files, strict=True)
+            left.hash == right.hash or contents(left) == contents(right)
+            for left, right in zip(self.pages, other.pages, strict=True)
         )
 
     def paths(self) -> list[str]:
         """Return the paths of the files, links and empty folders."""
-        return [*map(_path_of, self.files), *map(_path_of, self.links), *self.empty_folders]
+        return [*map(path_of, self.files), *map(path_of, self.links), *self.empty_folders]
+
+    def entries_below(self, folder: str) -> Iterator[tuple[Entry, int]]:
+        """Yield the entries below a folder other than the root, each with its file number or -1."""
+        return self._entries_between(f"{folder}/", f"{folder}0")  # "0" is the character after "/".
+
+    def entry_at(self, path: str) -> tuple[Entry | None, int]:
+        """Return the entry at a path or None, and its file number or -1."""
+        return next(self._entries_between(path, f"{path}\0"), (None, -1))
+
+    def _entries_between(self, start: str, end: str) -> Iterator[tuple[Entry, int]]:
+        """Yield the entries whose paths are in [start, end), each with its file number or -1."""
+        for index in range(bisect_left(self._boundaries, start), bisect_left(self._boundaries, end) + 1):
+            page = self.pages[index].entries
+            columns: tuple[Sequence[Entry], ...] = (page.files, page.empty_folders, page.links)
+            for column in filter(None, columns):
+                for at in range(bisect_left(column, start, key=path_of), len(column)):
+                    if path_of(column[at]) >= end:
+                        break
+                    yield column[at], self.files.offsets[index] + at if column is page.files else -1
 
     def number_of(self, path: str) -> int | None:
         """Return the index of a path in `files`, or None if it is not a file of this manifest."""
-        number = bisect_left(self.files, path, key=_path_of)
-        return number if number < len(self.files) and self.files[number].path == path else None
+        _, number = self.entry_at(path)
+        return number if number >= 0 else None
 
     def find(self, path: str) -> FileEntry | None:
         number = self.number_of(path)
@@ -242,11 +416,11 @@ class Manifest:
 
         The yielded offsets are relative to the file. Empty files are skipped.
         """
-        number = bisect_right(self.starts, start) - 1
-        while number < len(self.files) and (first := self.starts[number]) < end:
-            if size_bytes := self.files[number].size_bytes:
-                yield number, max(0, start - first), min(size_bytes, end - first)
-            number += 1
+        starts = self.starts
+        for number in range(bisect_right(starts, start) - 1, min(bisect_left(starts, end), len(self.files))):
+            first, last = starts[number], starts[number + 1]
+            if first < last:
+                yield number, max(0, start - first), min(last, end) - first
 
     def piece_range(self, index: int) -> tuple[int, int]:
         """Return the byte range of the concatenated files in which the chunks of a piece start."""
@@ -258,43 +432,100 @@ class Manifest:
         return range(start // self.piece_bytes, -(-end // self.piece_bytes)) if start < end else range(0)
 
 
-def _string_bytes(text: str) -> int:
-    """Return the size of a string's characters in memory, where the widest one sets the width of all (PEP 393)."""
+def _character_bytes(text: str) -> int:
+    """Return the size of a character of a string in memory, where the widest one sets the width of all (PEP 393)."""
     if text.isascii():
-        return len(text)
-    return len(text) * (4 if _WIDE_CHARACTER.search(text) else 2)
+        return 1
+    return 4 if _WIDE_CHARACTER.search(text) else 2
 
 
-def _validate(wire: _Wire) -> None:
-    """Check the format, sizes, limits, paths and sort order of a manifest. Raises ManifestError."""
-    if wire.format != FORMAT:
-        raise ManifestError(f"a manifest of format {wire.format}; this program reads format {FORMAT}")
-    _validate_busy_paths(wire.busy)
-    sizes: dict[bytes, int] = {_EMPTY_HASH: 0}
-    for entry in wire.files:
+def _is_boundary(path: str, entry_count: int) -> bool:
+    """Whether a page ends at this path, if that gives it `entry_count` entries."""
+    if entry_count < PAGE_ENTRIES_MIN:
+        return False
+    return (
+        entry_count >= PAGE_ENTRIES_MAX or not zlib.crc32(path.encode(errors="replace")) % _BOUNDARY_DIVISOR
+    )
+
+
+def _cut_pages(entries: Iterable[Entry]) -> tuple[list[Page], list[Entry]]:
+    """Cut sorted entries into full pages. Also return the entries after the last boundary. Raises ManifestError."""
+    pages: list[Page] = []
+    rest: list[Entry] = []
+    for entry in entries:
+        rest.append(entry)
+        if _is_boundary(path_of(entry), len(rest)):
+            pages.append(_make_page(rest, "folder", is_full=True))
+            rest = []
+    return pages, rest
+
+
+def _make_page(entries: Sequence[Entry], kind: Kind, *, is_full: bool) -> Page:
+    page = _Entries(
+        tuple(entry for entry in entries if isinstance(entry, FileEntry)),
+        tuple(entry for entry in entries if isinstance(entry, str)),
+        tuple(entry for entry in entries if isinstance(entry, LinkEntry)),
+    )
+    _validate_page(page, kind, is_full=is_full)
+    return Page(page)
+
+
+def _validate_page(page: _Entries, kind: Kind, *, is_full: bool) -> None:
+    """Check the sizes, paths, links, sort order and boundary of one page. Raises ManifestError."""
+    for entry in page.files:
         if not 0 <= entry.size_bytes <= FILE_BYTES_MAX:
             raise ManifestError(f"a size outside 0..{FILE_BYTES_MAX}", entry.path)
-        size_of_hash = sizes.setdefault(entry.file_hash, entry.size_bytes)
-        is_empty_with_wrong_hash = not entry.size_bytes and entry.file_hash != _EMPTY_HASH
-        if size_of_hash != entry.size_bytes or is_empty_with_wrong_hash:
+        if (entry.size_bytes == 0) != (entry.file_hash == _EMPTY_HASH):
             raise ManifestError("a hash that does not fit the size", entry.path)
-    if sum(entry.size_bytes for entry in wire.files) > SIZE_BYTES_MAX:
-        raise ManifestError(f"more than {SIZE_BYTES_MAX} bytes in all")
-    if wire.kind == "file":
-        if len(wire.files) != 1 or wire.files[0].path or wire.empty_folders or wire.links:
+    files, links = [entry.path for entry in page.files], [link.path for link in page.links]
+    if kind == "file":
+        if files != [""] or page.empty_folders or links:
             raise ManifestError("a share of kind 'file' holds exactly one file, without a path")
         return
-    if len(wire.files) + len(wire.empty_folders) + len(wire.links) > FILES_MAX:
-        raise ManifestError(f"more than {FILES_MAX} files, links and empty folders")
-    files, links = list(map(_path_of, wire.files)), list(map(_path_of, wire.links))
     try:
-        check_paths([*files, *links], wire.empty_folders)
-        for link in wire.links:
+        check_paths([*files, *links], page.empty_folders)
+        for link in page.links:
             check_link(link.path, link.target)
     except PathError as error:
         raise ManifestError(error.reason, error.path) from None
-    if any(left > right for paths in (files, links, wire.empty_folders) for left, right in pairwise(paths)):
+    if any(left > right for paths in (files, links, page.empty_folders) for left, right in pairwise(paths)):
         raise ManifestError("the paths are not in order")
+    paths = sorted([*files, *links, *page.empty_folders])
+    boundaries = [count for count, path in enumerate(paths, 1) if _is_boundary(path, count)]
+    if boundaries != ([len(paths)] if is_full else []):
+        raise ManifestError("a page does not end at its boundary")
+
+
+def check_limits(pages: Collection[Page]) -> None:
+    """Check that some or all pages of a manifest are within its limits. Raises ManifestError."""
+    if sum(page.entry_count for page in pages) > FILES_MAX:
+        raise ManifestError(f"more than {FILES_MAX} files, links and empty folders")
+    if sum(page.size_bytes for page in pages) > SIZE_BYTES_MAX:
+        raise ManifestError(f"more than {SIZE_BYTES_MAX} bytes in all")
+    if sum(page.encoded_bytes for page in pages) > MANIFEST_BYTES_MAX:
+        raise ManifestError(f"its names take more than {MANIFEST_BYTES_MAX} bytes")
+    _expanded_bytes(pages, share_name="")
+
+
+def _expanded_bytes(pages: Iterable[Page], share_name: str) -> int:
+    total = sum(page.expanded_bytes(share_name) for page in pages)
+    if total > EXPANDED_BYTES_MAX:
+        raise ManifestError(
+            f"it has too many or too long paths (they expand to more than {EXPANDED_BYTES_MAX // MIB} MiB)"
+        )
+    return total
+
+
+def _validate_sizes(pages: Iterable[Page], new_pages: Iterable[Page]) -> None:
+    """Check that every file with the same hash as one in `new_pages` has the same size. Raises ManifestError."""
+    sizes = dict(chain.from_iterable(zip(page.fingerprints, page.sizes, strict=True) for page in new_pages))
+    for page in pages if sizes else ():
+        if any(map(ne, map(sizes.get, page.fingerprints, page.sizes), page.sizes)):
+            files = page.entries.files
+            entry = next(
+                file for file in files if sizes.get(hash(file.file_hash)) not in (None, file.size_bytes)
+            )
+            raise ManifestError("a hash that does not fit the size", entry.path)
 
 
 def _validate_busy_paths(busy: tuple[BusyPath, ...]) -> None:

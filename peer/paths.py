@@ -140,25 +140,24 @@ def check_paths(files: Iterable[str], empty_folders: Iterable[str]) -> None:
 def path_errors(files: Iterable[str], empty_folders: Iterable[str]) -> Iterator[PathError]:
     """Yield an error for each path that `check_paths` rejects, so that the user can fix them all at once.
 
-    Each parent folder is checked only once, which bounds the work for a hostile manifest.
+    Each parent folder is checked only once, and is not kept in memory, which bounds the cost of a hostile manifest.
     """
-    leaves: set[str] = set()
-    parents: set[str] = set()
-    for path in (*files, *empty_folders):
+    paths = sorted((*files, *empty_folders))
+    leaves, previous = set(paths), ""
+    for path in paths:
         try:
             check_entry(path)
-            if path in leaves:
+            if path == previous:
                 raise PathError(path, "named twice")
-            leaves.add(path)
             parent = path.rpartition("/")[0]
-            while parent and parent not in parents:
-                parents.add(parent)
+            while parent and not previous.startswith(parent + "/"):
+                if parent in leaves:
+                    raise PathError(parent, "both a folder that is not empty, and something else")
                 parent, _, name = parent.rpartition("/")
                 _check_part(path, name)
+            previous = path
         except PathError as error:
             yield error
-    for path in sorted(leaves & parents):
-        yield PathError(path, "both a folder that is not empty, and something else")
 
 
 def with_ancestors(paths: Iterable[str]) -> list[str]:

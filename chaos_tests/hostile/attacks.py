@@ -27,15 +27,14 @@ from cluster.api.invite_links import hash_secret as hash_of_secret
 from cluster.api.routes import BY_NAME
 from cluster.client.client import TrackerClient
 from cluster.client.errors import ApiProblem, TrackerError
-from peer.chunks import blake3_digest
-from peer.compression import compress
-from peer.manifest import FORMAT
+from peer.manifest import Entry, FileEntry, path_of
 from peer.swarm import messages
 from peer.swarm.swarm import CONNECTIONS_PER_SWARM_MAX
 from state_machine import limits
 from state_machine.errors import Error
 from state_machine.schema.invites import KeyGrant
 from testkit.network.ports import free_ports
+from testkit.peers.manifests import Forged, cut_pages, forge
 from testkit.peers.processes import PASSWORD
 
 CONCURRENCY: Final = 16  # Concurrent calls per batch.
@@ -420,24 +419,26 @@ class ManifestAttack(Attack):
         await web.TCPSite(runner, "127.0.0.1", self.port, ssl_context=tls).start()
 
     async def _serve(self, request: web.BaseRequest) -> web.Response:
-        if self.offer is None or request.path != messages.swarm_path(self.offer[1], "manifest"):
+        if self.offer is not None and request.path == messages.swarm_path(self.offer[1], "manifest"):
+            return web.Response(body=self.forged.root)
+        if self.offer is None or request.path != messages.swarm_path(self.offer[1], "pages"):
             return web.Response(status=404)
-        response = web.Response(body=self.compressed)
+        indexes = msgspec.msgpack.decode(await request.read(), type=messages.PagesBody).pages
+        response = web.Response(body=msgspec.msgpack.encode([self.forged.pages[index] for index in indexes]))
         await response.prepare(request)
         await response.write_eof()
-        self.fetched.set()
+        if indexes[-1] == len(self.forged.pages) - 1:
+            self.fetched.set()
         return response
 
-    def _encode(self) -> tuple[str, bytes]:
-        """Encode without `Manifest`, which would reject an invalid manifest."""
-        file = ["f", 1, secrets.token_bytes(32), False, 0]
-        encoded = msgspec.msgpack.encode([FORMAT, "folder", [file], sorted(self.directories()), [], []])
-        return blake3_digest(encoded).hex(), compress(encoded)
+    def _encode(self) -> Forged:
+        entries: list[Entry] = [FileEntry("f", 1, secrets.token_bytes(32)), *self.directories()]
+        return forge(cut_pages(sorted(entries, key=path_of)))
 
     async def attack_once(self) -> int:
         if self.offer is None:
-            manifest_id, self.compressed = await asyncio.to_thread(self._encode)
-            name = next(self.names)
+            self.forged = await asyncio.to_thread(self._encode)
+            name, manifest_id = next(self.names), self.forged.id
             version = msgspec.structs.replace(
                 invented_version(self.group, name), kind="folder", manifest_id=manifest_id
             )

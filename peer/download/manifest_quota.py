@@ -2,7 +2,8 @@
 
 A share with almost no content can have a manifest of many megabytes, so a quota on content does not limit
 manifests. Each publisher in a group has a separate allowance, so one member cannot use up another's. A
-manifest is charged until it is deleted from the home, even if its download has failed.
+manifest is charged until it is deleted from the home, even if its download has failed. A page that several
+versions share is charged once.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from typing import Final
 from peer.download import errors
 from peer.home.records import GroupKey
 from peer.manifest import Manifest
+from peer.manifest_folder import page_name
 from peer.sharing.context import SharingContext
 from peer.storage.index import disk_bytes
 
@@ -57,15 +59,17 @@ class ManifestQuota:
         lock.
         """
         home, store = self._context.home, self._context.store
-        if store.index.is_manifest_charged(account, manifest.id):
+        sizes = {page_name(page.hash): len(page.compressed) for page in manifest.pages[:-1]}
+        sizes[manifest.id] = len(manifest.encode_root())
+        charges = {name: disk_bytes(sizes[name]) for name in store.index.uncharged(account, sizes)}
+        if not charges:
             home.touch_manifest(manifest)
             return True
-        size_bytes = disk_bytes(len(manifest.encode()))
-        if store.index.charged_bytes(account) + size_bytes > quota_bytes:
+        if store.index.charged_bytes(account) + sum(charges.values()) > quota_bytes:
             return False
-        # The file comes first, because cleanup removes the charges of manifests that have no file.
+        # The files come first, because cleanup removes the charges that have no file.
         store.save_manifest(manifest)
-        store.index.charge_manifest(account, manifest.id, size_bytes)
+        store.index.charge_manifest(account, charges)
         return True
 
     async def _reclaim(self, group: GroupKey, purpose: str, account: str) -> None:

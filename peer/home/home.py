@@ -8,7 +8,7 @@
     HOME/next-identity/     the staged key, password and login of a cloned home
     HOME/cluster.json       the home's cluster and user
     HOME/state.db           the state database (SQLite)
-    HOME/manifests/ID       manifests, named by their hash
+    HOME/manifests/         manifests and their pages, named by their hashes
     HOME/control.sock       the daemon's RPC socket
     HOME/peer.log           the log
     HOME/background.log     the standard error of an on-demand daemon
@@ -33,7 +33,8 @@ import msgspec
 from msgspec import Struct
 
 from cluster.api.durable_files import write_durably
-from peer.manifest import Manifest, ManifestError, ManifestMismatchError
+from peer.manifest import Manifest
+from peer.manifest_folder import PAGE_SUFFIX, ManifestFolder
 from state_machine.schema.names import ANY_KEY, is_key_user, name_error
 from trimaran.errors import ConflictError, UsageError
 from trimaran.home import STATE_FILE, check_home_format, has_tracker
@@ -67,6 +68,7 @@ class Home:
         self.next_identity = self.folder / "next-identity"
         self.state_file = self.folder / STATE_FILE
         self.manifests = self.folder / "manifests"
+        self._manifest_folder = ManifestFolder(self.manifests)
         self._lock: int | None = None  # The descriptor of the lock file, while it is locked.
         self._lock_count = 0
         try:
@@ -119,7 +121,7 @@ class Home:
 
     def save_manifest(self, manifest: Manifest) -> None:
         """Write a manifest durably. Blocks. Raises `OSError`."""
-        write_durably(self.manifest_file(manifest.id), manifest.encode())
+        self._manifest_folder.save(manifest)
 
     def touch_manifest(self, manifest: Manifest) -> None:
         """Touch a saved manifest so that it is not deleted as unused, or save it again. Blocks. Raises `OSError`."""
@@ -130,10 +132,7 @@ class Home:
 
     def load_manifest(self, manifest_id: str) -> Manifest | None:
         """Return a saved manifest, or None if it is missing or corrupt. Blocks."""
-        try:
-            return Manifest.decode(self.manifest_file(manifest_id).read_bytes(), manifest_id, is_checked=True)
-        except (OSError, ManifestError, ManifestMismatchError):
-            return None
+        return self._manifest_folder.load(manifest_id, is_checked=True)
 
     def expire_manifests(self, manifest_ids: Iterable[str]) -> None:
         """Let `delete_unused_manifests` delete these manifests even if they are young. Blocks."""
@@ -149,8 +148,9 @@ class Home:
         oldest = time.time() - UNUSED_SECONDS
         for file in self.manifests.iterdir():
             with contextlib.suppress(FileNotFoundError):  # A temporary file may have been renamed meanwhile.
-                if file.name not in needed and file.stat().st_mtime < oldest:
+                if file.suffix != PAGE_SUFFIX and file.name not in needed and file.stat().st_mtime < oldest:
                     file.unlink()
+        self._manifest_folder.delete_unused_pages()
 
 
 _CLUSTER_FILE = "cluster.json"

@@ -48,7 +48,7 @@ CREATE TABLE IF NOT EXISTS lists (
     UNIQUE (group_key, file_hash));
 CREATE TABLE IF NOT EXISTS chunks (short_hash INT, list INT, offset INT, PRIMARY KEY (short_hash, list)) WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS manifest_charges (
-    account TEXT, manifest_id TEXT, size INT, PRIMARY KEY (account, manifest_id)) WITHOUT ROWID;
+    account TEXT, name TEXT, size INT, PRIMARY KEY (account, name)) WITHOUT ROWID;
 """
 _FULL = (sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR_SHMSIZE)
 # Types that are decoded in threads need a decoder from the start: msgspec's first use of a type is not thread-safe.

@@ -5,7 +5,7 @@ The directory describes itself, and needs neither the home nor the trackers.
     DIR/NAME                                   the newest stored version, as read-only hard links to objects
     DIR/.trimaran/replica                      the group, and the peer that uses the directory
     DIR/.trimaran/shares/ID/index.json         the `ShareRecord`: the share's name and versions
-    DIR/.trimaran/shares/ID/manifests/HASH     the manifest of each version
+    DIR/.trimaran/shares/ID/manifests/HASH     the manifest of each version; see `ManifestFolder`
     DIR/.trimaran/shares/ID/objects/HASH       the content of each file, named by its file hash
     DIR/.trimaran/shares/ID/lost+found/HASH    objects that may belong to a version whose manifest is corrupt
     DIR/.trimaran/trash/                       content that has left the history, and local changes
@@ -18,6 +18,7 @@ OSError.
 from __future__ import annotations
 
 import logging
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -26,7 +27,8 @@ from msgspec import Struct
 
 from cluster.api.durable_files import sync_folder, write_durably
 from peer.home.records import GroupKey
-from peer.manifest import Manifest, ManifestError, ManifestMismatchError
+from peer.manifest import Manifest
+from peer.manifest_folder import ManifestFolder
 from peer.paths import METADATA_FOLDER
 from peer.replica.rules import StoredVersion
 from peer.storage.trash import make_trash
@@ -97,9 +99,6 @@ class ShareDirectory:
     def object_path(self, file_hash: bytes) -> str:
         return f"{self.objects}/{file_hash.hex()}"
 
-    def manifest_file(self, manifest_id: str) -> Path:
-        return self._manifests / manifest_id
-
     def create(self) -> None:
         """Create the directories if they are missing. Fails if the replica's disk is not mounted."""
         if not self.objects.is_dir():
@@ -113,14 +112,17 @@ class ShareDirectory:
 
     def save_manifest(self, manifest: Manifest) -> None:
         self.create()
-        write_durably(self.manifest_file(manifest.id), manifest.encode())
+        ManifestFolder(self._manifests).save(manifest)
 
     def load_manifest(self, manifest_id: str) -> Manifest | None:
-        """Return a manifest, or None if it is missing or corrupt."""
-        try:
-            return Manifest.decode(self.manifest_file(manifest_id).read_bytes(), manifest_id)
-        except (OSError, ManifestError, ManifestMismatchError):
-            return None
+        """Return a manifest, or None if it is missing or corrupt. A new `ManifestFolder` reads every page."""
+        return ManifestFolder(self._manifests).load(manifest_id)
+
+    def delete_manifests(self, manifest_ids: Iterable[str]) -> None:
+        """Delete manifests, and the pages that only they use. Must not run at the same time as `save_manifest`."""
+        for manifest_id in manifest_ids:
+            (self._manifests / manifest_id).unlink(missing_ok=True)
+        ManifestFolder(self._manifests).delete_unused_pages()
 
 
 def read_owner(folder: Path) -> Owner | None:

@@ -248,8 +248,7 @@ class Inventory:
             # Save the record first, so that after a crash it cannot refer to a deleted manifest.
             share.save()
             needed = {version.manifest_id for version in record.versions}
-            for manifest_id in {version.manifest_id for version in ended} - needed:
-                share.directory.manifest_file(manifest_id).unlink(missing_ok=True)
+            share.directory.delete_manifests({version.manifest_id for version in ended} - needed)
 
         await self.on_disk(delete_manifests)
 

@@ -25,13 +25,13 @@ from cluster.client.errors import TrackerError
 from peer.chunks import SMALL_BYTES_MAX, ChunkList, hash_chunk_list, list_bytes_max
 from peer.errors import banned_error, is_rejection, translate_tracker_error
 from peer.home.records import GroupKey
-from peer.manifest import MANIFEST_BYTES_MAX, Manifest, ManifestMismatchError
+from peer.manifest import PAGE_BYTES_MAX, Manifest, ManifestMismatchError, Page, Root, check_limits
 from peer.sharing.context import SharingContext
 from peer.strategy import head_start
 from peer.strategy.events import WaitReason
 from peer.swarm.client import Endpoint, FetchError, Request, Response
 from peer.swarm.connection_errors import describe_rejection
-from peer.swarm.messages import LISTS_MAX, ListsBody, swarm_path
+from peer.swarm.messages import LISTS_MAX, PAGES_MAX, ListsBody, PagesBody, swarm_path
 from peer.swarm.pieces import LISTS_BYTES
 from peer.tracker.trackers import Trackers
 from trimaran.errors import UnfinishedError
@@ -61,6 +61,7 @@ NO_PEER_ONLINE: Final = "no peer that has this file is online"
 # Decoding a manifest takes many times its size in memory, and the allocator keeps that memory for each thread
 # that has used it. So one thread decodes all responses.
 _DECODING_THREAD: Final = ThreadPoolExecutor(1, "decode")
+_pages_decoder: Final = msgspec.msgpack.Decoder(Annotated[list[bytes], msgspec.Meta(max_length=PAGES_MAX)])
 _lists_decoder: Final = msgspec.msgpack.Decoder(Annotated[list[bytes], msgspec.Meta(max_length=LISTS_MAX)])
 
 
@@ -127,21 +128,66 @@ class Fetcher:
         is_known = context.offers.is_offered(key) or key in context.store.fetched
         load = context.store.touch_manifest if saves else context.store.manifest
         manifest = await asyncio.to_thread(load, manifest_id) if is_known else None
-
-        def decode(body: memoryview) -> Manifest | None:
-            try:
-                return Manifest.decode(body, manifest_id)
-            except ManifestMismatchError:
-                return None
-
         if manifest is None:
-            manifest = await self._from_any_peer("manifest", None, MANIFEST_BYTES_MAX, decode)
+            manifest = await self._fetch_manifest()
             if saves:
                 await asyncio.to_thread(context.store.save_manifest, manifest)
         # Record this even for a version that is offered, because a range read may outlive the offer.
         if key not in context.store.fetched:
             context.store.fetched.append(key)
         return manifest
+
+    async def _fetch_manifest(self) -> Manifest:
+        """Fetch the root, and the pages that the share's previous version does not have."""
+
+        def decode(body: memoryview) -> Root | None:
+            try:
+                return Root.decode(body, self._asked.manifest_id)
+            except ManifestMismatchError:
+                return None
+
+        root = await self._from_any_peer("manifest", None, PAGE_BYTES_MAX, decode)
+        base = await self._previous_manifest() if root.page_hashes else None
+        known = {page.hash: page for page in base.pages[:-1]} if base is not None else {}
+        pages = {page_hash: known[page_hash] for page_hash in root.page_hashes if page_hash in known}
+        missing = [index for index, page_hash in enumerate(root.page_hashes) if page_hash not in known]
+        try:
+            for start in range(0, len(missing), PAGES_MAX):
+                pages |= await self._fetch_pages(root, missing[start : start + PAGES_MAX])
+                check_limits(pages.values())
+            return await asyncio.get_running_loop().run_in_executor(
+                _DECODING_THREAD, root.complete, pages, base
+            )
+        finally:
+            pages.clear()  # An error's traceback would keep them until the garbage collector runs.
+
+    async def _previous_manifest(self) -> Manifest | None:
+        """Return the newest manifest of the share that this peer offers to the group.
+
+        Any member can list any page hash, so pages from other groups or from withdrawn versions are not reused.
+        """
+        context, group = self._context, self._asked.group
+        await context.offers.wait_for_withdrawals(group)
+        if (head := context.agent.views.get(group).by_name(self._asked.name)) is not None:
+            for version in reversed(context.offers.offered_versions(group, head.file_id)):
+                if context.offers.is_offered((group, version.manifest_id)):
+                    return await asyncio.to_thread(context.store.manifest, version.manifest_id)
+        return None
+
+    async def _fetch_pages(self, root: Root, indexes: list[int]) -> dict[bytes, Page]:
+        """Fetch some pages, and return them by hash. Raises ManifestError if one is invalid."""
+        hashes = [root.page_hashes[index] for index in indexes]
+
+        def decode(body: memoryview) -> dict[bytes, Page] | None:
+            try:
+                sent = _pages_decoder.decode(body)
+                is_complete = len(sent) == len(hashes)
+                return dict(zip(hashes, map(Page.decode, sent, hashes), strict=True)) if is_complete else None
+            except (msgspec.DecodeError, ManifestMismatchError):
+                return None
+
+        body = msgspec.msgpack.encode(PagesBody(indexes))
+        return await self._from_any_peer("pages", body, len(indexes) * PAGE_BYTES_MAX, decode)
 
     async def chunk_lists(
         self, manifest: Manifest, numbers: Sequence[int], *, is_pinned: bool = False

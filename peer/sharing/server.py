@@ -37,7 +37,7 @@ from peer.storage.store import Store
 from peer.strategy.head_start import LISTS, MANIFEST, RETRY_AFTER_SECONDS
 from peer.strategy.upload_slots import Busy, UploadSlots
 from peer.swarm.authorization import AccessRejectedError, Authorizer
-from peer.swarm.messages import SWARM_PATH, ListsBody, NextBody, PieceBody
+from peer.swarm.messages import SWARM_PATH, ListsBody, NextBody, PagesBody, PieceBody
 from peer.swarm.pieces import read_lists, read_piece
 from peer.swarm.swarm import Swarm, Swarms
 from state_machine.schema.names import is_key_user
@@ -116,6 +116,7 @@ class PieceServer:
         # The keys are the method, the swarm resource, and whether the path ends in a piece index.
         self.routes: dict[tuple[str, str, bool], _Route] = {
             ("GET", "manifest", False): self._send_manifest,
+            ("POST", "pages", False): self._send_pages,
             ("POST", "lists", False): self._send_lists,
             ("POST", "pieces", True): self._send_piece,
             ("POST", "next", False): self._send_next,
@@ -261,6 +262,23 @@ class PieceServer:
             if len(body) >= HEAD_START_BYTES_MIN:
                 self._give_head_start(swarm, claims, MANIFEST)
             return await self.uploads.send(request, claims, swarm, body, {"Content-Type": "application/zstd"})
+
+    async def _send_pages(self, request: web.BaseRequest, manifest_id: str, _: int) -> web.StreamResponse:
+        """Send the pages of the manifest that the request body names."""
+        claims, swarm = self._authorize(request, manifest_id)
+        swarm.head_start.count(claims.peer_id, self._loop.time())
+        async with self._metadata_slot(claims):
+            asked = await _read_body(request, PagesBody)
+            manifest = await asyncio.to_thread(self._store.manifest, manifest_id)
+            self._authorize(request, manifest_id)
+            if manifest is None or max(asked.pages) >= len(manifest.pages):
+                raise _not_held()
+            body = msgspec.msgpack.encode([manifest.pages[index].compressed for index in asked.pages])
+            if len(body) >= HEAD_START_BYTES_MIN:
+                self._give_head_start(swarm, claims, MANIFEST)
+            return await self.uploads.send(
+                request, claims, swarm, body, {"Content-Type": "application/msgpack"}
+            )
 
     async def _send_lists(self, request: web.BaseRequest, manifest_id: str, _: int) -> web.StreamResponse:
         """Send the chunk lists of the files that the request body names."""

@@ -22,7 +22,7 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Callable, Container, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping
 from enum import IntEnum, StrEnum
 from typing import Any, Final
 
@@ -435,30 +435,32 @@ class Index:
 
     # --- Manifest quota ---
 
-    def charge_manifest(self, account: str, manifest_id: str, size_bytes: int) -> None:
-        sql = "INSERT OR REPLACE INTO manifest_charges VALUES (?, ?, ?)"
-        self._database.write(sql, (account, manifest_id, size_bytes))
+    def charge_manifest(self, account: str, sizes: Mapping[str, int]) -> None:
+        """Charge the files of a manifest to an account. `sizes` has the disk usage of each, by name."""
+        with self._database.transaction() as sql:
+            values = ((account, name, size_bytes) for name, size_bytes in sizes.items())
+            sql.executemany("INSERT OR REPLACE INTO manifest_charges VALUES (?, ?, ?)", values)
 
-    def is_manifest_charged(self, account: str, manifest_id: str) -> bool:
-        sql = "SELECT 1 FROM manifest_charges WHERE account=? AND manifest_id=?"
-        return bool(self._database.read(sql, (account, manifest_id)))
+    def uncharged(self, account: str, names: Collection[str]) -> set[str]:
+        """Return those of the named manifest files that are not charged to an account."""
+        sql = "SELECT name FROM manifest_charges WHERE account=?1 AND name IN ({})"
+        return set(names).difference(name for (name,) in self._in_batches(sql, account, names))
 
     def charged_bytes(self, account: str) -> int:
         sql = "SELECT total(size) FROM manifest_charges WHERE account=?"
         return int(self._database.read(sql, (account,))[0][0])
 
     def charged_manifests(self, account: str) -> set[str]:
-        sql = "SELECT manifest_id FROM manifest_charges WHERE account=?"
-        return {manifest_id for (manifest_id,) in self._database.read(sql, (account,))}
+        """Return the names of the charged files: the ids of manifests, and the names of their pages."""
+        sql = "SELECT name FROM manifest_charges WHERE account=?"
+        return {name for (name,) in self._database.read(sql, (account,))}
 
     def refund_deleted_manifests(self, is_stored: Callable[[str], bool]) -> None:
-        """Remove the charges of the manifests that are no longer in the home."""
+        """Remove the charges of the manifest files that are no longer in the home."""
         with self._database.transaction() as sql:
-            charges = sql.execute("SELECT account, manifest_id FROM manifest_charges").fetchall()
-            deleted = [
-                (account, manifest_id) for account, manifest_id in charges if not is_stored(manifest_id)
-            ]
-            sql.executemany("DELETE FROM manifest_charges WHERE account=? AND manifest_id=?", deleted)
+            charges = sql.execute("SELECT account, name FROM manifest_charges").fetchall()
+            deleted = [(account, name) for account, name in charges if not is_stored(name)]
+            sql.executemany("DELETE FROM manifest_charges WHERE account=? AND name=?", deleted)
 
     # --- Trash ---
 
@@ -488,13 +490,15 @@ class Index:
         with self._database.transaction() as sql:
             sql.executemany("DELETE FROM trash WHERE stored=?", ((row.stored,) for row in rows))
 
-    def _in_batches(self, sql: str, group: GroupKey, values: Iterable[object]) -> Iterator[tuple[Any, ...]]:
-        """Run a query in batches of `values`. In `sql`, `?1` is the group and `{}` stands for the batch."""
+    def _in_batches(
+        self, sql: str, owner: GroupKey | str, values: Iterable[object]
+    ) -> Iterator[tuple[Any, ...]]:
+        """Run a query in batches of `values`. In `sql`, `?1` is the owner and `{}` stands for the batch."""
         all_values = list(values)
         for start in range(0, len(all_values), _BATCH_SIZE):
             batch = all_values[start : start + _BATCH_SIZE]
             placeholders = ",".join(f"?{number + 2}" for number in range(len(batch)))
-            yield from self._database.read(sql.replace("{}", placeholders), (str(group), *batch))
+            yield from self._database.read(sql.replace("{}", placeholders), (str(owner), *batch))
 
 
 _PUT_ROW: Final = "INSERT OR REPLACE INTO files VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"

@@ -124,7 +124,7 @@ class Store:
         self.pinned_lists: dict[int, frozenset[bytes]] = {}
         self.suspect_files: set[str] = set()  # Staged files that failed verification and must be rehashed.
         self._manifests: _LruCache[Manifest] = _LruCache(
-            MANIFEST_BYTES_CACHED, lambda manifest: manifest.memory_bytes + 3000
+            MANIFEST_BYTES_CACHED, lambda manifest: manifest.memory_bytes
         )
         # The manifests recently fetched from a group, including those that were only browsed.
         self.fetched: deque[tuple[GroupKey, str]] = deque(maxlen=FETCHED_KEPT_MAX)

@@ -27,8 +27,9 @@ PEX_PEERS_MAX: Final = 64
 INDICES_MAX: Final = 4096
 RANGES_MAX: Final = 4096  # Per piece request.
 LISTS_MAX: Final = 4096  # Chunk lists per request.
+PAGES_MAX: Final = 16  # Manifest pages per request.
 
-# The manifest_id is followed by "manifest", "lists", "pieces/INDEX", "next" or "link".
+# The manifest_id is followed by "manifest", "pages", "lists", "pieces/INDEX", "next" or "link".
 SWARM_PATH: Final = re.compile(r"/v2/swarms/([0-9a-f]{64})/([a-z]+)(?:/([0-9]{1,8}))?")
 
 
@@ -158,6 +159,15 @@ class NextBody(Struct, frozen=True, forbid_unknown_fields=True):
     want: bytes
     in_part: bytes
     compress: bool | None = None
+
+
+class PagesBody(Struct, frozen=True, forbid_unknown_fields=True):
+    """The body of `POST .../pages`. `pages` holds indexes into the page hashes of the manifest's root.
+
+    The response is a msgpack array with all of these pages, each compressed.
+    """
+
+    pages: Annotated[list[_Count], Meta(min_length=1, max_length=PAGES_MAX)]
 
 
 class ListsBody(Struct, frozen=True, forbid_unknown_fields=True):

@@ -13,9 +13,10 @@ from cluster.api import types as t
 from cluster.client.client import TrackerClient
 from peer.chunks import ChunkList
 from peer.manifest import Manifest
-from peer.swarm.messages import ListsBody
+from peer.swarm.messages import ListsBody, PagesBody
 from state_machine.commands import PublishVersion
 from testkit.peers.devices import GROUP, Devices
+from testkit.peers.manifests import Forged
 
 
 class FakeSeeder:
@@ -24,21 +25,31 @@ class FakeSeeder:
     def __init__(self, trackers: TrackerClient, peer_id: str) -> None:
         self.address = ""
         self.sent_manifests: set[str] = set()  # Manifest ids.
+        self.sent_pages = 0
         self.trackers = trackers
         self._peer_id = peer_id
-        self._manifests: dict[str, bytes] = {}  # by id
+        self._manifests: dict[str, Forged] = {}  # by id
         self._lists: dict[str, list[bytes]] = {}  # by manifest id and file number; empty if unknown
 
     async def publish(
-        self, name: str, manifest: Manifest, lists: Sequence[ChunkList] = (), **fields: Any
+        self,
+        name: str,
+        manifest: Manifest,
+        lists: Sequence[ChunkList] = (),
+        *,
+        sent: Forged | None = None,
+        **fields: Any,
     ) -> None:
         """Publish a manifest as the next version of a share.
 
         `lists` are the chunk lists that it can send. `fields` override those of `PublishVersion`, to forge the entry.
+        With `sent`, the seeder publishes and sends that instead, and `manifest` only supplies the kind and the size.
         """
-        self._manifests[manifest.id] = manifest.encode()
+        pages = [page.compressed for page in manifest.pages[:-1]]
+        sent = sent or Forged(manifest.id, manifest.encode_root(), pages)
+        self._manifests[sent.id] = sent
         by_hash = {chunks.file_hash: chunks.encoded for chunks in lists}
-        self._lists[manifest.id] = [by_hash.get(file.file_hash, b"") for file in manifest.files]
+        self._lists[sent.id] = [by_hash.get(file.file_hash, b"") for file in manifest.files]
         version = PublishVersion(
             GROUP,
             name,
@@ -46,12 +57,12 @@ class FakeSeeder:
             size_bytes=manifest.size_bytes,
             pieces=manifest.pieces,
             piece_bytes=manifest.piece_bytes,
-            manifest_id=manifest.id,
+            manifest_id=sent.id,
             replace=True,
             is_busy=bool(manifest.busy),
         )
         await self.trackers.publish_file(msgspec.structs.replace(version, **fields))
-        fact = t.SwarmUpdateBody(group=GROUP, name=name, manifest_id=manifest.id, complete=True)
+        fact = t.SwarmUpdateBody(group=GROUP, name=name, manifest_id=sent.id, complete=True)
         await self.trackers.announce(self._peer_id, t.AnnounceBody(addresses=[self.address], updates=[fact]))
 
     async def leave(self) -> None:
@@ -60,13 +71,18 @@ class FakeSeeder:
         await self.trackers.announce(self._peer_id, goodbye)
 
     async def answer(self, request: web.Request) -> web.Response:
-        """Serve a manifest or its chunk lists. Every other request gets 404."""
+        """Serve a manifest, its pages or its chunk lists. Every other request gets 404."""
         manifest_id, resource = request.match_info["manifest_id"], request.match_info["resource"]
-        if manifest_id not in self._manifests or resource not in ("manifest", "lists"):
+        if manifest_id not in self._manifests or resource not in ("manifest", "pages", "lists"):
             return web.Response(status=404)
         if resource == "manifest":
             self.sent_manifests.add(manifest_id)
-            return web.Response(body=self._manifests[manifest_id])
+            return web.Response(body=self._manifests[manifest_id].root)
+        if resource == "pages":
+            pages = self._manifests[manifest_id].pages
+            indexes = msgspec.msgpack.decode(await request.read(), type=PagesBody).pages
+            self.sent_pages += len(indexes)
+            return web.Response(body=msgspec.msgpack.encode([pages[index] for index in indexes]))
         numbers = msgspec.msgpack.decode(await request.read(), type=ListsBody).files
         return web.Response(
             body=msgspec.msgpack.encode([self._lists[manifest_id][number] for number in numbers])

@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import io
 import os
-from collections.abc import Mapping
+import zlib
+from collections.abc import Iterable, Mapping
 from pathlib import Path
-from typing import TypeAlias
+from typing import NamedTuple, TypeAlias
 
-from peer.chunks import chunk_file
-from peer.manifest import FileEntry, LinkEntry, Manifest
+import msgspec
+
+from peer.chunks import blake3_digest, chunk_file
+from peer.compression import compress
+from peer.manifest import FORMAT, Entry, FileEntry, LinkEntry, Manifest, Page, Root, path_of
 from peer.paths import is_internal_name
 
 PIECE = 256 << 10
@@ -36,6 +40,45 @@ class Shared:
             (path for path, data in content.items() if data is None),
             (LinkEntry(path, target) for path, target in content.items() if isinstance(target, str)),
         )
+
+
+class Forged(NamedTuple):
+    """An encoded manifest that need not be valid. `root` and `pages` are compressed."""
+
+    id: str
+    root: bytes
+    pages: list[bytes]
+
+
+def cut_pages(entries: Iterable[Entry]) -> list[list[Entry]]:
+    """Cut entries into pages as the protocol specifies, without sorting them. The last page may be empty."""
+    pages: list[list[Entry]] = [[]]
+    for entry in entries:
+        pages[-1].append(entry)
+        count = len(pages[-1])
+        if count == 1024 or (count >= 256 and zlib.crc32(path_of(entry).encode()) % 256 == 0):
+            pages.append([])
+    return pages
+
+
+def forge(pages: Iterable[list[Entry]]) -> Forged:
+    """Encode the pages of a folder's manifest without validating them."""
+    *full_pages, last_page = (
+        [[entry for entry in page if isinstance(entry, kind)] for kind in (FileEntry, str, LinkEntry)]
+        for page in pages
+    )
+    encoded = list(map(msgspec.msgpack.encode, full_pages))
+    root = msgspec.msgpack.encode([FORMAT, "folder", list(map(blake3_digest, encoded)), last_page, []])
+    return Forged(blake3_digest(root).hex(), compress(root), list(map(compress, encoded)))
+
+
+def decode_manifest(
+    manifest_id: str, root: bytes, pages: Iterable[bytes] = (), base: Manifest | None = None
+) -> Manifest:
+    """Decode and validate a compressed root and its full pages."""
+    decoded = Root.decode(root, manifest_id)
+    hashes = decoded.page_hashes
+    return decoded.complete(dict(zip(hashes, map(Page.decode, pages, hashes), strict=True)), base)
 
 
 def write_content(root: Path, content: Content) -> Path:

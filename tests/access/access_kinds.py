@@ -21,7 +21,7 @@ from cluster.client.client import TrackerClient
 from cluster.client.errors import ApiProblem
 from peer.home.device_invites import new_device_body
 from peer.home.saved_credentials import SavedCredentials
-from peer.swarm.messages import ListsBody
+from peer.swarm.messages import ListsBody, PagesBody
 from state_machine.commands import PublishVersion
 from state_machine.schema.invites import AccountGrant, GroupGrant, KeyGrant
 from testkit.peers.piece_requester import WHOLE_PIECE, Member
@@ -65,6 +65,7 @@ async def is_served(world: World, peer: ServingPeer, member: Member) -> bool:
     for method, part, body in (
         ("POST", "pieces/0", WHOLE_PIECE),
         ("POST", "lists", lists),
+        ("POST", "pages", msgspec.msgpack.encode(PagesBody([0]))),
         ("GET", "manifest", None),
     ):
         # The response may be cut off.

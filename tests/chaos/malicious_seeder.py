@@ -47,7 +47,7 @@ class MaliciousSeeder:
             await self._runner.cleanup()
 
     async def _manifest(self, request: web.Request) -> web.Response:
-        return web.Response(body=self.manifest.encode())
+        return web.Response(body=self.manifest.encode_root())
 
     async def _piece(self, request: web.Request) -> web.Response:
         return self._corrupt_piece(int(request.match_info["index"]))

@@ -19,9 +19,9 @@ from chaos_tests.revocation import GROUP, SOURCE, Setup, running_setup, trial
 from cluster.api.types import WatchMessage
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
-from peer.manifest import Manifest
 from peer.settings import PeerSettings, Timings
 from testkit.peers.devices import Device
+from testkit.peers.manifests import decode_manifest
 from testkit.peers.processes import PASSWORD
 from testkit.waiting import until
 
@@ -144,7 +144,7 @@ async def test_a_ban_needs_reports_from_several_members(setup: Setup) -> None:
     assert not (await owner.list_bans(GROUP)).peers
     # The malicious seeder serves corrupt pieces, and each victim reports it.
     kept = setup.seeder.home / "manifests" / manifest_id
-    manifest = Manifest.decode(kept.read_bytes(), manifest_id)
+    manifest = decode_manifest(manifest_id, kept.read_bytes())
     assert manifest.pieces == pieces
     liar = MaliciousSeeder(liar_member, GROUP, SOURCE, manifest)
     await liar.start()

@@ -182,7 +182,7 @@ def test_a_home_is_written_as_before(tmp_path: Path) -> None:
         index.apply_row_changes(COPY, ROWS)
         index.write_journal(COPY, PENDING_ROWS, [TRASHED])
         index.put_chunk_lists(GROUP, [CHUNKS], is_pinned=True)  # A pinned list is saved without the time.
-        index.charge_manifest("ben", MANIFEST.id, 300)
+        index.charge_manifest("ben", {MANIFEST.id: 300})
     assert_matches_golden("home.txt", archive(tmp_path))
 
 
@@ -195,7 +195,7 @@ def test_the_files_of_the_golden_home_are_read(tmp_path: Path) -> None:
     assert load_cluster(tmp_path) == CLUSTER
     assert layout.home_for_group(tmp_path, "choir") == tmp_path / "clusters" / "other"
     manifest = Home(tmp_path).load_manifest(MANIFEST.id)
-    assert manifest is not None and manifest.files == MANIFEST.files
+    assert manifest is not None and list(manifest.files) == list(MANIFEST.files)
 
 
 def test_the_database_of_the_golden_home_is_read(tmp_path: Path) -> None:

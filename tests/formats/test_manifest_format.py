@@ -7,24 +7,27 @@ large files, so that peers no longer recognize content that they have. An upgrad
 from __future__ import annotations
 
 import io
+from pathlib import Path
 
-from golden_files import archive_bytes, assert_matches_golden, extract_bytes
+from golden_files import archive, archive_bytes, assert_matches_golden, extract, extract_bytes
 from samples import FILES, LARGE_FILE, MTIME_NS, chunks_of, manifest_of, noise
 from type_descriptions import describe_types
 
 from peer.chunks import ChunkList, blake3_digest, chunk_file
-from peer.manifest import Manifest, _Wire, piece_bytes_for
+from peer.manifest import Manifest, Root, piece_bytes_for
+from peer.manifest_folder import ManifestFolder
+from testkit.peers.manifests import decode_manifest
 
 
 def test_the_types_in_a_manifest_are_unchanged() -> None:
-    assert_matches_golden("manifest_types.txt", describe_types({"manifest": _Wire}))
+    assert_matches_golden("manifest_types.txt", describe_types({"manifest": Root}))
 
 
 def test_a_manifest_and_a_chunk_list_are_written_as_before() -> None:
     manifest = manifest_of(FILES)
     samples = {
         "manifest id": manifest.id.encode(),
-        "manifest": manifest.encode(),
+        "manifest": manifest.encode_root(),
         "chunk list": chunks_of(LARGE_FILE).encoded,
     }
     assert_matches_golden("manifest.txt", archive_bytes(samples))
@@ -32,7 +35,7 @@ def test_a_manifest_and_a_chunk_list_are_written_as_before() -> None:
 
 def test_the_golden_manifest_describes_the_files() -> None:
     golden = extract_bytes("manifest.txt")
-    manifest = Manifest.decode(golden["manifest"], golden["manifest id"].decode())
+    manifest = decode_manifest(golden["manifest id"].decode(), golden["manifest"])
     assert manifest.kind == "folder"
     assert [(file.path, file.size_bytes, file.executable, file.mtime_ns) for file in manifest.files] == [
         ("bin/run", 5, True, MTIME_NS),
@@ -40,7 +43,7 @@ def test_the_golden_manifest_describes_the_files() -> None:
         ("empty", 0, False, MTIME_NS),
         ("large", 200_000, False, MTIME_NS),
     ]
-    assert manifest.empty_folders == ("drafts",)
+    assert list(manifest.empty_folders) == ["drafts"]
     assert [(link.path, link.target) for link in manifest.links] == [("start", "bin/run")]
     assert [(busy.path, busy.device) for busy in manifest.busy] == [("log", "laptop")]
     assert manifest.files[1].file_hash == blake3_digest(b"hello\n")
@@ -51,6 +54,24 @@ def test_the_golden_manifest_describes_the_files() -> None:
     for number in range(len(chunks)):
         offset, length, digest = chunks[number]
         assert blake3_digest(LARGE_FILE[offset : offset + length]) == digest
+
+
+def test_a_manifest_with_a_full_page_is_stored_as_before(tmp_path: Path) -> None:
+    paths = [f"{number:03}" for number in range(450)]
+    manifest = Manifest.of("folder", [], paths)
+    assert len(manifest.pages) == 2
+    ManifestFolder(tmp_path / "written").save(manifest)
+    assert_matches_golden("manifest_folder.txt", archive(tmp_path / "written"))
+
+    extract("manifest_folder.txt", tmp_path / "golden")
+    loaded = ManifestFolder(tmp_path / "golden").load(manifest.id)
+    assert loaded is not None and loaded.paths() == paths
+
+
+def test_the_page_boundaries_are_unchanged() -> None:
+    manifest = Manifest.of("folder", [], (f"café/{number:05}" for number in range(10_000)))
+    text = "".join(f"{page.entry_count} entries up to {page.last_path!a}\n" for page in manifest.pages)
+    assert_matches_golden("page_boundaries.txt", f"{text}id: {manifest.id}\n")
 
 
 def test_the_chunk_boundaries_are_unchanged() -> None:

@@ -32,6 +32,7 @@ FRAMES: dict[str, m.Frame] = {
     "gone": m.GoneFrame(reason="stopping"),
 }
 REQUESTS = {
+    "pages request": m.PagesBody(pages=[0, 2]),
     "lists request": m.ListsBody(files=[0, 3]),
     "piece request": m.PieceBody(ranges=[(0, 11)], compress=False),
     "next request": m.NextBody(want=b"\xc0", in_part=b"\x40"),

@@ -26,8 +26,8 @@ from peer.chunks import (
 from peer.compression import DecompressionError, compress, decompress, zstd
 from peer.manifest import (
     KIB,
-    MANIFEST_BYTES_MAX,
     MIB,
+    PAGE_BYTES_MAX,
     SIZE_BYTES_MAX,
     BusyPath,
     FileEntry,
@@ -39,7 +39,7 @@ from peer.manifest import (
 )
 from peer.swarm.pieces import PieceError, unpack
 from state_machine.limits import PIECES_PER_FILE_MAX
-from testkit.peers.manifests import Content, Shared
+from testkit.peers.manifests import Content, Shared, decode_manifest
 
 GIB = 1024 * MIB
 HASH = b"h" * 32
@@ -52,20 +52,15 @@ def file(path: object, size_bytes: object = 5, file_hash: object = HASH) -> list
 
 def forged(**changes: object) -> bytes:
     """Encode a manifest with some fields replaced, without validation."""
-    fields = {
-        "format": 2,
-        "kind": "folder",
-        "files": [file("a")],
-        "empty_folders": [],
-        "links": [],
-        "busy": [],
-    }
+    page = {"files": [file("a")], "empty_folders": [], "links": []}
+    last_page = [changes.pop(name, entries) for name, entries in page.items()]
+    fields = {"format": 3, "kind": "folder", "page_hashes": [], "last_page": last_page, "busy": []}
     return msgspec.msgpack.encode(list((fields | changes).values()))
 
 
 def decode(encoded: bytes) -> Manifest:
     """Decode bytes that a member has shared, so that they have the right id."""
-    return Manifest.decode(compress(encoded), blake3_digest(encoded).hex())
+    return decode_manifest(blake3_digest(encoded).hex(), compress(encoded))
 
 
 @contextmanager
@@ -101,9 +96,9 @@ def test_the_cut_points_of_huge_files_are_pinned(size_bytes: int, first: int) ->
 def test_the_id_is_pinned_and_does_not_depend_on_the_order() -> None:
     content: Content = {"b/ü.sh": b"text", "a": b"", "film": NOISE, "z": None, "y": None, "link": "b"}
     manifest = Shared(content).manifest
-    assert manifest.id == "54dccd4d3f20dde118b3e42a1565faad18ad7f887bc40035f4d588e49cf23ea1"
-    assert manifest.id == blake3(zstd.decompress(manifest.encode())).hexdigest()
-    assert manifest.id == Manifest.of("folder", manifest.files[::-1], ["z", "y"], manifest.links).id
+    assert manifest.id == "f80f0d6ffb6a4640acd6f11daf600f9bad7545ddbc15c3600ca72a90ad042ea1"
+    assert manifest.id == blake3(zstd.decompress(manifest.encode_root())).hexdigest()
+    assert manifest.id == Manifest.of("folder", reversed(manifest.files), ["z", "y"], manifest.links).id
 
 
 @pytest.mark.parametrize(
@@ -131,13 +126,13 @@ def test_the_piece_size_follows_from_the_total_size(size_bytes: int, piece_bytes
 def test_the_manifest_of_one_tebibyte_is_small() -> None:
     manifest = Manifest.of("file", [FileEntry("", 1024 * GIB, HASH)])
     assert manifest.pieces == 131_072
-    assert len(manifest.encode()) < 100
+    assert len(manifest.encode_root()) < 100
 
 
 def test_busy_paths_are_part_of_a_version() -> None:
     files, busy = [FileEntry("a", 5, HASH)], (BusyPath("b", "laptop", 7),)
     manifest = Manifest.of("folder", files, busy=busy)
-    assert Manifest.decode(manifest.encode(), manifest.id).busy == busy
+    assert decode_manifest(manifest.id, manifest.encode_root()).busy == busy
     assert not manifest.has_content_of(Manifest.of("folder", files))
 
 
@@ -167,7 +162,12 @@ def test_decoding_returns_what_was_encoded(content: Content) -> None:
         manifest = Shared(content).manifest
     except ManifestError:
         return  # These paths cannot be shared.
-    assert vars(Manifest.decode(manifest.encode(), manifest.id)) == vars(manifest)
+    decoded = decode_manifest(manifest.id, manifest.encode_root())
+    assert (decoded.id, decoded.paths(), list(decoded.files)) == (
+        manifest.id,
+        manifest.paths(),
+        list(manifest.files),
+    )
 
 
 @given(
@@ -261,8 +261,8 @@ def test_a_name_that_is_not_utf8_is_rejected_at_share() -> None:
         forged()[:-1],
         forged() + b"\0",
         forged(more=1),
-        forged(format=1),
-        forged(format=3),
+        forged(format=2),
+        forged(format=4),
         forged(format="2"),
         forged(kind="link"),
         forged(files=[file("a", -5)]),
@@ -294,7 +294,9 @@ def test_a_name_that_is_not_utf8_is_rejected_at_share() -> None:
         forged(kind="file", files=[file(""), file("")]),
         forged(kind="file", files=[file("")], empty_folders=["a"]),
         forged(kind="file", files=[file("")], links=[["a", "b"]]),
-        forged(empty_folders=[f"f{number:06}" for number in range(200_000)]),
+        forged(empty_folders=[f"f{number:06}" for number in range(1025)]),
+        forged(page_hashes=[HASH] * 4000),
+        forged(page_hashes=[HASH[1:]]),
         forged().replace(b"\xa1a", b"\xa1\xff"),
         # This is the same content in a non-canonical encoding: 5 as a 64-bit integer.
         forged().replace(b"\xa1a\x05", b"\xa1a\xcf" + (5).to_bytes(8)),
@@ -316,12 +318,14 @@ def test_changed_bytes_raise_only_manifest_errors(at: int, noise: bytes, length:
 def test_bytes_with_another_id_are_the_fault_of_their_sender() -> None:
     for body in (compress(forged(files=[])), forged(), b""):
         with pytest.raises(ManifestMismatchError):
-            Manifest.decode(body, blake3_digest(forged()).hex())
+            decode_manifest(blake3_digest(forged()).hex(), body)
 
 
-@pytest.mark.parametrize("count", [(1 << 32) - 1, 4 * MIB])
+@pytest.mark.parametrize("count", [(1 << 32) - 1, 800 * KIB])
 def test_a_list_that_claims_many_entries_costs_no_memory(count: int) -> None:
-    encoded = b"\x95\x02\xa6folder\x90\xdd" + count.to_bytes(4) + b"\xa2ab" * (4 * MIB) + b"\x90"
+    encoded = (
+        b"\x95\x03\xa6folder\x90\x93\x90\xdd" + count.to_bytes(4) + b"\xa2ab" * (800 * KIB) + b"\x90\x90"
+    )
     with memory_below(4 * len(encoded)), pytest.raises(ManifestError):
         decode(encoded)
 
@@ -330,14 +334,14 @@ def test_the_number_of_folders_is_limited() -> None:
     """Each path has 59 folders of its own."""
     tail = "/".join(["é"] * 58)
     with pytest.raises(ManifestError, match="expand to more than"):
-        decode(forged(files=[file(f"{number:06}é/{tail}/x") for number in range(20_000)]))
+        Manifest.of("folder", [FileEntry(f"{number:06}é/{tail}/x", 5, HASH) for number in range(20_000)])
 
 
 def test_many_files_in_one_deep_folder_are_allowed() -> None:
     folder = "/".join(["é"] * 60)
     assert Manifest.of(
         "folder", [FileEntry(f"{folder}/{number}", 5, HASH) for number in range(5000)]
-    ).encode()
+    ).encode_root()
 
 
 # --- chunk lists ----------------------------------------------------------------------------------
@@ -412,8 +416,8 @@ def test_hostile_frames_are_rejected_in_bounded_memory(frame: bytes, reason: str
 
 def test_a_decompression_bomb_is_rejected_as_a_manifest_and_as_a_piece() -> None:
     frame = bomb(16 * GIB)
-    with memory_below(3 * MANIFEST_BYTES_MAX), pytest.raises(ManifestMismatchError, match="more than"):
-        Manifest.decode(frame, "0" * 64)
+    with memory_below(3 * PAGE_BYTES_MAX), pytest.raises(ManifestMismatchError, match="more than"):
+        decode_manifest("0" * 64, frame)
     with memory_below(4 * MIB), pytest.raises(PieceError, match="more than"):
         unpack(memoryview(frame), decode(forged()), is_compressed=True)
 

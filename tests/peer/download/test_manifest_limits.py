@@ -6,45 +6,46 @@ import gc
 import tracemalloc
 from pathlib import Path
 
-import msgspec
 import pytest
 
 from peer.chunks import blake3_digest
-from peer.compression import compress
 from peer.home.home import Home
-from peer.manifest import FORMAT, MIB, FileEntry, LinkEntry, Manifest, ManifestError
+from peer.manifest import MIB, FileEntry, LinkEntry, Manifest, ManifestError, Root
+from peer.manifest_folder import page_name
 from peer.paths import iter_with_ancestors, with_ancestors
 from testkit.peers.devices import Devices, fails
 from testkit.peers.fake_seeder import fake_seeder
+from testkit.peers.manifests import Forged, cut_pages, decode_manifest, forge
 
 # One character outside the Basic Multilingual Plane makes Python use four bytes for each character of a string.
 WIDE_NAME = "\N{ROCKET}" + "x" * 240
 
 
-def manifest_with_implied_directories() -> tuple[bytes, str]:
-    """Return the compressed bytes (6 kB) and the id of a manifest whose paths take 750 MB."""
+def manifest_with_implied_directories() -> Forged:
+    """Return a manifest of 6 kB whose paths take 750 MB."""
     top = "/".join([WIDE_NAME, "x" * 250, "x" * 250, "x" * 140])
     directories = [f"{top}/{number:04}" + "/a" * 59 for number in range(3150)]
-    encoded = msgspec.msgpack.encode([FORMAT, "folder", [], directories, [], []])
-    return compress(encoded), blake3_digest(encoded).hex()
+    return forge(cut_pages(directories))
 
 
 def test_a_manifest_that_expands_too_far_is_rejected_in_bounded_memory() -> None:
-    compressed, manifest_id = manifest_with_implied_directories()
+    forged = manifest_with_implied_directories()
     tracemalloc.start()
     try:
         with pytest.raises(ManifestError):
-            Manifest.decode(compressed, manifest_id)
+            decode_manifest(*forged)
         assert tracemalloc.get_traced_memory()[1] < 40 * MIB
     finally:
         tracemalloc.stop()
 
 
 def test_such_a_manifest_is_not_loaded_from_the_home_after_a_restart(tmp_path: Path) -> None:
-    compressed, manifest_id = manifest_with_implied_directories()
+    forged = manifest_with_implied_directories()
     home = Home(tmp_path)
-    home.manifest_file(manifest_id).write_bytes(compressed)
-    assert home.load_manifest(manifest_id) is None
+    home.manifest_file(forged.id).write_bytes(forged.root)
+    for page_hash, page in zip(Root.decode(forged.root, forged.id).page_hashes, forged.pages, strict=True):
+        home.manifest_file(page_name(page_hash)).write_bytes(page)
+    assert home.load_manifest(forged.id) is None
 
 
 def test_each_implied_directory_is_counted_once() -> None:

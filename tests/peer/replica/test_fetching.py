@@ -11,10 +11,10 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from peer.manifest import Manifest
 from testkit.files import disk_space, read, write
 from testkit.peers.devices import fast
 from testkit.peers.fake_seeder import fake_seeder
+from testkit.peers.manifests import decode_manifest
 from testkit.peers.replicas import BIG, Crew
 from testkit.waiting import eventually, until
 from trimaran.reports import State
@@ -46,7 +46,7 @@ async def test_a_forged_entry_with_the_manifest_of_a_file_does_not_block_that_fi
     encoded = await crew.devices.request_manifest(crew["ana"], real.manifest_id)
     assert encoded is not None
     async with fake_seeder(crew.devices, "mal") as mal:
-        await mal.publish("alias", Manifest.decode(encoded, real.manifest_id), size_bytes=0)
+        await mal.publish("alias", decode_manifest(real.manifest_id, encoded), size_bytes=0)
         await crew.add_replica("ben", quota_bytes=1 << 20)  # For now, only the alias fits.
         await eventually(
             lambda: crew.report("ben"),

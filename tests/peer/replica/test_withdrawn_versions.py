@@ -10,7 +10,6 @@ from msgspec.structs import replace
 
 from cluster.api import types as t
 from cluster.client.client import TrackerClient
-from peer.manifest import Manifest
 from peer.storage.store import existing_locations
 from peer.storage.trash import TRASH
 from state_machine import limits
@@ -18,6 +17,7 @@ from state_machine.commands import PublishVersion
 from state_machine.rules.content import history
 from testkit.files import arrives, write
 from testkit.peers.fake_seeder import fake_seeder
+from testkit.peers.manifests import decode_manifest
 from testkit.peers.replicas import BIG, DAY_SECONDS, Crew, stored_contents
 from testkit.waiting import eventually, until
 
@@ -122,7 +122,7 @@ async def test_the_manifest_of_a_withdrawn_version_does_not_recover_its_content(
     first, _ = await ben.log("boats/model")
     encoded = await eventually(lambda: crew.devices.request_manifest(ben, first.manifest_id))
     assert encoded is not None
-    manifest = Manifest.decode(encoded, first.manifest_id)
+    manifest = decode_manifest(first.manifest_id, encoded)
     await crew["ana"].rm("boats/model@1")
     await crew.devices.until_not_served(ben, manifest.id)
     await crew["ana"].stop()

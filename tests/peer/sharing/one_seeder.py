@@ -130,7 +130,7 @@ async def piece_server(
         manifest = manifest_from_tree("folder", apply_changes({}, {}, hasher.rows)[0])
         store.index.apply_row_changes(copy, hasher.rows, saves_copy=True)
         store.save_manifest(manifest)
-        (tmp_path / manifest.id).write_bytes(manifest.encode())
+        (tmp_path / manifest.id).write_bytes(manifest.encode_root())
         swarm, swarms = Swarm(peer_id, copy.group, manifest.id, manifest.pieces), Swarms()
         swarm.names, swarm.is_whole = {"hull"}, True
         swarm.add_pieces(swarm.all_pieces)

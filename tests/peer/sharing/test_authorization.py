@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cluster.api.tokens import Claims, sign_token
 from peer.chunks import chunk_file
 from peer.swarm.authorization import AccessRejectedError
-from peer.swarm.messages import ListsBody, NextBody, PieceBody
+from peer.swarm.messages import ListsBody, NextBody, PagesBody, PieceBody
 from testkit.files import random_file
 from testkit.peers.devices import Device, Devices, fails, running_devices
 from testkit.peers.piece_requester import WHOLE_PIECE, PieceRequester, chunks_in
@@ -42,6 +42,7 @@ def routes(manifest_id: str) -> dict[str, tuple[str, str, bytes]]:
             f"{swarm}/next",
             msgspec.msgpack.encode(NextBody(b"\xf0", b"\0")),
         ),
+        r"/v2/swarms/{manifest_id}/pages": ("POST", f"{swarm}/pages", msgspec.msgpack.encode(PagesBody([0]))),
         r"/v2/swarms/{manifest_id}/lists": ("POST", f"{swarm}/lists", msgspec.msgpack.encode(ListsBody([0]))),
         r"/v2/swarms/{manifest_id}/link": ("GET", f"{swarm}/link", b""),
         r"/{anything}": ("GET", "/v1/anything", b""),

@@ -21,6 +21,7 @@ from peer.manifest import FileEntry, Manifest
 from testkit.files import write
 from testkit.peers.devices import Device, Devices, fails
 from testkit.peers.fake_seeder import FakeSeeder, fake_seeder
+from testkit.peers.manifests import decode_manifest
 from testkit.peers.raw_member import RawMember, raw_member
 from testkit.waiting import eventually, until
 from trimaran.errors import TrimaranError
@@ -54,7 +55,7 @@ async def share_with_manifest(devices: Devices, ana: Device, path: Path, group: 
     manifest_id = (await ana.share(path, group)).manifest_id
     status, body = await (await raw_member(devices, "ana", group)).request(ana, manifest_id, "manifest")
     assert status == 200
-    return Manifest.decode(body, manifest_id)
+    return decode_manifest(manifest_id, body)
 
 
 async def publish_bait(seeder: FakeSeeder, manifest: Manifest, tmp_path: Path) -> None:

@@ -32,7 +32,7 @@ from cluster.api.tokens import Claims, SessionClaims, VerifyingKey, sign_session
 from cluster.node.certificates.authority import ClusterAuthority
 from peer.sharing.server import MANIFESTS_PER_USER_MAX, PieceServer
 from peer.swarm.authorization import Authorizer
-from peer.swarm.messages import ListsBody, NextBody
+from peer.swarm.messages import ListsBody, NextBody, PagesBody
 from peer.swarm.swarm import Swarm
 from testkit.peers.piece_requester import WHOLE_PIECE, chunks_in
 from testkit.waiting import until
@@ -65,6 +65,9 @@ def requests(manifest_id: str) -> dict[str, Asked]:
         "/v2/swarms/{manifest_id}/pieces/{index}": Asked("POST", f"{swarm}/pieces/0", WHOLE_PIECE),
         "/v2/swarms/{manifest_id}/next": Asked(
             "POST", f"{swarm}/next", msgspec.msgpack.encode(NextBody(b"\xe0", b"\0"))
+        ),
+        "/v2/swarms/{manifest_id}/pages": Asked(
+            "POST", f"{swarm}/pages", msgspec.msgpack.encode(PagesBody([0]))
         ),
         "/v2/swarms/{manifest_id}/lists": Asked(
             "POST", f"{swarm}/lists", msgspec.msgpack.encode(ListsBody([0]))
@@ -198,6 +201,7 @@ async def test_a_member_is_served(here: Here) -> None:
         "/v2/swarms/{manifest_id}/manifest": 200,
         "/v2/swarms/{manifest_id}/pieces/{index}": 200,
         "/v2/swarms/{manifest_id}/next": 200,
+        "/v2/swarms/{manifest_id}/pages": 200,
         "/v2/swarms/{manifest_id}/lists": 200,
         "/v2/swarms/{manifest_id}/link": 200,
         "/{anything}": 404,

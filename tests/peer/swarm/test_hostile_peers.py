@@ -13,13 +13,13 @@ import msgspec
 import pytest
 
 from peer.chunks import blake3_digest
-from peer.manifest import FORMAT, FileEntry, LinkEntry, Manifest, _Wire
+from peer.manifest import FileEntry, LinkEntry
 from peer.swarm.client import Endpoint, FetchError, PeerClient, Request
 from peer.swarm.messages import FrameError, decode
 from testkit.files import corrupt
 from testkit.peers.devices import Device, Devices, fails
 from testkit.peers.fake_seeder import fake_seeder
-from testkit.peers.manifests import Shared
+from testkit.peers.manifests import Shared, forge
 from trimaran.errors import Exit
 
 Start = Callable[[asyncio.Transport, int], Awaitable[None]]
@@ -129,13 +129,10 @@ async def test_a_manifest_with_a_dangerous_path_is_rejected(
 ) -> None:
     """Its author can publish and serve it. Only the downloader can reject it."""
     ben = await devices.add("ben")
-    wire = _Wire(
-        FORMAT, "folder", (FileEntry(path, 1, blake3_digest(b"x")),), (), (link,) if link else (), ()
-    )
-    manifest = Manifest(wire, blake3_digest(msgspec.msgpack.encode(wire)).hex(), is_checked=True)
+    forged = forge([[FileEntry(path, 1, blake3_digest(b"x")), *([link] if link else [])]])
     before = sorted(tmp_path.rglob("*"), key=str)
     async with fake_seeder(devices, "ada") as seeder:
-        await seeder.publish("bad", manifest)
+        await seeder.publish("bad", Shared({"a": b"x"}).manifest, sent=forged)
         assert (
             await fails("bad-manifest", ben.get("boats/bad", tmp_path / "there"))
         ).exit_code is Exit.INTEGRITY

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from peer.chunks import ChunkList, blake3_digest
-from peer.manifest import MIB, FileEntry, LinkEntry, Manifest
+from peer.manifest import MIB, FileEntry, LinkEntry, Manifest, Root
 from testkit.files import arrives, disk_space, write
 from testkit.peers.devices import Devices
 from testkit.peers.fake_seeder import FakeSeeder, fake_seeder
@@ -116,17 +116,17 @@ async def test_received_manifests_are_decoded_one_at_a_time(
     devices: Devices, mal: FakeSeeder, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Decoding takes many times the size of a manifest in memory."""
-    ben, decode, threads, all_sent = await devices.add("ben"), Manifest.decode, [], threading.Event()
+    ben, decode, threads, all_sent = await devices.add("ben"), Root.decode, [], threading.Event()
 
-    def held_decode(*arguments: Any, is_checked: bool = False) -> Manifest:
-        if not is_checked:
+    def held_decode(*arguments: Any) -> Root:
+        if isinstance(arguments[0], memoryview):  # It was received, and not loaded from the home.
             threads.append(threading.current_thread())
             all_sent.wait(60)
-        return decode(*arguments, is_checked=is_checked)
+        return decode(*arguments)
 
     for name in ("first", "second", "third"):
         await mal.publish(name, incompressible_manifest(1))
-    monkeypatch.setattr(Manifest, "decode", held_decode)
+    monkeypatch.setattr(Root, "decode", held_decode)
     await ben.sync.add("boats", tmp_path / "crew", mode="receive-only")
     await until(lambda: len(mal.sent_manifests) == 3)
     await ben.sync.list()  # Meanwhile the daemon receives the responses.

@@ -1,0 +1,108 @@
+"""A peer fetches only the manifest pages that it lacks, and a page's hash grants no access to the page."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+
+from peer.chunks import blake3_digest
+from peer.manifest import FileEntry, Manifest
+from peer.swarm.messages import PAGES_MAX
+from testkit.files import write
+from testkit.peers.devices import Device, Devices, fails
+from testkit.peers.fake_seeder import FakeSeeder, fake_seeder
+from testkit.peers.manifests import cut_pages, forge
+
+PATHS = [f"{number:05}" for number in range(12_000)]
+
+
+@pytest.fixture
+async def mal(devices: Devices) -> AsyncIterator[FakeSeeder]:
+    async with fake_seeder(devices, "mal") as seeder:
+        yield seeder
+
+
+def manifest_of(paths: list[str]) -> Manifest:
+    return Manifest.of("folder", [FileEntry(path, 0, blake3_digest(b"")) for path in paths])
+
+
+async def get_one_file(device: Device, folder: Path) -> None:
+    await device.get("boats/data", folder, include=[PATHS[-1]], replace=True)
+
+
+async def test_only_the_changed_pages_are_fetched(devices: Devices, mal: FakeSeeder, tmp_path: Path) -> None:
+    ben, first = await devices.add("ben"), manifest_of(PATHS)
+    await mal.publish("data", first)
+    await get_one_file(ben, tmp_path / "got")
+    assert mal.sent_pages == len(first.pages) - 1 > PAGES_MAX
+    await ben.restart()
+    await mal.publish("data", manifest_of(PATHS[1:]))
+    await get_one_file(ben, tmp_path / "got")
+    assert mal.sent_pages == len(first.pages)
+
+
+async def test_the_pages_of_a_withdrawn_version_are_not_reused(
+    devices: Devices, mal: FakeSeeder, tmp_path: Path
+) -> None:
+    ben, secret = await devices.add("ben"), manifest_of(PATHS[-2000:])
+    await devices.promote("ben")
+    await mal.publish("data", secret)
+    await get_one_file(ben, tmp_path / "got")
+    await mal.publish("data", manifest_of(PATHS[-1:]))
+    await ben.rm("boats/data@1")
+    bait, mal.sent_pages = manifest_of([*PATHS[-2000:], "bait"]), 0
+    await mal.publish("data", bait)
+    await get_one_file(ben, tmp_path / "got")
+    assert mal.sent_pages == len(bait.pages) - 1
+
+
+async def test_the_pages_of_another_group_are_not_reused(
+    devices: Devices, mal: FakeSeeder, tmp_path: Path
+) -> None:
+    ana = await devices.add("ana")
+    for path in PATHS[:1100]:
+        (tmp_path / "own/data" / path).mkdir(parents=True)
+    await ana.share(tmp_path / "own/data", "board")
+    bait = Manifest.of("folder", manifest_of(PATHS[-1:]).files, PATHS[:1100])
+    await mal.publish("data", bait)
+    await get_one_file(ana, tmp_path / "got")
+    assert mal.sent_pages == len(bait.pages) - 1 > 0
+
+
+async def test_a_fetch_stops_as_soon_as_the_pages_exceed_a_limit(
+    devices: Devices, mal: FakeSeeder, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ben = await devices.add("ben")
+    await mal.publish("data", manifest_of(PATHS))
+    monkeypatch.setattr("peer.manifest.FILES_MAX", 1000)
+    await fails("bad-manifest", ben.get("boats/data", tmp_path / "got"))
+    assert mal.sent_pages == PAGES_MAX
+    assert not any((ben.home / "manifests").iterdir())
+
+
+async def test_an_invalid_page_fails_the_download(devices: Devices, mal: FakeSeeder, tmp_path: Path) -> None:
+    ben = await devices.add("ben")
+    await mal.publish("data", manifest_of(["a"]), sent=forge(cut_pages(["../outside", *PATHS[:2000]])))
+    error = await fails("bad-manifest", ben.get("boats/data", tmp_path / "got"))
+    assert "../outside" in error.message
+
+
+@pytest.mark.slow
+async def test_a_replica_shares_pages_between_versions_and_exports_each(
+    devices: Devices, tmp_path: Path
+) -> None:
+    ana, ben = await devices.add("ana"), await devices.add("ben")
+    await devices.promote("ben")
+    await ben.replicas.add("boats", tmp_path / "kept")
+    for path in PATHS[:1100]:
+        (tmp_path / "data" / path).mkdir(parents=True)
+    for text in "12":
+        await ana.share(write(tmp_path / "data", z=text), replace=True, wait=True)
+    full_pages = len(cut_pages(PATHS[:1100])) - 1
+    assert len(list(tmp_path.glob("kept/.trimaran/shares/*/manifests/*"))) == full_pages + 2
+    for text in "12":
+        await ben.replicas.export(tmp_path / "kept", f"data@{text}", tmp_path / text)
+        assert (tmp_path / text / "z").read_text() == text
+        assert len(list((tmp_path / text).iterdir())) == 1101
