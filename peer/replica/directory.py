@@ -3,7 +3,7 @@
 The directory describes itself, and needs neither the home nor the trackers.
 
     DIR/NAME                                   the newest stored version, as read-only hard links to objects
-    DIR/.trimaran/replica                      the group, and the peer that uses the directory
+    DIR/.trimaran/replica                      `REPLICA_FORMAT`, the group, and the peer that uses the directory
     DIR/.trimaran/shares/ID/index.json         the `ShareRecord`: the share's name and versions
     DIR/.trimaran/shares/ID/manifests/HASH     the manifest of each version; see `ManifestFolder`
     DIR/.trimaran/shares/ID/objects/HASH       the content of each file, named by its file hash
@@ -18,6 +18,7 @@ OSError.
 from __future__ import annotations
 
 import logging
+import os
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -32,9 +33,11 @@ from peer.manifest_folder import ManifestFolder
 from peer.paths import METADATA_FOLDER
 from peer.replica.rules import StoredVersion
 from peer.storage.trash import make_trash
+from trimaran.errors import UsageError
 
 log = logging.getLogger("trimaran.peer.replica")
 
+REPLICA_FORMAT: Final = 1  # The format version of the whole directory.
 SHARES: Final = f"{METADATA_FOLDER}/shares"
 _OWNER: Final = f"{METADATA_FOLDER}/replica"
 
@@ -126,12 +129,23 @@ class ShareDirectory:
 
 
 def read_owner(folder: Path) -> Owner | None:
-    """Return the owner of a replica's directory, or None if `folder` is not one or is not mounted."""
+    """Return the owner of a replica's directory, or None if `folder` is not one or is not mounted.
+
+    Raises UsageError (`replica-format`) if the directory has another format.
+    """
     try:
-        group_key, _, peer_id = (folder / _OWNER).read_text(errors="replace").strip().rpartition(" ")
-        return Owner(group_key, peer_id) if (folder / SHARES).is_dir() else None
+        format_number, _, owner = (folder / _OWNER).read_text(errors="replace").strip().partition("\n")
     except OSError:
         return None
+    if format_number != str(REPLICA_FORMAT):
+        raise UsageError(
+            f"The replica in {folder} was written by another version of Trimaran, in a format that this version "
+            "cannot read. Nothing was changed.",
+            code="replica-format",
+            hint="Use the version that wrote it, or choose an empty folder for a new replica.",
+        )
+    group_key, _, peer_id = owner.rpartition(" ")
+    return Owner(group_key, peer_id) if os.path.isdir(folder / SHARES) else None  # noqa: PTH112 - raises no OSError
 
 
 def is_empty(folder: Path) -> bool:
@@ -145,8 +159,8 @@ def take_ownership(folder: Path, group: GroupKey, peer_id: str) -> None:
     Raises TrimaranError if another user owns it.
     """
     folder.mkdir(parents=True, exist_ok=True)
-    make_trash(folder)
     previous_owner = read_owner(folder)
+    make_trash(folder)
     if previous_owner is not None and previous_owner.peer_id != peer_id:
         # The directory may come from another cluster that used the same ids. Its versions are therefore
         # orphans, which are never deleted automatically, until these trackers list them.
@@ -155,7 +169,7 @@ def take_ownership(folder: Path, group: GroupKey, peer_id: str) -> None:
                 version.is_orphaned = True
             ShareDirectory(folder, record.share_id).save_record(record)
     (folder / SHARES).mkdir(exist_ok=True)
-    write_durably(folder / _OWNER, f"{group} {peer_id}\n".encode())
+    write_durably(folder / _OWNER, f"{REPLICA_FORMAT}\n{group} {peer_id}\n".encode())
 
 
 _record_decoder = msgspec.json.Decoder(ShareRecord)

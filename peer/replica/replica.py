@@ -29,6 +29,7 @@ from peer.replica.rules import EvictionStep, LocalShareState, StoreVersions, nex
 from peer.replica.scrub import Scrubber
 from peer.tracker.group_view import GroupView
 from state_machine.limits import CLAIMS_PER_REQUEST_MAX
+from trimaran.errors import UsageError
 from trimaran.hints import command_line
 from trimaran.reports import LocalReplica, OrphanedShare, SkippedShare
 
@@ -227,7 +228,11 @@ class Replica:
         Otherwise close it, and return why. Raises OSError.
         """
         inventory, folder = self.inventory, self.inventory.folder
-        owner = await asyncio.to_thread(read_owner, folder)
+        owner, problem = None, None
+        try:
+            owner = await asyncio.to_thread(read_owner, folder)
+        except UsageError as error:
+            problem = Problem(error.code, error.message)
         if owner == Owner(str(self.config.group), self._context.peer_id):
             if not inventory.is_open:
                 await inventory.open()
@@ -237,7 +242,7 @@ class Replica:
         await inventory.close()
         add_again = command_line("replica add", self._group_name, folder)
         if owner is None:
-            return Problem(
+            return problem or Problem(
                 "directory-missing",
                 f"{folder} is gone, or its disk is not connected. If you moved it, give its new path: {add_again}",
             )

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
+import pytest
 from golden_files import archive, assert_matches_golden, extract
 from samples import GROUP, MTIME_NS, PEER_ID, SMALL_FILES, manifest_of, open_store
 from type_descriptions import describe_types
@@ -15,6 +16,7 @@ from peer.replica.objects import ObjectStore, StoredShare
 from peer.replica.plain_files import materialize
 from peer.replica.rules import StoredVersion
 from peer.storage.trash import Trash
+from trimaran.errors import UsageError
 
 MANIFEST = manifest_of(SMALL_FILES)
 VERSION = StoredVersion(
@@ -73,3 +75,16 @@ def test_a_version_is_exported_from_the_golden_replica(tmp_path: Path) -> None:
     assert (output / "bin/run").stat().st_mtime_ns == MTIME_NS
     assert (output / "start").readlink() == Path("bin/run")
     assert (output / "drafts").is_dir()
+
+
+@pytest.mark.parametrize("marker", [f"2\ncrew/4 {PEER_ID}\n", f"crew/4 {PEER_ID}\n"])
+def test_a_replica_of_another_format_is_rejected_and_left_unchanged(tmp_path: Path, marker: str) -> None:
+    folder = tmp_path / "replica"
+    extract("replica.txt", folder)
+    (folder / ".trimaran/replica").write_text(marker)
+    before = archive(folder)
+    with pytest.raises(UsageError, match="another version"):
+        export_version(folder, "plans", number=2, file_id=None, output=tmp_path / "output")
+    with pytest.raises(UsageError, match="another version"):
+        take_ownership(folder, GROUP, PEER_ID)
+    assert archive(folder) == before

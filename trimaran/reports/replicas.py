@@ -54,7 +54,8 @@ class LocalReplica(Struct, frozen=True, kw_only=True):
     # restore or purge them.
     orphaned: list[OrphanedShare] = []
     reason: str = ""  # Why the replica is stopped. Empty while it works.
-    # As in `SyncFolder`; also "not-approved", "replica-removed", "session-ended" or "folder-in-use".
+    # As in `SyncFolder`; also "not-approved", "replica-removed", "session-ended", "folder-in-use"
+    # or "replica-format".
     reason_code: str = ""
 
 
