@@ -28,7 +28,7 @@ from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cache, cached_property, lru_cache
-from itertools import accumulate, chain, pairwise
+from itertools import accumulate, chain, count, pairwise, repeat
 from operator import attrgetter, ne
 from typing import Annotated, Final, Literal, TypeAlias, TypeVar
 
@@ -38,7 +38,15 @@ from msgspec import Meta, Struct
 from cluster.api.decoding import DECODE_ERRORS
 from peer.chunks import FILE_BYTES_MAX, HASH_BYTES, blake3_digest
 from peer.compression import DecompressionError, compress, decompress
-from peer.paths import PATH_BYTES_MAX, PathError, check_entry, check_link, check_paths, iter_with_ancestors
+from peer.paths import (
+    PATH_BYTES_MAX,
+    PathError,
+    check_entry,
+    check_link,
+    check_paths,
+    is_git_marker,
+    iter_with_ancestors,
+)
 
 T = TypeVar("T")
 Kind: TypeAlias = Literal["file", "folder"]
@@ -208,7 +216,9 @@ class Page:
         targets = [link.target for link in entries.links]
         self._width = _character_bytes("".join(paths + targets))
         self._path_count, self._characters = 0, sum(map(len, targets))
+        self.has_git_marker = False
         for path in iter_with_ancestors(paths):
+            self.has_git_marker |= is_git_marker(path)
             self._path_count += 1
             self._characters += len(path)
 
@@ -273,7 +283,7 @@ def piece_bytes_for(size_bytes: int) -> int:
 
 
 class Manifest:
-    """A validated, immutable manifest. Create one with `of` or `Root.complete`.
+    """A validated, immutable manifest. Create one with `of`, `edited` or `Root.complete`.
 
     `files`, `links`, `empty_folders` and `busy` are sorted by path. A file's *number* is its index in `files`, and
     `starts[number]` is its offset in the concatenated files. `pieces` is the piece count.
@@ -313,14 +323,34 @@ class Manifest:
     def of(
         cls,
         kind: Kind,
-        files: Iterable[FileEntry],
+        entries: Iterable[Entry],
         empty_folders: Iterable[str] = (),
         links: Iterable[LinkEntry] = (),
         busy: Iterable[BusyPath] = (),
     ) -> Manifest:
         """Make a manifest from entries in any order. Raises ManifestError."""
-        pages, rest = _cut_pages(sorted(chain(files, empty_folders, links), key=path_of))
+        pages, rest = _cut_pages(sorted(chain(entries, empty_folders, links), key=path_of))
         return cls(kind, (*pages, _make_page(rest, kind, is_full=False)), sorted(busy))
+
+    def edited(self, changes: Mapping[str, Entry | None], busy: Iterable[BusyPath]) -> Manifest:
+        """Return this folder's manifest with new entries at some paths, where None removes an entry.
+
+        The result equals that of `of`, but only the pages around the changes are rebuilt. Raises ManifestError.
+        """
+        by_page: dict[int, dict[str, Entry | None]] = {len(self.pages) - 1: {}}
+        for path, change in changes.items():
+            by_page.setdefault(bisect_left(self._boundaries, path), {})[path] = change
+        pages: list[Page] = []
+        rest: list[Entry] = []
+        for index, page in enumerate(self.pages):
+            if not rest and index not in by_page:
+                pages.append(page)
+                continue
+            entries = {path_of(entry): entry for entry in page.entries} | by_page.get(index, {})
+            rest += sorted((entry for entry in entries.values() if entry is not None), key=path_of)
+            full_pages, rest = _cut_pages(rest)
+            pages += full_pages
+        return Manifest(self.kind, (*pages, _make_page(rest, self.kind, is_full=False)), sorted(busy), self)
 
     def _encoded_root(self) -> bytes:
         *full_pages, last_page = self.pages
@@ -363,6 +393,21 @@ class Manifest:
         shared = {page.hash for page in other.pages} if other is not None else set()
         return [page for page in self.pages if page.hash not in shared]
 
+    def changed_paths(self, other: Manifest) -> set[str]:
+        """Return the paths of the files, links and empty folders that differ between two manifests."""
+        return {
+            path_of(entry)
+            for left, right in ((self, other), (other, self))
+            for page in left.pages_not_in(right)
+            for entry in page.entries
+            if right.entry_at(path_of(entry))[0] != entry
+        }
+
+    def git_markers(self) -> set[str]:
+        """Return the paths of all entries and folders for which `is_git_marker` is true."""
+        paths = (path_of(entry) for page in self.pages if page.has_git_marker for entry in page.entries)
+        return set(filter(is_git_marker, iter_with_ancestors(paths)))
+
     def has_content_of(self, other: Manifest) -> bool:
         """Whether two manifests differ at most in modification times, and so count as the same version."""
         content = attrgetter("path", "file_hash", "executable")
@@ -384,7 +429,9 @@ class Manifest:
         return [*map(path_of, self.files), *map(path_of, self.links), *self.empty_folders]
 
     def entries_below(self, folder: str) -> Iterator[tuple[Entry, int]]:
-        """Yield the entries below a folder other than the root, each with its file number or -1."""
+        """Yield the entries below a folder, each with its file number or -1. "" is the root."""
+        if not folder:
+            return chain(zip(self.files, count()), zip(chain(self.empty_folders, self.links), repeat(-1)))
         return self._entries_between(f"{folder}/", f"{folder}0")  # "0" is the character after "/".
 
     def entry_at(self, path: str) -> tuple[Entry | None, int]:
@@ -428,7 +475,10 @@ class Manifest:
 
     def pieces_of_file(self, number: int) -> range:
         """Return the indices of the pieces whose byte ranges overlap a file."""
-        start, end = self.starts[number], self.starts[number + 1]
+        return self.pieces_between(self.starts[number], self.starts[number + 1])
+
+    def pieces_between(self, start: int, end: int) -> range:
+        """Return the indices of the pieces that overlap [start, end) of the concatenated files."""
         return range(start // self.piece_bytes, -(-end // self.piece_bytes)) if start < end else range(0)
 
 
@@ -491,7 +541,7 @@ def _validate_page(page: _Entries, kind: Kind, *, is_full: bool) -> None:
     if any(left > right for paths in (files, links, page.empty_folders) for left, right in pairwise(paths)):
         raise ManifestError("the paths are not in order")
     paths = sorted([*files, *links, *page.empty_folders])
-    boundaries = [count for count, path in enumerate(paths, 1) if _is_boundary(path, count)]
+    boundaries = [length for length, path in enumerate(paths, 1) if _is_boundary(path, length)]
     if boundaries != ([len(paths)] if is_full else []):
         raise ManifestError("a page does not end at its boundary")
 

@@ -17,7 +17,7 @@ from __future__ import annotations
 import re
 import time
 import unicodedata
-from collections.abc import Container, Iterable, Iterator
+from collections.abc import Collection, Container, Iterable, Iterator
 from typing import Final
 
 from state_machine.schema.names import looks_like_version
@@ -127,6 +127,11 @@ def is_reserved_name(name: str) -> bool:
     return may_be_hidden and is_internal_name(canonical_name(name))
 
 
+def is_git_marker(path: str) -> bool:
+    """Whether a path ends in one of the names by which Git recognizes a bare repository; see gitrepository-layout(5)."""
+    return canonical_name(path.rpartition("/")[2]) in ("head", "refs", "commondir")
+
+
 def check_paths(files: Iterable[str], empty_folders: Iterable[str]) -> None:
     """Validate all paths of a manifest, individually and together. Pass links as files.
 
@@ -175,6 +180,11 @@ def covering_path(path: str, paths: Container[str]) -> str | None:
     while path and path not in paths:
         path = path.rpartition("/")[0]
     return path or None
+
+
+def outermost_paths(paths: Collection[str]) -> set[str]:
+    """Return the paths that are not below another one of them. `paths` should be a set or a dictionary."""
+    return {path for path in paths if not covering_path(path.rpartition("/")[0], paths)}
 
 
 def iter_with_ancestors(paths: Iterable[str]) -> Iterator[str]:

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 from cluster.api import types as t
 from peer.home.records import FolderConfig, GroupKey, PendingPublish, Selection, WorkingCopy
 from peer.manifest import Manifest
-from peer.paths import conflict_copy_path, conflict_label
+from peer.paths import conflict_copy_path, conflict_label, covering_path, outermost_paths, with_ancestors
 from peer.storage import plan as planning
 from peer.storage.index import FOLDER, ContentScope, Row
 from peer.storage.plan import (
@@ -291,11 +291,23 @@ class Device:
     def _tree(self, manifest_id: str) -> merge.Tree:
         return self.world.tree(manifest_id) if manifest_id else {}
 
+    def _rows_around(self, subtrees: set[str]) -> dict[str, Row]:
+        ancestors = with_ancestors([TOP, *subtrees])
+        return {
+            path: row for path, row in self.rows.items() if path in ancestors or covering_path(path, subtrees)
+        }
+
     # --- Downloading ---
 
     def _update(self, version: t.FileView, policy: Policy) -> Running:
         copy = self.copy
-        wanted = self.world.tree(self._fetch_manifest(version).id, self.folder.selection)
+        manifest, selection = self._fetch_manifest(version), self.folder.selection
+        wanted, subtrees = self.world.tree(manifest.id, selection), None
+        has_rows_of_base = copy.is_complete and copy.selection in (selection, Selection())
+        if policy is Policy.MERGE and has_rows_of_base and copy.base is not None and not selection.only:
+            changed = manifest.changed_paths(self.world.manifests[copy.base.manifest_id])
+            unserved = {path for path, row in self.rows.items() if row.scope is not ContentScope.GROUP}
+            subtrees = outermost_paths({f"{TOP}/{path}" for path in changed} | unserved)
         for _ in range(PLANS_MAX):
             yield
             self._recover()
@@ -310,6 +322,12 @@ class Device:
                 local=LocalChanges(added),
                 conflict_label=self._conflict_label,
             )
+            if subtrees is not None:  # The daemon plans only these subtrees, which must give the same plan.
+                part = planning.target_entries(manifest, TOP, self.selector, subtrees)
+                rows, label = self._rows_around(subtrees), self._conflict_label
+                assert plan == planning.make_plan(
+                    part, rows, self._look, policy, self.selector, conflict_label=label
+                )
             if self.folder.publishes and copy.base != version and self.rows:
                 copy.base, copy.is_complete = version, False
             if any(step.is_conflict for step in plan.puts):
@@ -461,6 +479,16 @@ class Device:
                 self._commit(updates)
         else:
             manifest = merge.manifest_from_tree("folder", after, busy)
+            if (
+                parent is not None
+            ):  # The daemon looks only at the changed subtrees, which must give the same result.
+                subtrees = outermost_paths(changes)
+                part = planning.target_entries(parent, TOP, caching_selector(Selection()), subtrees)
+                new_part, part_updates = merge.apply_changes(part, self._rows_around(subtrees), changes)
+                assert (merge.next_manifest(parent, part, new_part, busy).id, part_updates) == (
+                    manifest.id,
+                    updates,
+                )
             self.world.manifests[manifest.id] = manifest
             self._require_space()
             is_partial = bool(local.observation.changes.keys() - updates.keys())

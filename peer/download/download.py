@@ -279,12 +279,10 @@ class Download:
             missing = staging.missing_pieces()
             # A piece that still lacks chunks is not advertised, because it should be complete soon. Once some
             # pieces have proved unavailable, that may never happen, so partial pieces are advertised too.
-            have = without(
-                context.store.available_pieces(self.group, manifest, staged=staging.needed_hashes)[0],
-                missing[0],
-            )
+            available, _ = context.store.available_pieces(self.group, manifest)
+            have = without(available | staging.needed_pieces(), missing[0])
             if self._has_met_gap:
-                have |= context.store.available_pieces(self.group, manifest)[0]
+                have |= available
             return missing, have
 
         missing, have = await asyncio.to_thread(find_pieces)

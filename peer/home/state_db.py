@@ -38,6 +38,7 @@ CREATE TABLE IF NOT EXISTS files (
     executable INT, status INT, scope INT, is_dereferenced INT, is_published INT,
     PRIMARY KEY (copy, is_pending, path)) WITHOUT ROWID;
 CREATE INDEX IF NOT EXISTS files_by_content ON files (content);
+CREATE INDEX IF NOT EXISTS unserved_files ON files (copy) WHERE scope!=1;
 CREATE TABLE IF NOT EXISTS trash (
     stored TEXT PRIMARY KEY, group_key TEXT, share_id INT, name TEXT, folder TEXT, path TEXT, reason TEXT,
     version INT, trashed_at REAL, content BLOB, size INT, mtime INT, inode INT, scope INT);
@@ -65,7 +66,7 @@ class StateDatabase:
 
     def __init__(self, file: Path) -> None:
         self._file = file
-        self._lock = threading.RLock()
+        self.lock = threading.RLock()
         check_home_format(file)
         with self._as_os_error():
             self._open(file)
@@ -108,13 +109,13 @@ class StateDatabase:
             ) from error
 
     def close(self) -> None:
-        with self._lock:
+        with self.lock:
             self.connection.close()
 
     # --- working copies and synced folders --------------------------------------------------------
 
     def put_copy(self, copy: WorkingCopy) -> None:
-        with self._lock:  # Encode under the lock too, so that the last write has the newest state.
+        with self.lock:  # Encode under the lock too, so that the last write has the newest state.
             values = copy.id, str(copy.group), copy.share_id, str(copy.folder), msgspec.msgpack.encode(copy)
             self.write("INSERT OR REPLACE INTO copies VALUES (?, ?, ?, ?, ?)", values)
 
@@ -166,17 +167,17 @@ class StateDatabase:
         self.write("INSERT OR REPLACE INTO settings VALUES (?, ?)", (name, body))
 
     def read(self, sql: str, values: tuple[object, ...]) -> list[tuple[Any, ...]]:
-        with self._lock:
+        with self.lock:
             return self.connection.execute(sql, values).fetchall()
 
     def write(self, sql: str, values: tuple[object, ...]) -> None:
-        with self._lock, self._as_os_error():
+        with self.lock, self._as_os_error():
             self.connection.execute(sql, values)
 
     @contextmanager
     def transaction(self) -> Iterator[sqlite3.Connection]:
         """Run the block in a transaction that holds the lock. A nested transaction joins the outer one."""
-        with self._lock, self._as_os_error():
+        with self.lock, self._as_os_error():
             if self.connection.in_transaction:
                 yield self.connection
                 return

@@ -25,7 +25,7 @@ from cluster.client.errors import TrackerError
 from peer.bitfield import PieceSet, from_wire, full_mask, to_wire, without
 from peer.errors import is_unreachable_or_unknown, translate_tracker_error
 from peer.home.records import GroupKey, ShareKey
-from peer.manifest import Manifest
+from peer.manifest import Manifest, Page
 from peer.sharing.context import SharingContext
 from peer.sharing.held import (
     OfferedManifest,
@@ -35,6 +35,7 @@ from peer.sharing.held import (
     save_offered,
 )
 from peer.storage.index import ContentScope
+from peer.storage.store import Store
 from peer.swarm.swarm import Swarm, SwarmKey
 from peer.tracker.group_view import GroupView
 from state_machine import limits
@@ -347,16 +348,9 @@ class Offers:
             while held.swarm_key in store.fetched:
                 store.fetched.remove(held.swarm_key)
 
-        def hashes_of(manifest_id: str) -> Iterator[bytes]:
-            manifest = store.manifest(manifest_id)
-            return (entry.file_hash for entry in (manifest.files if manifest else ()))
-
         def write() -> None:
-            lost = {file_hash for held in unlisted for file_hash in hashes_of(held.manifest_id)}
-            for manifest_id in reversed(remaining):
-                if lost:
-                    lost.difference_update(hashes_of(manifest_id))
-            regained = {file_hash for held in relisted for file_hash in hashes_of(held.manifest_id)}
+            lost = _hashes_only_in(store, [held.manifest_id for held in unlisted], remaining)
+            regained = _hashes_only_in(store, [held.manifest_id for held in relisted], [])
             with self._context.database.transaction():
                 store.index.set_scope(group, share_id, lost, ContentScope.WITHDRAWN)
                 store.index.set_scope(group, share_id, regained, ContentScope.GROUP)
@@ -613,6 +607,20 @@ class Offers:
             self._context.connections.reopen(swarm)
         elif new:
             self._context.connections.push_have(swarm)
+
+
+def _hashes_only_in(store: Store, manifest_ids: Sequence[str], other_ids: Sequence[str]) -> set[bytes]:
+    """Return the file hashes that are in these manifests, but in none of the others. Blocks."""
+
+    def pages_of(ids: Iterable[str]) -> Iterator[Page]:
+        return (page for manifest in map(store.manifest, ids) if manifest for page in manifest.pages)
+
+    if not manifest_ids:
+        return set()
+    others = {page.hash: page.fingerprints for page in pages_of(other_ids)}
+    pages = (page for page in pages_of(manifest_ids) if page.hash not in others)
+    found = {hash(entry.file_hash): entry.file_hash for page in pages for entry in page.entries.files}
+    return {found[fingerprint] for fingerprint in set(found).difference(*others.values())}
 
 
 def _next_state(

@@ -32,6 +32,7 @@ from msgspec.structs import astuple
 from peer.chunks import ChunkList
 from peer.home.records import GroupKey, WorkingCopy
 from peer.home.state_db import StateDatabase
+from peer.paths import with_ancestors
 
 # A row's `content` is a 32-byte file hash, `FOLDER`, or an encoded link target.
 FOLDER: Final = b"folder"
@@ -177,6 +178,7 @@ class Index:
 
     def __init__(self, database: StateDatabase) -> None:
         self._database = database
+        self.lock = database.lock  # No other thread changes the index while this is held.
 
     # --- Files of working copies ---
 
@@ -236,13 +238,21 @@ class Index:
         values = copy.id, f"{folder}/", f"{folder}0", FOLDER, int(FileStatus.MISSING)
         return int(self._database.read(sql, values)[0][0])
 
-    def rows_below(self, copy: WorkingCopy, paths: Iterable[str]) -> dict[str, Row]:
-        """Return the rows at and below these paths."""
+    def rows_around(self, copy: WorkingCopy, subtrees: Collection[str] | None) -> dict[str, Row]:
+        """Return the rows at, below and above these paths, or all rows for None."""
+        if subtrees is None or copy.top in subtrees:
+            return self.rows(copy)
         rows: dict[str, Row] = {}
-        for path in paths:
+        for path in with_ancestors([copy.top, *subtrees]):
             rows.update(self._rows_where("path=?", copy.id, False, path))
+        for path in subtrees:
             rows.update(self._rows_where("path>? AND path<?", copy.id, False, f"{path}/", f"{path}0"))
         return rows
+
+    def unserved_paths(self, copy: WorkingCopy) -> list[str]:
+        """Return the paths of the rows whose scope is not `GROUP`."""
+        sql = "SELECT path FROM files INDEXED BY unserved_files WHERE copy=? AND scope!=1"
+        return [path for (path,) in self._database.read(sql, (copy.id,))]
 
     def modified_rows(self, copy: WorkingCopy) -> dict[str, Row]:
         """Return the rows whose files were changed or gone at the last scan."""
@@ -331,11 +341,29 @@ class Index:
             found.setdefault(file_hash, []).append(place)
         return found
 
+    def watch_locations(self, on_change: Callable[[bytes], None]) -> None:
+        """Call `on_change` with the content of each row that is added, changed or deleted in `files` or `trash`.
+
+        It runs inside the write, with `lock` held. There can be only one such function.
+        """
+        with self.lock:
+            sql = self._database.connection
+            sql.create_function("note_change", 1, on_change)
+            sql.execute("PRAGMA recursive_triggers=ON")  # `INSERT OR REPLACE` then reports the replaced row.
+            for table in ("files", "trash"):
+                for event, row in (("INSERT", "new"), ("UPDATE", "new"), ("DELETE", "old")):
+                    sql.execute(
+                        f"CREATE TEMP TRIGGER IF NOT EXISTS {table}_{event} AFTER {event} ON {table} "
+                        f"BEGIN SELECT note_change({row}.content); END"
+                    )
+
     def withdrawn_locations(self, copy: WorkingCopy) -> dict[bytes, list[ContentLocation]]:
         """Return a working copy's `WITHDRAWN` files. Only the same author's next version may reuse their
         chunks.
         """
-        sql = "SELECT content, path FROM files WHERE copy=? AND scope=2"
+        sql = (
+            "SELECT content, path FROM files INDEXED BY unserved_files WHERE copy=? AND scope!=1 AND scope=2"
+        )
         return {
             content: [ContentLocation(copy.id, path, FileStatus.CHANGED)]
             for content, path in self._database.read(sql, (copy.id,))

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import posixpath
 from bisect import bisect_left
-from collections.abc import Callable, Collection, Container, Mapping
+from collections.abc import Callable, Collection, Container, Iterator, Mapping
 from enum import StrEnum
 from types import MappingProxyType
 from typing import Final
@@ -19,7 +19,7 @@ from typing import Final
 from msgspec import Struct
 
 from peer.home.records import PathIssue, Selection
-from peer.manifest import FileEntry, Manifest
+from peer.manifest import Entry, FileEntry, LinkEntry, Manifest
 from peer.paths import covering_path, fold_case, with_ancestors
 from peer.patterns import Patterns
 from peer.storage.index import (
@@ -173,22 +173,30 @@ class Selector:
 
 
 def target_entries(
-    manifest: Manifest, top: str, selector: Selector, *, follows_links: bool = False
+    manifest: Manifest,
+    top: str,
+    selector: Selector,
+    subtrees: Collection[str] | None = None,
+    *,
+    follows_links: bool = False,
 ) -> dict[str, TargetEntry]:
     """Return the selected entries of a version by path, for a working copy named `top`.
+
+    With `subtrees`, which must be disjoint, only the entries at, below and above these paths are returned.
 
     `follows_links` adds the targets of the selected links. A synced folder must not use it, because an editor
     could then reach any path that the user has not included.
     """
     if manifest.kind == "file":
         return {top: TargetEntry(manifest.files[0].file_hash, manifest.files[0], 0)}
-    folder = TargetEntry(FOLDER)
-    wanted = {
-        f"{top}/{entry.path}": TargetEntry(entry.file_hash, entry, number)
-        for number, entry in enumerate(manifest.files)
-    }
-    wanted |= {f"{top}/{link.path}": TargetEntry(link_content(link.target)) for link in manifest.links}
-    wanted |= {f"{top}/{path}": folder for path in manifest.empty_folders}
+    folder, wanted = TargetEntry(FOLDER), {}
+    for entry, number in _entries_around(manifest, top, subtrees):
+        if isinstance(entry, FileEntry):
+            wanted[f"{top}/{entry.path}"] = TargetEntry(entry.file_hash, entry, number)
+        elif isinstance(entry, LinkEntry):
+            wanted[f"{top}/{entry.path}"] = TargetEntry(link_content(entry.target))
+        else:
+            wanted[f"{top}/{entry}"] = folder
     all_entries = wanted or {top: folder}
     wanted = {
         path: item for path, item in all_entries.items() if selector.selects(path, is_folder=item is folder)
@@ -201,6 +209,22 @@ def target_entries(
     if follows_links and manifest.links and len(wanted) < len(all_entries):
         _add_link_targets(wanted, all_entries, selector)
     return wanted | dict.fromkeys(with_ancestors({path.rpartition("/")[0] for path in wanted}), folder)
+
+
+def _entries_around(
+    manifest: Manifest, top: str, subtrees: Collection[str] | None
+) -> Iterator[tuple[Entry, int]]:
+    """Yield the entries at, below and above `subtrees` with their file numbers. A string stands for any folder."""
+    if subtrees is None or top in subtrees:
+        yield from manifest.entries_below("")
+        return
+    roots = sorted(path.partition("/")[2] for path in subtrees)
+    for path in with_ancestors(roots):
+        entry, number = manifest.entry_at(path)
+        if entry is not None or any(manifest.entries_below(path)):
+            yield entry or path, number
+    for path in roots:
+        yield from manifest.entries_below(path)
 
 
 def _add_link_targets(

@@ -353,10 +353,10 @@ class Staging:
         manifest = self.manifest
         missing: set[int] = set()
         unneeded: set[int] = set()
-        for number, entry in enumerate(manifest.files):
-            if self._needed.get(entry.file_hash) != number:
-                unneeded.update(manifest.pieces_of_file(number))
-                continue
+        gap_start = 0
+        for number in sorted(self._needed.values()):
+            unneeded.update(manifest.pieces_between(gap_start, manifest.starts[number]))
+            entry, gap_start = manifest.files[number], manifest.starts[number + 1]
             chunks, start = self._chunks(entry), manifest.starts[number]
             for chunk_number, is_missing in enumerate(self._missing[entry.file_hash]):
                 piece = (start + chunks[chunk_number].offset) // manifest.piece_bytes
@@ -364,7 +364,14 @@ class Staging:
                     missing.add(piece)
                 else:
                     unneeded.add(piece)
+        unneeded.update(manifest.pieces_between(gap_start, manifest.size_bytes))
         return mask_from_indices(missing), mask_from_indices(missing & unneeded)
+
+    def needed_pieces(self) -> PieceSet:
+        """Return the pieces that overlap a needed file."""
+        return mask_from_indices(
+            {index for number in self._needed.values() for index in self.manifest.pieces_of_file(number)}
+        )
 
     def missing_in(self, index: int) -> list[Missing]:
         """Return the missing chunks of a piece, in order."""

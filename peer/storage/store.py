@@ -18,13 +18,13 @@ import re
 import stat
 import threading
 from collections import OrderedDict, deque
-from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, suppress
 from typing import Final, Generic, Protocol, TypeVar
 
 from msgspec.structs import replace
 
-from peer.bitfield import PieceSet, full_mask, mask_from_indices
+from peer.bitfield import PieceSet
 from peer.chunks import (
     SMALL_BYTES_MAX,
     Chunk,
@@ -37,6 +37,7 @@ from peer.chunks import (
 from peer.home.home import Home
 from peer.home.records import GroupKey, WorkingCopy
 from peer.manifest import FileEntry, Manifest
+from peer.storage.availability import Availability
 from peer.storage.cache import ReadCache
 from peer.storage.index import ContentLocation, FileStatus, Index
 from peer.storage.threads import OnRead
@@ -115,6 +116,7 @@ class Store:
         self.index = index
         self.cache = ReadCache(home.folder / "read-cache")
         self._home = home
+        self._availability = Availability(index)
         self._copies = copies
         self._on_suspect = on_suspect
         self.replicas: dict[GroupKey, ObjectSource] = {}
@@ -173,24 +175,18 @@ class Store:
 
         return self._lists.get((group, file_hash, size_bytes), load)
 
-    def available_pieces(
-        self, group: GroupKey, manifest: Manifest, staged: Iterable[bytes] = ()
-    ) -> tuple[PieceSet, bool]:
-        """Return the pieces for which this peer has any data, and whether it has every file unmodified.
+    def available_pieces(self, group: GroupKey, manifest: Manifest) -> tuple[PieceSet, bool]:
+        """Return the pieces for which this peer has any data, and whether it has every file unmodified."""
+        if (replica := self.replicas.get(group)) is None:
+            return self._availability.measure(group, manifest)
 
-        Files whose hashes are in `staged` count as partly present.
-        """
-        file_hashes = {entry.file_hash for entry in manifest.files if entry.size_bytes}
-        statuses = self.index.statuses(group, file_hashes)
-        if (replica := self.replicas.get(group)) is not None:
+        def statuses(file_hashes: Collection[bytes]) -> dict[bytes, int]:
+            found = self.index.statuses(group, file_hashes)
             for file_hash, place in replica.locate(file_hashes, for_reading=False):
-                statuses[file_hash] = min(place.status, statuses.get(file_hash, place.status))
-        if len(statuses) == len(file_hashes) and set(statuses.values()) <= {FileStatus.UNCHANGED}:
-            return full_mask(manifest.pieces), True
-        present = {*statuses, *staged}
-        numbers = (number for number, entry in enumerate(manifest.files) if entry.file_hash in present)
-        pieces = {index for number in numbers for index in manifest.pieces_of_file(number)}
-        return mask_from_indices(pieces), False
+                found[file_hash] = min(place.status, found.get(file_hash, place.status))
+            return found
+
+        return self._availability.measure(group, manifest, statuses)
 
     # --- Reading ---
 

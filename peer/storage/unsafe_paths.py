@@ -20,7 +20,7 @@ from typing import Final
 
 from platformdirs import user_data_path
 
-from peer.paths import canonical_name, conflict_original_path, with_ancestors
+from peer.paths import canonical_name, conflict_original_path, is_git_marker, with_ancestors
 from trimaran.errors import DeniedError, TrimaranError
 
 _UNSAFE_NAME: Final = re.compile(
@@ -67,9 +67,8 @@ def iter_unsafe_paths(name: str, paths: Iterable[str] = ()) -> Iterator[str]:
         folder, _, basename = path.rpartition("/")
         if _is_unsafe(basename):
             yield path
-        if (canonical := canonical_name(basename)) in ("head", "refs", "commondir"):
-            git_markers.setdefault((_canonical_path(Path(folder)), canonical), []).append(path)
-    # Git recognizes a bare repository by these names; see gitrepository-layout(5).
+        if is_git_marker(path):
+            git_markers.setdefault((_canonical_path(Path(folder)), canonical_name(basename)), []).append(path)
     for (parent, basename), spellings in git_markers.items():
         if basename == "head" and ((parent, "refs") in git_markers or (parent, "commondir") in git_markers):
             yield from spellings

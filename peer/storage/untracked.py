@@ -6,22 +6,26 @@ The walk blocks, reads only metadata, and never follows symlinks.
 from __future__ import annotations
 
 import os
-from collections.abc import Container
+from collections.abc import Collection, Container
 from typing import Final
 
-from peer.paths import METADATA_FOLDER, is_internal_name
+from peer.paths import METADATA_FOLDER, covering_path, is_internal_name, with_ancestors
 from peer.storage.atomic import Tree
 from peer.storage.plan import Selector
 
 DEPTH_MAX: Final = 200  # Folders that are nested deeper are left alone.
 
 
-def untracked(tree: Tree, top: str, known: Container[str], selector: Selector) -> list[str]:
+def untracked(
+    tree: Tree, top: str, known: Container[str], selector: Selector, only: Collection[str] | None = None
+) -> list[str]:
     """Return the paths below `top` that are not in `known`, children before parents.
 
     These are omitted, together with their parent folders: unselected paths, Trimaran's internal files, nested
-    synced folders, mount points, unreadable folders, and non-UTF-8 names, which the index cannot store.
+    synced folders, mount points, unreadable folders, and non-UTF-8 names, which the index cannot store. With
+    `only`, the walk covers just these subtrees and their ancestors.
     """
+    ancestors = set(with_ancestors(only or ()))
     found: list[str] = []
     device = os.fstat(tree.root).st_dev
 
@@ -35,9 +39,11 @@ def untracked(tree: Tree, top: str, known: Container[str], selector: Selector) -
                 return False
         except OSError:  # This includes a file or link where the folder should be.
             return False
-        added = 0
+        added, is_whole = 0, only is None or covering_path(folder, only) is not None
         for name, is_folder in names.items():
             path = f"{folder}/{name}"
+            if not is_whole and path not in ancestors:
+                continue
             if is_internal_name(name) or not _is_utf8(name) or selector.excludes(path, is_folder=is_folder):
                 continue
             if is_folder and (path.count("/") > DEPTH_MAX or not collect(path)):

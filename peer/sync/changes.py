@@ -107,7 +107,7 @@ class Comparison:
     def run(self) -> Observation:
         """Compare the disk with the rows. The caller saves the result's `row_updates`."""
         copy, folder, index = self.copy, self.folder, self.store.index
-        rows = index.rows(copy) if self.only is None else index.rows_below(copy, self.only)
+        rows = index.rows_around(copy, self.only)
         found = Observation()
         for path, row in rows.items():
             if is_file(row.content):
@@ -245,7 +245,7 @@ class Comparison:
                 is_selected = path == copy.top or selector.selects(path, is_folder=row.content == FOLDER)
                 if is_selected and not _matches_row(tree, path, row, checks_mode=folder.mode == "mirror"):
                     found.changes[path] = None
-            added = untracked(tree, copy.top, rows, selector) if rows else []
+            added = untracked(tree, copy.top, rows, selector, self.only) if rows else []
         (found.changes if folder.mode == "mirror" else found.added).update(dict.fromkeys(added))
         for paths in (found.changes, found.added):
             for path in [path for path in paths if covering_path(path, copy.hook_output)]:

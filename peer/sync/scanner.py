@@ -23,7 +23,7 @@ from typing import Final
 
 from cluster.api.tasks import wait_for_event
 from peer.download.context import DownloadContext
-from peer.paths import covering_path
+from peer.paths import outermost_paths
 from peer.storage.threads import OnRead, read_in_thread
 from peer.storage.update import unchanged_entries
 from peer.sync.changes import Comparison, Observation
@@ -173,12 +173,11 @@ class Scanner:
         """Return the disjoint subtrees to scan, or None for a full scan."""
         folder = self._copies.synced_folder(live.copy)
         can_scan_part = (
-            folder is not None and folder.publishes and live.local.disk.presence is Presence.PRESENT
+            folder is not None and folder.mode != "mirror" and live.local.disk.presence is Presence.PRESENT
         )
         if paths is None or not can_scan_part:
             return None
-        wanted = {*paths, *live.local.observation.changes}
-        subtrees = {path for path in wanted if not covering_path(path.rpartition("/")[0], wanted)}
+        subtrees = outermost_paths({*paths, *live.local.observation.changes})
         return None if live.copy.top in subtrees or len(subtrees) > PATHS_MAX else subtrees
 
     def _record(self, live: LiveCopy, found: Observation) -> None:

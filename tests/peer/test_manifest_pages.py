@@ -6,6 +6,8 @@ from collections.abc import Iterable
 from pathlib import Path
 
 import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
 
 from peer.chunks import blake3_digest
 from peer.manifest import (
@@ -52,6 +54,24 @@ def test_a_manifest_may_end_at_a_boundary() -> None:
 def test_an_added_file_changes_one_page() -> None:
     old, new = Manifest.of("folder", FILES), Manifest.of("folder", [*FILES, file("d00/added")])
     assert len(new.pages_not_in(old)) == 1
+
+
+BOUNDARIES = [FILES.index(page[-1]) for page in PAGES[:-1]]
+numbers = st.integers(0, len(FILES) - 1) | st.sampled_from(BOUNDARIES)
+
+
+@settings(max_examples=8, deadline=None)
+@given(st.lists(st.tuples(numbers, st.sampled_from([1, 300, 1500]), st.booleans()), max_size=3))
+def test_editing_gives_the_same_manifest_as_building_it_anew(edits: list[tuple[int, int, bool]]) -> None:
+    changes: dict[str, Entry | None] = {}
+    for start, count, adds in edits:
+        for entry in FILES[start : start + count]:
+            changes |= {f"{entry.path}.new": file(f"{entry.path}.new")} if adds else {entry.path: None}
+    old = Manifest.of("folder", FILES)
+    new = old.edited(changes, busy=())
+    entries = {entry.path: entry for entry in FILES} | changes
+    assert new.id == Manifest.of("folder", filter(None, entries.values())).id
+    assert new.changed_paths(old) == changes.keys()
 
 
 def test_times_do_not_count_as_content_in_any_page() -> None:

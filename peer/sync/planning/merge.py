@@ -10,10 +10,10 @@ All paths start with the name of the working copy, as in the index.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Final, TypeAlias
 
-from peer.manifest import BUSY_PATHS_MAX, BusyPath, FileEntry, Kind, LinkEntry, Manifest
+from peer.manifest import BUSY_PATHS_MAX, BusyPath, Entry, FileEntry, Kind, LinkEntry, Manifest, path_of
 from peer.paths import path_errors, with_ancestors
 from peer.storage.index import FOLDER, ContentScope, FileStatus, Row, Signature, is_file, link_target
 from peer.storage.plan import FOLDER_ROW, TargetEntry, has_same_content
@@ -44,6 +44,8 @@ def apply_changes(
     A directory stays in the tree if it has entries that this device lacks, but then loses its row (see
     `leaves_gaps`). The tree equals the head if the changes touch only modification times. An empty head
     builds a first version.
+
+    `head` and `rows` may be limited to the entries at, below and above the changed paths, and the tree then is too.
     """
     accepted = {
         path: change
@@ -132,17 +134,32 @@ def _parent(path: str) -> str:
 
 def manifest_from_tree(kind: Kind, tree: Tree, busy: Iterable[BusyPath] = ()) -> Manifest:
     """Build the manifest of a tree. Raises ManifestError if it exceeds a limit, or does not fit `kind`."""
-    files, links, empty_folders = [], [], []
+    return Manifest.of(kind, _manifest_entries(tree), busy=busy)
+
+
+def next_manifest(parent: Manifest, before: Tree, after: Tree, busy: Iterable[BusyPath]) -> Manifest:
+    """Build the manifest in which `after` replaces `before`, a part of the folder `parent`. Raises ManifestError."""
+    removed = set(map(path_of, _manifest_entries(before)))
+    changes: dict[str, Entry | None] = dict.fromkeys(removed)
+    for entry in _manifest_entries(after):
+        # A directory that is empty in this part may have entries outside it.
+        below = parent.entries_below(entry) if isinstance(entry, str) else ()
+        if all(path_of(other) in removed for other, _ in below):
+            changes[path_of(entry)] = entry
+    return parent.edited(changes, busy)
+
+
+def _manifest_entries(tree: Tree) -> Iterator[Entry]:
+    """Yield the files, links and empty directories of a tree."""
     parents = set(map(_parent, tree))
     for path, item in tree.items():
         relative = path.partition("/")[2]
         if item.entry is not None:
-            files.append(item.entry)
+            yield item.entry
         elif (target := link_target(item.content)) is not None:
-            links.append(LinkEntry(relative, target))
+            yield LinkEntry(relative, target)
         elif relative and path not in parents:
-            empty_folders.append(relative)
-    return Manifest.of(kind, files, empty_folders, links, busy)
+            yield relative
 
 
 def next_busy(
@@ -198,14 +215,27 @@ def _unverified_row(item: TargetEntry | None, scope: ContentScope) -> Row | None
     return Row(item.content, Signature(item.size_bytes, 0, 0), item.executable, FileStatus.CHANGED, scope)
 
 
-def mass_deletion(before: Tree, after: Tree) -> str:
+def mass_deletion(before: Tree, after: Tree, other_sizes: Iterable[int] = ()) -> str:
     """Describe the loss if a version keeps less than 40 % of its parent's files or bytes, or return "".
 
     The totals are compared, so renaming files or rotating checkpoints loses nothing. The limit is below one
     half, because the deletion of the older of two checkpoints may be published on its own.
+
+    If the trees are only parts of the versions, `other_sizes` has the size of each file and link outside them. It is
+    read only until the loss has become harmless.
     """
     files_before, bytes_before = _totals(before)
     files_after, bytes_after = _totals(after)
+    sizes = iter(other_sizes)
+    while loss := _describe_loss(files_before, files_after, bytes_before, bytes_after):
+        if (size_bytes := next(sizes, None)) is None:
+            break
+        files_before, files_after = files_before + 1, files_after + 1
+        bytes_before, bytes_after = bytes_before + size_bytes, bytes_after + size_bytes
+    return loss
+
+
+def _describe_loss(files_before: int, files_after: int, bytes_before: int, bytes_after: int) -> str:
     if _is_mostly_gone(files_before, files_after, MASS_DELETION_FILES_MIN):
         return (
             f"most of its files are gone: {files_after} of {format_count(files_before, 'file')} would remain"

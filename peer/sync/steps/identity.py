@@ -446,7 +446,7 @@ async def move_to_trash(context: SyncContext, copy: WorkingCopy) -> TrashRow | N
     def put() -> TrashRow | None:
         if not os.path.lexists(copy.path):
             return None
-        known = context.store.index.rows_below(copy, [copy.top]).get(copy.top)
+        known = context.store.index.rows_around(copy, ()).get(copy.top)
         with Tree(copy.folder) as tree:
             return context.trash.put(copy, tree, copy.top, known)
 

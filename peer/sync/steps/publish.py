@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Final, Literal
@@ -21,11 +21,11 @@ from cluster.api.device import device_name
 from cluster.api.tasks import cancel_and_wait, finish_even_if_cancelled, finish_in_thread
 from cluster.client.errors import TrackerError
 from peer.home.records import FolderConfig, PendingPublish, Selection, WorkingCopy
-from peer.manifest import BusyPath, Manifest, ManifestError
-from peer.paths import covering_path
+from peer.manifest import BusyPath, FileEntry, Kind, LinkEntry, Manifest, ManifestError
+from peer.paths import covering_path, outermost_paths
 from peer.sharing.publish import publish_manifest
 from peer.storage.hasher import Hasher
-from peer.storage.index import FOLDER, ContentScope, Row, is_file
+from peer.storage.index import FOLDER, ContentScope, Index, Row, is_file
 from peer.storage.plan import FOLDER_ROW, Selector, TargetEntry, target_entries
 from peer.storage.scanner import Scan, ScannedFile, raise_for_issues
 from peer.storage.staging import sync_new_files
@@ -66,8 +66,13 @@ async def publish(context: SyncContext, live: LiveCopy, situation: Situation, st
 
     def build() -> tuple[Manifest | None, merge.RowUpdates]:
         """Return the manifest to publish, or None if no version is needed, and the row updates. Blocks."""
-        before = tree_from_manifest(parent, copy) if parent is not None else {}
-        after, updates = _apply_guarded(copy, folder, before, context.store.index.rows(copy), changes)
+        index, subtrees = context.store.index, outermost_paths(changes)
+        before = (
+            target_entries(parent, copy.top, Selector(Selection()), subtrees) if parent is not None else {}
+        )
+        other_sizes = _sizes_outside(index, copy, parent, before) if parent is not None else ()
+        rows = index.rows_around(copy, subtrees)
+        after, updates = _apply_guarded(copy, folder, before, rows, changes, other_sizes)
         if merge.leaves_gaps(after, updates):
             copy.is_complete = False
         # A busy head needs a successor without busy paths, even if the content is the same, so that hooks can
@@ -75,7 +80,9 @@ async def publish(context: SyncContext, live: LiveCopy, situation: Situation, st
         has_settled = head is not None and head.is_busy and not busy
         if after == before and not has_settled:
             return None, updates
-        return build_manifest(copy, after, busy), updates
+        if parent is None or parent.kind == "file" or copy.top in subtrees:
+            return build_manifest(copy, after, busy), updates
+        return _shareable(copy, lambda: merge.next_manifest(parent, before, after, busy)), updates
 
     manifest, updates = await asyncio.to_thread(build)
     if manifest is None:
@@ -133,22 +140,32 @@ def _apply_guarded(
     head: merge.Tree,
     rows: dict[str, Row],
     changes: dict[str, Row | None],
+    other_sizes: Iterable[int],
 ) -> tuple[merge.Tree, merge.RowUpdates]:
     """Apply the changes to the head, and block a mass deletion unless the folder allows it.
 
-    The other changes are still applied. Raises `TrimaranError` if there are none.
+    The other changes are still applied. Raises `TrimaranError` if there are none. `head` and `rows` are limited to
+    the changed subtrees, and `other_sizes` comes from `_sizes_outside`.
     """
     tree, updates = merge.apply_changes(head, rows, changes)
     # The entries that this device does not have must not dilute a loss of those that it has.
     local_paths = rows.keys() | updates.keys()
     before, after = ({path: whole[path] for path in whole.keys() & local_paths} for whole in (head, tree))
-    if not folder.allow_mass_deletion and (loss := merge.mass_deletion(before, after)):
+    if not folder.allow_mass_deletion and (loss := merge.mass_deletion(before, after, other_sizes)):
         tree, updates = merge.apply_changes(head, rows, merge.without_losses(rows, changes))
         if tree == head:
             raise errors.mass_deletion(
                 copy, loss, is_filtered=folder.receives and folder.selection.has_patterns
             )
     return tree, updates
+
+
+def _sizes_outside(index: Index, copy: WorkingCopy, head: Manifest, part: merge.Tree) -> Iterator[int]:
+    """Yield the size of each file and link of the head that this device has, except those in `part`. Blocks."""
+    for path, _ in index.iter_rows(copy):
+        entry = head.entry_at(path.partition("/")[2])[0]
+        if path not in part and isinstance(entry, FileEntry | LinkEntry):
+            yield entry.size_bytes if isinstance(entry, FileEntry) else 0
 
 
 async def resend(context: SyncContext, live: LiveCopy, situation: Situation, step: Resend) -> None:
@@ -291,10 +308,14 @@ def tree_from_manifest(
 
 def build_manifest(copy: WorkingCopy, tree: merge.Tree, busy: Iterable[BusyPath] = ()) -> Manifest:
     """Build the manifest of a tree. Raises `UsageError` if receivers would reject it."""
+    kind: Kind = "folder" if tree[copy.top].content == FOLDER else "file"
+    return _shareable(copy, lambda: merge.manifest_from_tree(kind, tree, busy))
+
+
+def _shareable(copy: WorkingCopy, build: Callable[[], Manifest]) -> Manifest:
+    """Return the result of `build`. Raises `UsageError` if receivers would reject it."""
     try:
-        manifest = merge.manifest_from_tree(
-            "folder" if tree[copy.top].content == FOLDER else "file", tree, busy
-        )
+        manifest = build()
         manifest.expanded_bytes(copy.name)
     except ManifestError as error:
         raise errors.not_shareable(copy, error) from error

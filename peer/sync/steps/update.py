@@ -40,6 +40,7 @@ from peer.paths import (
     conflict_label,
     covering_path,
     fold_case,
+    outermost_paths,
     staging_name,
     with_ancestors,
 )
@@ -257,6 +258,8 @@ class _Updating:
         self._changed_before = set(self.live.local.disk.changes) if self.policy is Policy.MIRROR else set()
         base, head = copy.base, self.context.copies.current_version(self.live) or self.version
         self._was_whole = base is not None and base.manifest_id == self.version.manifest_id and copy.is_whole
+        # The rows are known to match this version, except at these paths. The update itself changes both.
+        self._complete_base, self._earlier_issues = base if copy.is_complete else None, set(copy.issues)
         # Files whose version has left the history may have been withdrawn. They are reused only for their own
         # author, who has them anyway, or if the share has never had a withdrawal, so that the version was
         # pruned.
@@ -393,19 +396,21 @@ class _Updating:
         local file instead of trusting its metadata. The caller must hold `live.lock`.
         """
         copy, store, selector = self._copy, self.context.store, Selector(self.selection)
+        subtrees = self._subtrees_to_plan(manifest)
         follows_links = self._is_partial_get and self.context.copies.synced_folder(copy) is None
-        wanted = target_entries(manifest, copy.top, selector, follows_links=follows_links)
+        wanted = target_entries(manifest, copy.top, selector, subtrees, follows_links=follows_links)
         if not wanted and self.request is not None and not self._is_partial_get:
             raise errors.nothing_included(copy)
         if not wanted:
             raise errors.nothing_selected(copy.group.name, copy.name)
-        self._result.download.size_bytes = sum(item.size_bytes for item in wanted.values())
+        if subtrees is None:
+            self._result.download.size_bytes = sum(item.size_bytes for item in wanted.values())
         folders = [path.partition("/")[2] for path, item in wanted.items() if item.content == FOLDER]
         reject_homes(self.context.home.folder, Path(copy.path), folders)
         if self.request is not None:
             copy.folder.mkdir(parents=True, exist_ok=True)
         recover(copy, store)
-        rows = store.index.rows(copy)
+        rows = store.index.rows_around(copy, subtrees)
         if rows and self.policy is Policy.MERGE and not os.path.lexists(copy.path):
             raise errors.folder_missing(copy)  # A merge must not bring back what the user has deleted.
         if any(_has_false_size(item, rows.get(path)) for path, item in wanted.items()):
@@ -433,9 +438,11 @@ class _Updating:
         outside = [path for path in rows.keys() - wanted.keys() if not selector.selects(path)]
         if self._is_partial_get:
             self._result.outdated_files = sum(_is_outdated(manifest, path, rows[path]) for path in outside)
-        takes_all = not outside and all(
-            f"{copy.top}/{path}".rstrip("/") in wanted for path in manifest.paths()
-        )
+        takes_all = not outside and (subtrees is None or not copy.selection.has_patterns)
+        if takes_all and self.selection.has_patterns:
+            takes_all = len(wanted) == len(
+                target_entries(manifest, copy.top, Selector(Selection()), subtrees)
+            )
         trusted = self._trusted_content(plan, rows)
         needed = [step.new.number for step in plan.puts if step.new and step.new.entry]
         # Any member can guess a hash, so a file that merely has the right one is served only after a
@@ -444,6 +451,34 @@ class _Updating:
         if not adopts_as_is:
             needed += [item.number for item in _kept_files(plan) if item.content not in trusted]
         return _Work(plan, rows, needed, trusted, takes_all, wanted, self._checking_folder(plan, rows))
+
+    def _subtrees_to_plan(self, manifest: Manifest) -> set[str] | None:
+        """Return the subtrees outside which a merge has nothing to do or to check, or None to plan everything."""
+        copy, store, base = self._copy, self.context.store, self._complete_base
+        # With `only`, the update must fail if nothing in the whole version is selected.
+        if (
+            self.policy is not Policy.MERGE
+            or self.selection.only
+            or base is None
+            or base.manifest_id == manifest.id
+        ):
+            return None
+        if copy.selection.has_patterns and copy.selection != self.selection:
+            return None
+        previous = store.manifest(base.manifest_id)
+        if previous is None or "file" in (previous.kind, manifest.kind):
+            return None
+        changed = manifest.changed_paths(previous)
+        for path in with_ancestors(f"{copy.top}/{path}" for path in changed):
+            # A new path that exists on disk may be another spelling of an entry anywhere in the version.
+            if store.index.content_at(copy, path) is None and os.path.lexists(copy.folder / path):
+                return None
+        # Unchanged entries can make the directory around a change a Git repository.
+        paths = {f"{copy.top}/{path}" for path in changed | manifest.git_markers()}
+        paths.update(
+            self._earlier_issues, self.live.local.observation.issues, store.index.unserved_paths(copy)
+        )
+        return outermost_paths(paths)
 
     def _checking_folder(self, plan: Plan, rows: Mapping[str, Row]) -> FolderConfig | None:
         """Return the synced folder if it has a check, and the plan does more than revert local changes.

@@ -15,7 +15,7 @@ from peer.storage.plan import Policy
 from peer.storage.store import NEW_TREE
 from peer.sync.changes import Comparison
 from testkit.peers import receiver
-from testkit.peers.manifests import write_content
+from testkit.peers.manifests import Shared, write_content
 from testkit.peers.receiver import CREW, Receiver
 
 GUESS = b"pin=4"
@@ -69,3 +69,27 @@ def test_no_row_stays_below_a_directory_that_a_link_replaces(
     monkeypatch.setattr(receiver, "Selection", lambda: Selection(exclude=("excluded",)))
     ben.get({"a": "s", "s": None}, policy)
     assert ben.store.index.rows(ben.copy).keys() == {"boat", "boat/a", "boat/s"}
+
+
+def test_the_available_pieces_follow_every_change_of_the_index(ben: Receiver) -> None:
+    """The first file is in a full page, whose result is cached, and it alone covers the first piece."""
+    content = {"a": bytes(range(256)) * 1024, **dict.fromkeys(map("b{}".format, range(1100))), "c": b"last"}
+    manifest, index = Shared(content).manifest, ben.store.index
+
+    def measure() -> tuple[int, bool]:
+        return ben.store.available_pieces(CREW, manifest)
+
+    assert measure() == (0b00, False)
+    ben.get(content)
+    assert measure() == (0b11, True)
+    assert ben.store.available_pieces(CREW._replace(id=99), manifest) == (0b00, False)
+    row = index.rows(ben.copy)["boat/a"]
+    index.update_file_states(ben.copy, {"boat/a": replace(row, status=FileStatus.CHANGED)})
+    assert measure() == (0b11, False)
+    index.apply_row_changes(ben.copy, {"boat/a": replace(row, content=bytes(32))})
+    assert measure() == (0b10, False)
+    index.apply_row_changes(ben.copy, {"boat/a": row})
+    ben.get({**content, "a": b"other"})
+    assert measure() == (0b11, True), "the trash has the file"
+    index.delete_trash(index.trash())
+    assert measure() == (0b10, False)

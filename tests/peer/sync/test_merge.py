@@ -10,9 +10,18 @@ from hypothesis import strategies as st
 
 from peer.home.records import Selection
 from peer.manifest import BUSY_PATHS_MAX, BusyPath
+from peer.paths import covering_path, outermost_paths, with_ancestors
 from peer.storage.index import FOLDER, ContentScope, FileStatus, Row, Signature
 from peer.storage.plan import Selector, TargetEntry, target_entries
-from peer.sync.planning.merge import Tree, apply_changes, manifest_from_tree, mass_deletion, next_busy, rebase
+from peer.sync.planning.merge import (
+    Tree,
+    apply_changes,
+    manifest_from_tree,
+    mass_deletion,
+    next_busy,
+    next_manifest,
+    rebase,
+)
 from testkit.peers.manifests import Content, Shared
 
 ALL = Selector(Selection())
@@ -63,6 +72,24 @@ def test_an_up_to_date_working_copy_is_published_as_it_is(base: Content, disk: C
     tree, updates = merged(base, disk, head=base)
     assert manifest_from_tree("folder", tree).has_content_of(Shared(disk).manifest)
     assert flat({**rows_of(base), **updates}) == flat(rows_of(disk))
+
+
+@given(base=contents, disk=contents, head=contents)
+def test_publishing_only_the_changed_subtrees_gives_the_same_version(
+    base: Content, disk: Content, head: Content
+) -> None:
+    changes, parent = changes_between(base, disk), Shared(head).manifest
+    subtrees = outermost_paths(changes)
+    rows = {
+        path: row
+        for path, row in rows_of(base).items()
+        if path in with_ancestors(subtrees) or covering_path(path, subtrees)
+    }
+    before = target_entries(parent, "top", ALL, subtrees)
+    after, updates = apply_changes(before, rows, changes)
+    whole_tree, whole_updates = merged(base, disk, head)
+    assert next_manifest(parent, before, after, busy=()).id == manifest_from_tree("folder", whole_tree).id
+    assert updates == whole_updates
 
 
 @given(base=contents, disk=contents, head=contents)

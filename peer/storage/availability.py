@@ -1,0 +1,89 @@
+"""Finds the pieces of a version that this peer has, with a cache for the pages that versions share.
+
+The results are hints, like everything in the index: `Store` verifies every byte that it reads.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping
+from functools import partial
+from typing import Final, NamedTuple, TypeAlias
+from weakref import WeakKeyDictionary
+
+from peer.bitfield import PieceSet, mask_from_indices
+from peer.home.records import GroupKey
+from peer.manifest import Manifest, Page
+from peer.storage.index import FileStatus, Index
+
+CHANGES_MAX: Final = 10_000  # After more changes to the index, the whole cache is discarded.
+
+# Returns the best `FileStatus` of each of the given files that this peer has.
+Statuses: TypeAlias = Callable[[Collection[bytes]], Mapping[bytes, int]]
+
+
+class _LocalPart(NamedTuple):
+    """What this peer has of the files of one page."""
+
+    ranges: list[
+        tuple[int, int]
+    ]  # The byte ranges of those that are present, relative to the page's first file.
+    is_whole: bool  # All are present and unmodified.
+
+
+class Availability:
+    """Measures versions. Any thread may use it, because the index's lock also guards the cache."""
+
+    def __init__(self, index: Index) -> None:
+        self._index = index
+        self._cache: WeakKeyDictionary[Page, dict[GroupKey, _LocalPart]] = WeakKeyDictionary()
+        self._changed: set[int] = set()  # The fingerprints of the files whose cached results are outdated.
+        index.watch_locations(self._note_change)
+
+    def measure(
+        self, group: GroupKey, manifest: Manifest, statuses: Statuses | None = None
+    ) -> tuple[PieceSet, bool]:
+        """Return the pieces for which this peer has any data, and whether it has every file unmodified. Blocks.
+
+        `statuses` replaces the index as the source, and bypasses the cache.
+        """
+        pieces: set[int] = set()
+        offset, is_whole = 0, True
+        for page in manifest.pages:
+            if statuses is None and page is not manifest.pages[-1]:
+                part = self._cached_part(group, page)
+            else:
+                part = _local_part(page, statuses or partial(self._index.statuses, group))
+            for start, end in part.ranges:
+                pieces.update(manifest.pieces_between(offset + start, offset + end))
+            offset, is_whole = offset + page.size_bytes, is_whole and part.is_whole
+        return mask_from_indices(pieces), is_whole
+
+    def _cached_part(self, group: GroupKey, page: Page) -> _LocalPart:
+        with self._index.lock:
+            for cached in list(self._cache) if self._changed else ():
+                if not self._changed.isdisjoint(cached.fingerprints):
+                    del self._cache[cached]
+            self._changed.clear()
+            parts = self._cache.setdefault(page, {})
+            if group not in parts:
+                parts[group] = _local_part(page, partial(self._index.statuses, group))
+            return parts[group]
+
+    def _note_change(self, content: bytes) -> None:
+        self._changed.add(hash(content))
+        if len(self._changed) > CHANGES_MAX:
+            self._cache.clear()
+            self._changed.clear()
+
+
+def _local_part(page: Page, statuses: Statuses) -> _LocalPart:
+    files = [entry for entry in page.entries.files if entry.size_bytes]
+    found = statuses({entry.file_hash for entry in files})
+    ranges: list[tuple[int, int]] = []
+    end = 0
+    for entry in files:
+        start, end = end, end + entry.size_bytes
+        if entry.file_hash in found:
+            is_adjacent = bool(ranges) and ranges[-1][1] == start
+            ranges.append((ranges.pop()[0] if is_adjacent else start, end))
+    return _LocalPart(ranges, all(found.get(entry.file_hash) == FileStatus.UNCHANGED for entry in files))
