@@ -32,7 +32,7 @@ from peer.paths import PATH_BYTES_MAX, fold_case
 from trimaran.errors import ConflictError
 from trimaran.rpc.files import LINKS_MAX
 
-LISTING_CACHE_BYTES_MAX: Final = 16 << 20  # Capacity of the listing cache. The largest listing takes 1.6 MB.
+LISTING_CACHE_BYTES_MAX: Final = 32 << 20  # Capacity of the listing cache. A million files take up to 8 MB.
 NUMBERS_MAX: Final = 12  # Numbers per name that sort numerically. Later numbers sort as text.
 STEPS_MAX: Final = 4_000_000  # Limits the path components visited for one listing, against hostile links.
 NOWHERE: Final = -1  # Sentinel row: the path does not exist.

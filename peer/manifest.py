@@ -52,10 +52,10 @@ T = TypeVar("T")
 Kind: TypeAlias = Literal["file", "folder"]
 
 FORMAT: Final = 3
-FILES_MAX: Final = 200_000  # Includes links and empty folders.
+FILES_MAX: Final = 1_000_000  # Includes links and empty folders.
 BUSY_PATHS_MAX: Final = 100
 _DEVICE_CHARS_MAX: Final = 200
-MANIFEST_BYTES_MAX: Final = 48 << 20  # The encoded size of all pages.
+MANIFEST_BYTES_MAX: Final = 160 << 20  # The encoded size of all pages.
 # A page ends after a path whose CRC-32 is a multiple of `_BOUNDARY_DIVISOR`, within these bounds.
 PAGE_ENTRIES_MIN: Final = 256
 PAGE_ENTRIES_MAX: Final = 1_024
@@ -63,7 +63,7 @@ _BOUNDARY_DIVISOR: Final = 256
 # The size limit of a page or a root, compressed or not. A page of the longest links takes 2 MiB.
 PAGE_BYTES_MAX: Final = 5 << 19
 # The limit of `Manifest.expanded_bytes`. Planning a download takes about three times as much memory.
-EXPANDED_BYTES_MAX: Final = 128 << 20
+EXPANDED_BYTES_MAX: Final = 384 << 20
 _ENTRY_BYTES: Final = 256  # the estimated memory for a file, link or directory, excluding its path
 
 KIB: Final = 1 << 10

@@ -63,6 +63,10 @@ class ScannedFile(Struct, frozen=True, gc=False):
         )
 
 
+# Stands for every file in `ScanOptions.unchanged`, so that the scan of a large folder needs little memory.
+UNCHANGED_FILE: Final = ScannedFile(Signature(0, 0, 0), 0)
+
+
 class Scan(Struct):
     """The result of scanning `path`. As in the index, its paths start with the name of `path`.
 
@@ -87,6 +91,7 @@ class ScanOptions(Struct, frozen=True, kw_only=True):
     skips_mounts: bool = False
     received_links: Container[int] = ()  # The inodes of symlinks that were downloaded from a group.
     known: Container[str] = ()  # Paths whose names passed the checks in an earlier scan.
+    unchanged: Container[str] = ()  # Regular files whose metadata the caller does not need.
 
 
 def scan(path: Path, options: ScanOptions, only: Collection[str] | None = None) -> Scan:
@@ -103,7 +108,8 @@ def scan(path: Path, options: ScanOptions, only: Collection[str] | None = None) 
         if stat.S_ISREG(top.st_mode):
             journals = [path.name + suffix for suffix in _JOURNAL_SUFFIXES]
             warnings = [_open_database_warning(name) for name in journals if _has_bytes(path.with_name(name))]
-            return Scan(path, "file", {path.name: ScannedFile.from_stat(top)}, warnings=warnings)
+            file = UNCHANGED_FILE if path.name in options.unchanged else ScannedFile.from_stat(top)
+            return Scan(path, "file", {path.name: file}, warnings=warnings)
         if not stat.S_ISDIR(top.st_mode):
             raise _not_shareable_error(path, {path.name: "neither a file nor a folder"})
         walk = _Walk(Scan(path, "folder"), options, only)
@@ -140,7 +146,10 @@ class _Walk:
         self.scan = found
         self._options = options
         self._subtrees = {found.path.name} if only is None else set(only)
-        self._subtrees_and_ancestors = set(with_ancestors(self._subtrees))
+        self._names_to_scan: dict[str, set[str]] = {}  # For the directories above the subtrees.
+        for path in with_ancestors(self._subtrees):
+            folder, _, name = path.rpartition("/")
+            self._names_to_scan.setdefault(folder, set()).add(name)
         self._excluded = Patterns([*DEFAULT_IGNORES, *options.exclude])
         self._allowed_secrets = Patterns(options.allow_secrets)
         self._dereferenced: set[str] = set()  # The paths of the symlinks that were followed.
@@ -159,10 +168,8 @@ class _Walk:
             return
         self.scan.folders.append(folder)
         is_whole = covering_path(folder, self._subtrees) is not None
-        for name in sorted(by_name):
+        for name in sorted(by_name if is_whole else by_name.keys() & self._names_to_scan.get(folder, ())):
             path = f"{folder}/{name}"
-            if not is_whole and path not in self._subtrees_and_ancestors:
-                continue
             try:
                 self._add(by_name[name], path, ancestors)
             except FileNotFoundError:
@@ -171,10 +178,9 @@ class _Walk:
                 self._skip(path, PathIssue("not-shareable", error.reason))
             except OSError as error:
                 self._skip(path, unreadable_issue(error))
-            if name.endswith(_JOURNAL_SUFFIXES) and name.rpartition("-")[0] in by_name:
-                journal = self.scan.files.get(path)
-                if journal and journal.signature.size_bytes:
-                    self.scan.warnings.append(_open_database_warning(path.partition("/")[2]))
+            is_journal = name.endswith(_JOURNAL_SUFFIXES) and name.rpartition("-")[0] in by_name
+            if is_journal and path in self.scan.files and _has_bytes(Path(location, name)):
+                self.scan.warnings.append(_open_database_warning(path.partition("/")[2]))
 
     def _add(self, entry: os.DirEntry[str], path: str, ancestors: tuple[tuple[int, int], ...]) -> None:
         """Add an entry and its subtree to the scan. Raises PathError if it cannot be shared, and OSError."""
@@ -210,7 +216,10 @@ class _Walk:
             self.add_folder(entry.path, path, *ancestors, (status.st_dev, status.st_ino))
         else:
             is_dereferenced = bool(self._dereferenced and covering_path(path, self._dereferenced))
-            self.scan.files[path] = ScannedFile.from_stat(status, target, is_dereferenced=is_dereferenced)
+            if path in self._options.unchanged and not (is_link or is_dereferenced):
+                self.scan.files[path] = UNCHANGED_FILE
+            else:
+                self.scan.files[path] = ScannedFile.from_stat(status, target, is_dereferenced=is_dereferenced)
 
     def _skip(self, path: str, issue: PathIssue) -> None:
         self.scan.issues[_encodable(path)] = PathIssue(issue.code, _encodable(issue.message))

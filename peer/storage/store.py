@@ -44,7 +44,8 @@ from peer.storage.threads import OnRead
 
 T = TypeVar("T")
 
-MANIFEST_BYTES_CACHED: Final = 40 << 20  # The total `memory_bytes` of the manifests in the LRU cache.
+# The total `memory_bytes` of the manifests in the LRU cache. It fits two versions with 1,000,000 files.
+MANIFEST_BYTES_CACHED: Final = 160 << 20
 FETCHED_KEPT_MAX: Final = 4_096
 LIST_BYTES_CACHED: Final = 32 << 20
 # The subfolder of a staging folder in which a whole working copy is assembled, so that it appears atomically.

@@ -23,6 +23,7 @@ from typing import Final, TypeAlias, TypeVar
 from msgspec import Struct
 from msgspec.structs import replace
 
+from peer.chunks import HASH_BYTES
 from peer.home.records import Choices, FolderConfig, PathIssue, WorkingCopy
 from peer.home.state_db import StateDatabase
 from peer.paths import METADATA_FOLDER, conflict_original_path, covering_path, with_ancestors
@@ -31,7 +32,7 @@ from peer.storage.atomic import Tree, stores_executable_bit
 from peer.storage.hasher import ctime_to_record
 from peer.storage.index import FOLDER, ContentScope, FileStatus, Row, Signature, is_file
 from peer.storage.plan import FOLDER_ROW, Selector
-from peer.storage.scanner import Scan, ScannedFile, ScanOptions, scan
+from peer.storage.scanner import UNCHANGED_FILE, Scan, ScannedFile, ScanOptions, scan
 from peer.storage.secret_files import has_key_suffix, secret_reason
 from peer.storage.staging import file_system_id
 from peer.storage.store import NO_RESOURCES, Store, open_in_copy
@@ -51,6 +52,8 @@ Change: TypeAlias = ScannedFile | Row | None
 _OTHER_SPELLING: Final = PathIssue(
     "secrets", "this disk cannot tell its name from a secret, ignored or excluded one; rename or exclude it"
 )
+# Stands for the row of every file that is exactly as recorded, so that a full scan needs little memory.
+_UNCHANGED_ROW: Final = Row(bytes(HASH_BYTES), UNCHANGED_FILE.signature)
 
 
 class _AllPaths:
@@ -107,11 +110,11 @@ class Comparison:
     def run(self) -> Observation:
         """Compare the disk with the rows. The caller saves the result's `row_updates`."""
         copy, folder, index = self.copy, self.folder, self.store.index
-        rows = index.rows_around(copy, self.only)
+        saved = index.iter_rows(copy) if self.only is None else index.rows_around(copy, self.only).items()
         found = Observation()
-        for path, row in rows.items():
-            if is_file(row.content):
-                rows[path] = self._check_file(path, row, found)
+        rows = {
+            path: self._check_file(path, row, found) if is_file(row.content) else row for path, row in saved
+        }
         if folder is not None and is_disk_unavailable(copy, folder):
             found.presence = Presence.AWAY
         elif not os.path.lexists(copy.path):
@@ -133,12 +136,13 @@ class Comparison:
         return found
 
     def _check_file(self, path: str, row: Row, found: Observation) -> Row:
-        """Return a file's row with its current status.
+        """Return a file's row with its current status, or `_UNCHANGED_ROW`.
 
         The file is hashed only if its metadata is inconclusive. The result is also recorded in `found`.
         """
         location = f"{self.copy.path.rpartition('/')[0]}/{path}"
         signature, ctime_ns, status = row.signature, row.ctime_ns, FileStatus.MISSING
+        on_disk = None
         with suppress(OSError):
             on_disk = os.stat(location)  # noqa: PTH116 - faster
             signature, ctime_ns, status = (
@@ -148,6 +152,9 @@ class Comparison:
             )
         looks_same = signature == row.signature and row.matches_ctime(ctime_ns) and path not in self.suspect
         is_as_recorded = looks_same and row.status is FileStatus.UNCHANGED
+        has_mode = on_disk is not None and bool(on_disk.st_mode & stat.S_IXUSR) == row.executable
+        if is_as_recorded and has_mode and row.scope is ContentScope.GROUP and not row.is_dereferenced:
+            return _UNCHANGED_ROW
         # The status is announced to the group, so it must reveal nothing about the target of a member's symlink.
         if not (is_as_recorded or row.is_dereferenced) and is_behind_link(self.copy, path):
             status = FileStatus.MISSING
@@ -201,8 +208,13 @@ class Comparison:
             for path, row in rows.items()
             if is_file(row.content) and row.status is FileStatus.UNCHANGED and row.scope is ContentScope.GROUP
         }
+        unchanged = {path for path, row in rows.items() if row is _UNCHANGED_ROW}
         try:
-            scanned = scan(Path(copy.path), replace(options, known=known, skips_mounts=True), self.only)
+            scanned = scan(
+                Path(copy.path),
+                replace(options, known=known, unchanged=unchanged, skips_mounts=True),
+                self.only,
+            )
         except TrimaranError as error:
             found.issues[copy.top] = PathIssue(error.code, error.message)
             return
@@ -352,7 +364,9 @@ def _matches_row(tree: Tree, path: str, row: Row, *, checks_mode: bool) -> bool:
         return stat.S_ISDIR(status.st_mode)
     if not is_file(row.content):
         return stat.S_ISLNK(status.st_mode) and status.st_mtime_ns == row.signature.mtime_ns
-    has_mode = not checks_mode or bool(status.st_mode & stat.S_IXUSR) == row.executable
+    has_mode = (
+        not checks_mode or row is _UNCHANGED_ROW or bool(status.st_mode & stat.S_IXUSR) == row.executable
+    )
     return has_mode and stat.S_ISREG(status.st_mode) and row.status is FileStatus.UNCHANGED
 
 

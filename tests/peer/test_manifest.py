@@ -330,11 +330,12 @@ def test_a_list_that_claims_many_entries_costs_no_memory(count: int) -> None:
         decode(encoded)
 
 
-def test_the_number_of_folders_is_limited() -> None:
+def test_the_number_of_folders_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each path has 59 folders of its own."""
+    monkeypatch.setattr("peer.manifest.EXPANDED_BYTES_MAX", 13 * MIB)
     tail = "/".join(["é"] * 58)
     with pytest.raises(ManifestError, match="expand to more than"):
-        Manifest.of("folder", [FileEntry(f"{number:06}é/{tail}/x", 5, HASH) for number in range(20_000)])
+        Manifest.of("folder", [FileEntry(f"{number:06}é/{tail}/x", 5, HASH) for number in range(2_000)])
 
 
 def test_many_files_in_one_deep_folder_are_allowed() -> None:

@@ -10,7 +10,7 @@ import pytest
 
 from peer.chunks import blake3_digest
 from peer.home.home import Home
-from peer.manifest import MIB, FileEntry, LinkEntry, Manifest, ManifestError, Root
+from peer.manifest import FILES_MAX, MIB, FileEntry, LinkEntry, Manifest, ManifestError, Root
 from peer.manifest_folder import page_name
 from peer.paths import iter_with_ancestors, with_ancestors
 from testkit.peers.devices import Devices, fails
@@ -56,10 +56,10 @@ def test_each_implied_directory_is_counted_once() -> None:
 def test_link_targets_count_toward_the_limit() -> None:
     target = "/".join([WIDE_NAME] * 4)
     with pytest.raises(ManifestError):
-        Manifest.of("folder", [], links=[LinkEntry(str(number), target) for number in range(40_000)])
+        Manifest.of("folder", [], links=[LinkEntry(str(number), target) for number in range(110_000)])
 
 
-def test_a_node_modules_tree_with_the_maximum_number_of_files_is_accepted() -> None:
+def test_a_node_modules_tree_is_accepted() -> None:
     package = (
         "node_modules/.pnpm/@scope+package-{0:05}@1.2.3_typescript@5.4.5/node_modules/@scope/package-{0:05}"
     )
@@ -74,11 +74,26 @@ def test_a_node_modules_tree_with_the_maximum_number_of_files_is_accepted() -> N
     assert len(Manifest.of("folder", files).files) == 200_000
 
 
+@pytest.mark.long
+def test_a_million_files_are_accepted_and_one_more_is_not() -> None:
+    paths = (
+        f"datasets/images/training/class-{number // 1000:04}/image-{number:07}.jpeg"
+        for number in range(FILES_MAX)
+    )
+    manifest = Manifest.of(
+        "folder", (FileEntry(path, 100_000, blake3_digest(path.encode())) for path in paths)
+    )
+    assert len(manifest.files) == 1_000_000
+    with pytest.raises(ManifestError, match="more than 1000000 files"):
+        manifest.edited({"more": "more"}, busy=())
+
+
 async def test_the_share_name_counts_because_it_is_part_of_every_planned_path(
-    devices: Devices, tmp_path: Path
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr("peer.manifest.EXPANDED_BYTES_MAX", 13 * MIB)
     ben = await devices.add("ben")
-    directories = [f"{'x' * 250}/{number:04}" + "/a" * 59 for number in range(1500)]
+    directories = [f"{'x' * 250}/{number:04}" + "/a" * 59 for number in range(150)]
     async with fake_seeder(devices, "mal") as mal:
         await mal.publish(WIDE_NAME, Manifest.of("folder", [FileEntry("f", 1, bytes(32))], directories))
         await fails("bad-manifest", ben.get(f"boats/{WIDE_NAME}", tmp_path / "got", include=["nothing"]))
