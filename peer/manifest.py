@@ -377,10 +377,12 @@ class Manifest:
     def starts(self) -> Sequence[int]:
         return array("q", accumulate(chain.from_iterable(page.sizes for page in self.pages), initial=0))
 
-    @property
-    def memory_bytes(self) -> int:
-        """The estimated memory of this object, including the pages that it shares with others."""
-        return sum(len(page.compressed) + 24 * len(page.sizes) + 2000 for page in self.pages)
+    def memory_bytes(self) -> dict[object, int]:
+        """Estimate the memory of this object, and separately of each page, which other manifests may share."""
+        pages: dict[object, int] = {
+            page: len(page.compressed) + 16 * len(page.sizes) + 1000 for page in self.pages
+        }
+        return {self: 8 * len(self.files) + 200 * len(self.pages) + 2000, **pages}
 
     def expanded_bytes(self, share_name: str) -> int:
         """Estimate the memory for all paths of a working copy. Raises ManifestError above `EXPANDED_BYTES_MAX`.
@@ -570,6 +572,8 @@ def _validate_sizes(pages: Iterable[Page], new_pages: Iterable[Page]) -> None:
     """Check that every file with the same hash as one in `new_pages` has the same size. Raises ManifestError."""
     sizes = dict(chain.from_iterable(zip(page.fingerprints, page.sizes, strict=True) for page in new_pages))
     for page in pages if sizes else ():
+        if sizes.keys().isdisjoint(page.fingerprints):
+            continue
         if any(map(ne, map(sizes.get, page.fingerprints, page.sizes), page.sizes)):
             files = page.entries.files
             entry = next(

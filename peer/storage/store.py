@@ -17,7 +17,7 @@ import os
 import re
 import stat
 import threading
-from collections import OrderedDict, deque
+from collections import Counter, OrderedDict, deque
 from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, suppress
 from typing import Final, Generic, Protocol, TypeVar
@@ -44,8 +44,8 @@ from peer.storage.threads import OnRead
 
 T = TypeVar("T")
 
-# The total `memory_bytes` of the manifests in the LRU cache. It fits two versions with 1,000,000 files.
-MANIFEST_BYTES_CACHED: Final = 160 << 20
+# The total `memory_bytes` of the manifests in the LRU cache. It fits the recent versions of 1,000,000 files.
+MANIFEST_BYTES_CACHED: Final = 192 << 20
 FETCHED_KEPT_MAX: Final = 4_096
 LIST_BYTES_CACHED: Final = 32 << 20
 # The subfolder of a staging folder in which a whole working copy is assembled, so that it appears atomically.
@@ -63,12 +63,16 @@ NO_RESOURCES: Final = (errno.EMFILE, errno.ENFILE, errno.ENOMEM)
 
 
 class _LruCache(Generic[T]):
-    """A thread-safe LRU cache, bounded by total weight. The newest entry is never evicted."""
+    """A thread-safe LRU cache, bounded by total weight. The newest entry is never evicted.
 
-    def __init__(self, weight_max: int, weight_of: Callable[[T], int]) -> None:
+    `parts_of` returns the weight of each part of a value. A part that several values share counts once.
+    """
+
+    def __init__(self, weight_max: int, parts_of: Callable[[T], Mapping[object, int]]) -> None:
         self._weight_max = weight_max
-        self._weight_of = weight_of
+        self._parts_of = parts_of
         self._weight = 0
+        self._references: Counter[object] = Counter()  # The number of values that have each part.
         self._values: OrderedDict[Hashable, T] = OrderedDict()
         # Held during loads too, so that threads do not load the same value twice.
         self._lock = threading.Lock()
@@ -79,10 +83,22 @@ class _LruCache(Generic[T]):
                 self._values.move_to_end(key)
             elif (value := load()) is not None:
                 self._values[key] = value
-                self._weight += self._weight_of(value)
+                self._add_parts(value)
                 while self._weight > self._weight_max and len(self._values) > 1:
-                    self._weight -= self._weight_of(self._values.popitem(last=False)[1])
+                    self._remove_parts(self._values.popitem(last=False)[1])
             return value
+
+    def _add_parts(self, value: T) -> None:
+        parts = self._parts_of(value)
+        self._weight += sum(weight for part, weight in parts.items() if part not in self._references)
+        self._references.update(parts.keys())
+
+    def _remove_parts(self, value: T) -> None:
+        for part, weight in self._parts_of(value).items():
+            self._references[part] -= 1
+            if not self._references[part]:
+                del self._references[part]
+                self._weight -= weight
 
 
 class ObjectSource(Protocol):
@@ -126,13 +142,11 @@ class Store:
         # By `id(download)`: the file hashes whose chunk lists a running download needs. The sets are never modified.
         self.pinned_lists: dict[int, frozenset[bytes]] = {}
         self.suspect_files: set[str] = set()  # Staged files that failed verification and must be rehashed.
-        self._manifests: _LruCache[Manifest] = _LruCache(
-            MANIFEST_BYTES_CACHED, lambda manifest: manifest.memory_bytes
-        )
+        self._manifests: _LruCache[Manifest] = _LruCache(MANIFEST_BYTES_CACHED, Manifest.memory_bytes)
         # The manifests recently fetched from a group, including those that were only browsed.
         self.fetched: deque[tuple[GroupKey, str]] = deque(maxlen=FETCHED_KEPT_MAX)
         self._lists: _LruCache[ChunkList] = _LruCache(
-            LIST_BYTES_CACHED, lambda chunks: len(chunks.encoded) + 300
+            LIST_BYTES_CACHED, lambda chunks: {id(chunks): len(chunks.encoded) + 300}
         )
 
     def manifest(self, manifest_id: str) -> Manifest | None:

@@ -120,7 +120,10 @@ def _chunk_runs(
     edges = [
         edge for start, end in merge_ranges(sorted(wanted or ())) if start < end for edge in (start, end)
     ]
-    for number, first, last in manifest.files_in(*manifest.piece_range(index)):
+    low, high = manifest.piece_range(index)
+    if edges:  # A piece can have thousands of small files, of which only one has changed.
+        low, high = max(low, edges[0]), min(high, edges[-1])
+    for number, first, last in manifest.files_in(low, high) if low < high else ():
         entry, start, chunk_list = manifest.files[number], manifest.starts[number], None
         with suppress(ChunkListError):
             chunk_list = store.chunks(group, entry.file_hash, entry.size_bytes)
