@@ -30,7 +30,7 @@ from peer.storage.scanner import scan
 from peer.storage.unsafe_paths import reject_homes
 from peer.storage.update import recover, unchanged_entries
 from peer.sync import errors
-from peer.sync.changes import private_paths_of, scan_options
+from peer.sync.changes import is_disk_unavailable, private_paths_of, scan_options
 from peer.sync.choices import choices_of, save_exclusions
 from peer.sync.context import SyncContext
 from peer.sync.copies import LiveCopy
@@ -299,6 +299,9 @@ async def follow_rename(context: SyncContext, live: LiveCopy, name: str) -> None
     """
     copy, copies = live.copy, context.copies
     if (folder := copies.synced_folder(copy)) is not None:
+        # The files would keep their old name, and look like a new share once the disk is back.
+        if await asyncio.to_thread(is_disk_unavailable, copy, folder):
+            raise errors.folder_missing(copy)
         await _reject_exposing_name(context, copy, folder, name)
     # A rename would also move the files of the other working copies at or below this path.
     if copies.others_within(live):
