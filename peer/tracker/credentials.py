@@ -70,6 +70,8 @@ class Credentials:
         # Groups whose token was issued in this run and needs no early renewal. Removing a group makes its
         # renewal due, while the old token stays in use.
         self._up_to_date: set[str] = set()
+        # Each group's marker is dropped with its token, so that a renewal in flight can tell that it came too early.
+        self._generations: dict[str, object] = {}
         self._expired: set[str] = set()  # Groups whose token expiry has been reported to `events`.
         self._renewing: set[str] = set()  # Groups with a renewal in flight.
         self._certify_at = 0.0  # The earliest time of the next certificate request, on the monotonic clock.
@@ -191,6 +193,7 @@ class Credentials:
         return not saved.issued_at_ms <= self._clock.now_ms() <= due_at_ms
 
     async def _renew_token(self, group: str, client: Trackers) -> str:
+        generation = self._generations.setdefault(group, object())
         response = await client.issue_token(group, self._identity.peer_id)
         self._clock.update_skew(response.issued_at_ms)
         # Measure the lifetime on this peer's clock, so that a tracker whose clock is ahead cannot extend it.
@@ -202,7 +205,10 @@ class Credentials:
                 response.token, now_ms, min(response.expires_at_ms, now_ms + lifetime_ms), response.group_id
             ),
         )
-        self._up_to_date.add(group)
+        if self._generations.get(group) is generation:
+            self._up_to_date.add(group)
+        else:  # The token may have been revoked on its way here.
+            self._up_to_date.discard(group)
         self._expired.discard(group)
         self._events.token_renewed(group)
         return response.token
@@ -221,15 +227,18 @@ class Credentials:
     def replace_token(self, group: str) -> None:
         """Request a new token immediately, because the current one was revoked or the token lifetime changed."""
         self._up_to_date.discard(group)
+        self._generations.pop(group, None)
         self.renew_due([group])
 
     def renew_all_tokens(self) -> None:
         """Mark all tokens for renewal. If the cluster was restored, other peers reject the old tokens."""
         self._up_to_date.clear()
+        self._generations.clear()
 
     def forget_group(self, group: str) -> None:
         """Delete the group's token, after the user has lost access."""
         self._rights.remove_token(group)
+        self._generations.pop(group, None)
 
     # --- certificate ----------------------------------------------------------------------------
 

@@ -14,6 +14,8 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from cluster.api.tokens import Claims, sign_token
+from cluster.api.types import TokenResponse
+from cluster.client.client import TrackerClient
 from peer.chunks import chunk_file
 from peer.swarm.authorization import AccessRejectedError
 from peer.swarm.messages import ListsBody, NextBody, PagesBody, PieceBody
@@ -254,6 +256,27 @@ async def test_a_user_who_joined_again_can_download_at_once(devices: Devices, tm
     await ben.start()
     async with asyncio.timeout(10):
         await ben.get("boats/next.bin", tmp_path / "there")
+
+
+async def test_a_token_that_was_revoked_on_its_way_is_replaced(
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ben = await devices.add("ben")
+    await ben.share(random_file(tmp_path / "hull.bin", 1000), "boats")
+    issue, requests, may_arrive = TrackerClient.issue_token, [], asyncio.Event()
+
+    async def issue_slowly(client: TrackerClient, group: str, peer_id: str) -> TokenResponse:
+        requests.append(response := await issue(client, group, peer_id))
+        await may_arrive.wait()
+        return response
+
+    monkeypatch.setattr(TrackerClient, "issue_token", issue_slowly)
+    credentials = ben.internals.engine.agent.credentials
+    credentials.replace_token("boats")
+    await until(lambda: requests)
+    credentials.replace_token("boats")  # The watch does this for a revocation.
+    may_arrive.set()
+    await until(lambda: len(requests) > 1)
 
 
 async def seeders(devices: Devices, count: int) -> None:
