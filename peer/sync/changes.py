@@ -385,7 +385,7 @@ class LocalState:
     observation: Observation = field(default_factory=Observation)
     disk: DiskState = field(default_factory=DiskState)  # The summary that the planner sees.
     # Paths that stayed busy past the timeout, such as logs. They no longer mark versions as busy.
-    chronic: set[str] = field(default_factory=set)
+    unsettled: set[str] = field(default_factory=set)
     # The hashes of changes that are not published yet.
     hashes: dict[str, tuple[ScannedFile, Row]] = field(default_factory=dict)
     _timings: dict[str, _Timing] = field(default_factory=dict)
@@ -414,7 +414,7 @@ class LocalState:
         overdue = {
             path for path in timings.keys() - quiet if now - timings[path].since >= busy_timeout_seconds
         }
-        self.chronic = (self.chronic - quiet) | overdue
+        self.unsettled = (self.unsettled - quiet) | overdue
         ready = quiet | overdue
         # Changes that belong together, such as the two halves of a rename, settle at slightly different
         # times.
@@ -450,7 +450,9 @@ class LocalState:
 
     def busy_seconds(self, now: float) -> dict[str, float]:
         """Return for how long each path that should mark a version as busy has been changing."""
-        return {path: now - self._timings[path].since for path in self.disk.busy if path not in self.chronic}
+        return {
+            path: now - self._timings[path].since for path in self.disk.busy if path not in self.unsettled
+        }
 
     def restart_timeouts(self, paths: Collection[str], now: float) -> None:
         """Publish these overdue paths again only after another timeout."""

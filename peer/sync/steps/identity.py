@@ -254,8 +254,8 @@ async def bind_to_share(context: SyncContext, live: LiveCopy, head: t.FileView) 
             if manifest is None:
                 copy.is_complete, copy.is_source, copy.selection, copy.issues = False, False, Selection(), {}
             if live.is_saved:
-                listing = ContentScope.GROUP if manifest is not None else ContentScope.LOCAL
-                await finish_in_thread(context.store.index.reassign, copy, listing)
+                scope = ContentScope.GROUP if manifest is not None else ContentScope.LOCAL
+                await finish_in_thread(context.store.index.reassign, copy, scope)
     await context.copies.release(copy.group, previous_share_id)
     await context.offers.refresh(copy.group, head.file_id)
 

@@ -637,10 +637,10 @@ class _Updating:
     def _trusted_content(self, plan: Plan, rows: Mapping[str, Row]) -> set[bytes]:
         """Return the content that is in place already, and is known to belong to the group."""
         kept = {item.content for item in _kept_files(plan)}
-        listings = (
+        scopes = (
             (ContentScope.GROUP, ContentScope.WITHDRAWN) if self._trusts_unlisted else (ContentScope.GROUP,)
         )
-        trusted = {row.content for row in rows.values() if row.scope in listings and row.content in kept}
+        trusted = {row.content for row in rows.values() if row.scope in scopes and row.content in kept}
         if self.folder is not None and self.folder.publishes:
             # The folder would publish a new file anyway, unless it is ignored or looks secret.
             observation = self.live.local.observation
