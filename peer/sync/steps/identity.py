@@ -22,6 +22,7 @@ from cluster.api.durable_files import sync_open_folder
 from cluster.api.tasks import finish_even_if_cancelled, finish_in_thread
 from peer.errors import translated_errors
 from peer.home.records import FolderConfig, Selection, WorkingCopy
+from peer.manifest import Manifest
 from peer.paths import conflict_copy_path, conflict_label, covering_path
 from peer.storage.atomic import Tree, rename_new
 from peer.storage.index import FOLDER, ContentScope, TrashRow
@@ -171,7 +172,7 @@ async def rebase(context: SyncContext, live: LiveCopy, situation: Situation, ste
     ancestor = await _available_merge_base(context, situation) if step.version_id else None
     old, new = None, {}
     if base is not None and ancestor is not None:
-        manifest = await manifest_of_version(context, ancestor)
+        manifest = await _manifest_of_ancestor(context, copy, ancestor)
         await context.offers.offer(copy.group, ancestor, manifest)
         new = await asyncio.to_thread(tree_from_manifest, manifest, copy)
         old = await asyncio.to_thread(tree_from_manifest, await manifest_of_version(context, base), copy)
@@ -189,6 +190,17 @@ async def rebase(context: SyncContext, live: LiveCopy, situation: Situation, ste
     )
 
 
+async def _manifest_of_ancestor(context: SyncContext, copy: WorkingCopy, ancestor: t.FileView) -> Manifest:
+    """Return the manifest of a merge base. Raises `TrimaranError`.
+
+    A member can list the id of any saved manifest, so one counts only if this device holds it for this share.
+    """
+    held = context.offers.offered_versions(copy.group, copy.share_id)
+    if any(version.manifest_id == ancestor.manifest_id for version in held):
+        return await manifest_of_version(context, ancestor)
+    return await context.downloads.fetch_manifest(ancestor, context.timings.unavailable_seconds)
+
+
 async def _available_merge_base(context: SyncContext, situation: Situation) -> t.FileView | None:
     """Return the merge base, or None if the head's manifest is available but that of the merge base may be gone.
 
@@ -200,7 +212,7 @@ async def _available_merge_base(context: SyncContext, situation: Situation) -> t
     if ancestor is None or ancestor.era == situation.view.era or ancestor.manifest_id == head.manifest_id:
         return ancestor
     try:
-        await manifest_of_version(context, ancestor)
+        await _manifest_of_ancestor(context, situation.copy, ancestor)
     except UnfinishedError:
         await manifest_of_version(context, head)
         return None

@@ -13,6 +13,7 @@ from state_machine.commands import RevertFile
 from testkit.files import arrives, read, write
 from testkit.peers.devices import Devices, fails
 from testkit.peers.fake_seeder import fake_seeder
+from testkit.peers.manifests import Forged
 from testkit.waiting import eventually, until
 from trimaran.reports import SyncMode, SyncState
 
@@ -198,3 +199,31 @@ async def test_another_spelling_does_not_hide_a_git_repository(devices: Devices,
         await ana.sync.add(PROJECT, tmp_path / "anas", mode="mirror")
         await ana.until_sync(lambda report: report.reason_code == "unsafe-path")
     assert read(tmp_path / "anas") == {"readme": b""}
+
+
+async def test_a_forged_skip_does_not_offer_another_groups_manifest(devices: Devices, tmp_path: Path) -> None:
+    ana, anas = await devices.add("ana"), write(tmp_path / "anas", readme="")
+    engine = ana.internals.engine
+    await ana.call(lambda client: client.groups.create("board"))
+    await ana.share(write(tmp_path / "hr", layoffs="secret"), group="board")
+    (secret,) = (await engine.client.list_files("board")).files
+    await ana.sync.add(PROJECT, anas)
+    manifest = Manifest.of("folder", [FileEntry("last", 0, EMPTY), FileEntry("readme", 0, EMPTY)])
+    async with fake_seeder(devices, "mal") as mal:
+        sizes = {"size_bytes": secret.size_bytes, "pieces": secret.pieces, "piece_bytes": secret.piece_bytes}
+        await mal.publish("project", manifest, sent=Forged(secret.manifest_id, b"", []), **sizes)
+        (bait,) = (await engine.client.list_files("boats")).files
+        await mal.publish("project", manifest)
+        await arrives(anas / "last", "")
+        await ana.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
+        group = engine.agent.credentials.require_group("boats")
+
+        def is_offered() -> bool:
+            offered = engine.offers.offered_versions(group, bait.file_id)
+            return any(version.manifest_id == secret.manifest_id for version in offered)
+
+        await mal.trackers.send(RevertFile("boats", "project", 1, skipped_after=bait.version_id))
+        await ana.until_sync(
+            lambda report: is_offered() or report.reason_code in ("no-peers", "bad-manifest")
+        )
+        assert not is_offered()
