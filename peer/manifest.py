@@ -159,6 +159,9 @@ class Root(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
         root = _decode(_root_decoder, compressed, manifest_id)
         if root.format != FORMAT:
             raise ManifestError(f"a manifest of format {root.format}; this program reads format {FORMAT}")
+        if len(set(root.page_hashes)) < len(root.page_hashes):
+            # The limits count each page once, so repetitions would cost unbounded work.
+            raise ManifestError("the paths are not in order, because a page is repeated")
         return root
 
     def complete(

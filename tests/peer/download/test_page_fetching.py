@@ -5,15 +5,17 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from pathlib import Path
 
+import msgspec
 import pytest
 
 from peer.chunks import blake3_digest
-from peer.manifest import FileEntry, Manifest
+from peer.compression import compress
+from peer.manifest import FORMAT, FileEntry, Manifest
 from peer.swarm.messages import PAGES_MAX
 from testkit.files import write
 from testkit.peers.devices import Device, Devices, fails
 from testkit.peers.fake_seeder import FakeSeeder, fake_seeder
-from testkit.peers.manifests import cut_pages, forge
+from testkit.peers.manifests import Forged, cut_pages, forge
 
 PATHS = [f"{number:05}" for number in range(12_000)]
 
@@ -106,3 +108,15 @@ async def test_a_replica_shares_pages_between_versions_and_exports_each(
         await ben.replicas.export(tmp_path / "kept", f"data@{text}", tmp_path / text)
         assert (tmp_path / text / "z").read_text() == text
         assert len(list((tmp_path / text).iterdir())) == 1101
+
+
+async def test_a_repeated_page_is_rejected_before_it_is_fetched(
+    devices: Devices, mal: FakeSeeder, tmp_path: Path
+) -> None:
+    ana, manifest = await devices.add("ana"), Manifest.of("folder", [], PATHS[:1100])
+    page = manifest.pages[0]
+    root = msgspec.msgpack.encode([FORMAT, "folder", [page.hash] * 160, [[], [], []], []])
+    forged = Forged(blake3_digest(root).hex(), compress(root), [page.compressed] * 160)
+    await mal.publish("project", manifest, sent=forged)
+    await fails("bad-manifest", ana.get("boats/project", tmp_path / "anas"))
+    assert mal.sent_pages == 0
