@@ -168,10 +168,12 @@ def read_lists(store: Store, group: GroupKey, manifest_id: str, numbers: Sequenc
     files = manifest.files if manifest is not None else ()
     lists: list[bytes] = []
     size_bytes = 0
+    # In this order, each page is decoded only once.
+    entries = {number: files[number] for number in sorted(numbers) if number < len(files)}
     for number in numbers:
         # A small file is a single chunk, and has no list. Its entry is empty, like that of an unknown file.
-        is_large = number < len(files) and files[number].size_bytes > SMALL_BYTES_MAX
-        encoded = store.index.chunk_list(group, files[number].file_hash) if is_large else None
+        is_large = number in entries and entries[number].size_bytes > SMALL_BYTES_MAX
+        encoded = store.index.chunk_list(group, entries[number].file_hash) if is_large else None
         lists.append(encoded or b"")
         size_bytes += len(lists[-1])
         if size_bytes > LISTS_BYTES:
