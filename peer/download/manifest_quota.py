@@ -58,12 +58,13 @@ class ManifestQuota:
         An account is charged only once for a manifest. This blocks, and the caller must hold the account's
         lock.
         """
-        home, store = self._context.home, self._context.store
+        store = self._context.store
         sizes = {page_name(page.hash): len(page.compressed) for page in manifest.pages[:-1]}
         sizes[manifest.id] = len(manifest.encode_root())
         charges = {name: disk_bytes(sizes[name]) for name in store.index.uncharged(account, sizes)}
         if not charges:
-            home.touch_manifest(manifest)
+            if store.touch_manifest(manifest.id) is None:  # Its root or one of its pages is corrupt.
+                store.save_manifest(manifest)
             return True
         if store.index.charged_bytes(account) + sum(charges.values()) > quota_bytes:
             return False
