@@ -158,8 +158,9 @@ async def get(context: SyncContext, live: LiveCopy, situation: Situation, step: 
     version = head if head is not None and head.version_id == step.version_id else request.version
     policy = Policy.REPLACE if request.replace else Policy.ADD
     # A synced folder's patterns protect its own files, unless the user asks for paths or a share that they leave out.
+    # A send-only folder needs the whole version, or it could not publish the next one.
     folder, selection = context.copies.synced_folder(live.copy), request.selection
-    if folder is not None and not selection.has_patterns and not situation.exclusion:
+    if folder is not None and folder.receives and not selection.has_patterns and not situation.exclusion:
         selection = folder.selection
     updating = _Updating(context, live, version, policy, selection, None, request)
     try:
