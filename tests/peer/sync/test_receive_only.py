@@ -301,7 +301,7 @@ async def test_unsafe_paths_arrive_only_on_request(devices: Devices, crew: Path,
     report = await ben.until_sync(
         lambda report: [skipped.code for skipped in report.skipped] == ["unsafe-path"] * 5
     )
-    assert all("--allow-unsafe /" in skipped.reason for skipped in report.skipped)
+    assert all("with --allow-unsafe " in skipped.reason for skipped in report.skipped)
     await arrives(crew / "code/main.py", "main.py")
     await ben.until_sync(lambda report: report.pending == 0)
     arrived = {str(path.relative_to(crew)) for path in crew.rglob("*") if path.is_file()}
