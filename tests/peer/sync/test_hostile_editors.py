@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shutil
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -210,7 +211,11 @@ async def test_a_forged_skip_does_not_offer_another_groups_manifest(devices: Dev
     await ana.sync.add(PROJECT, anas)
     manifest = Manifest.of("folder", [FileEntry("last", 0, EMPTY), FileEntry("readme", 0, EMPTY)])
     async with fake_seeder(devices, "mal") as mal:
-        sizes = {"size_bytes": secret.size_bytes, "pieces": secret.pieces, "piece_bytes": secret.piece_bytes}
+        sizes: dict[str, Any] = {
+            "size_bytes": secret.size_bytes,
+            "pieces": secret.pieces,
+            "piece_bytes": secret.piece_bytes,
+        }
         await mal.publish("project", manifest, sent=Forged(secret.manifest_id, b"", []), **sizes)
         (bait,) = (await engine.client.list_files("boats")).files
         await mal.publish("project", manifest)
