@@ -193,7 +193,8 @@ class Download:
         """
         context, manifest = self._context, self.manifest
         assert manifest is not None, "call fetch_manifest first"
-        files = [manifest.files[number] for number in numbers]
+        # In this order, each page is decoded only once.
+        files = [manifest.files[number] for number in sorted(numbers)]
         staging = self.staging = await context.downloads.open_staging(self.staging_path, self.group)
         total_bytes = sum(file.size_bytes for file in files)
         # Identical files are staged only once, but the caller needs space for every copy.

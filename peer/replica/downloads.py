@@ -341,7 +341,9 @@ class ReplicaDownloads:
             manifest = await job.download.fetch_manifest()
             share = await inventory.add_version(version, manifest, job.head, response)
             missing = await asyncio.to_thread(share.missing_files, manifest)
-            sizes = {file_hash: manifest.files[number].size_bytes for file_hash, number in missing.items()}
+            # In this order, each page is decoded only once.
+            entries = (manifest.files[number] for number in sorted(missing.values()))
+            sizes = {entry.file_hash: entry.size_bytes for entry in entries}
             if self._overlaps(job, sizes):
                 return _OVERLAPPING
             job.fetching, job.fetching_since = sizes, time.monotonic()

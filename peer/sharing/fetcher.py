@@ -198,13 +198,12 @@ class Fetcher:
         invalid list.
         """
         index, group = self._context.store.index, self._asked.group
-        large = {
-            manifest.files[number].file_hash: number
-            for number in numbers
-            if manifest.files[number].size_bytes > SMALL_BYTES_MAX
-        }
+        # The entries are looked up once and in order, because any other access may decode a page.
+        in_order = ((number, manifest.files[number]) for number in sorted(numbers))
+        entries = {number: entry for number, entry in in_order if entry.size_bytes > SMALL_BYTES_MAX}
+        large = {entry.file_hash: number for number, entry in entries.items()}
         listed = await asyncio.to_thread(index.hashes_with_chunk_lists, group, large) if large else set()
-        remaining = [number for file_hash, number in large.items() if file_hash not in listed]
+        remaining = sorted(number for file_hash, number in large.items() if file_hash not in listed)
         while remaining:
             batch = remaining[:LISTS_MAX]
 
@@ -214,12 +213,12 @@ class Fetcher:
                 except msgspec.DecodeError:
                     return None
                 return {
-                    number: ChunkList.decode(encoded, manifest.files[number].size_bytes)
+                    number: ChunkList.decode(encoded, entries[number].size_bytes)
                     for number, encoded in encoded_lists
-                    if hash_chunk_list(encoded) == manifest.files[number].file_hash
+                    if hash_chunk_list(encoded) == entries[number].file_hash
                 } or None
 
-            longest = max(list_bytes_max(manifest.files[number].size_bytes) for number in batch)
+            longest = max(list_bytes_max(entries[number].size_bytes) for number in batch)
             body = msgspec.msgpack.encode(ListsBody(batch))
             # The size limit allows for a full response plus the longest list, and for the MessagePack
             # framing.

@@ -343,7 +343,7 @@ def _keep_staged(trash: Trash, origin: Origin, staging: Staging, numbers: list[i
     """Move the completely staged files to the trash, as snapshots. Blocks. Raises OSError."""
     staging.sync()
     rows = {}
-    for entry in (staging.manifest.files[number] for number in numbers):
+    for entry in (staging.manifest.files[number] for number in sorted(numbers)):
         if staging.has(entry.file_hash):
             source = staging.path / entry.file_hash.hex()
             row = origin.entry(entry.path or "file", Signature.from_stat(source.lstat()))

@@ -2,20 +2,23 @@
 
 from __future__ import annotations
 
+import struct
 from collections.abc import AsyncIterator
 from pathlib import Path
+from unittest.mock import Mock
 
 import msgspec
 import pytest
 
-from peer.chunks import blake3_digest
-from peer.compression import compress
+from peer.chunks import ChunkList, blake3_digest
+from peer.compression import compress, decompress
 from peer.manifest import FORMAT, FileEntry, Manifest
 from peer.swarm.messages import PAGES_MAX
-from testkit.files import write
+from testkit.files import disk_space, write
 from testkit.peers.devices import Device, Devices, fails
 from testkit.peers.fake_seeder import FakeSeeder, fake_seeder
 from testkit.peers.manifests import Forged, cut_pages, forge
+from testkit.waiting import until
 
 PATHS = [f"{number:05}" for number in range(12_000)]
 
@@ -120,3 +123,26 @@ async def test_a_repeated_page_is_rejected_before_it_is_fetched(
     await mal.publish("project", manifest, sent=forged)
     await fails("bad-manifest", ana.get("boats/project", tmp_path / "anas"))
     assert mal.sent_pages == 0
+
+
+@pytest.mark.parametrize("role", ["sync", "replica"])
+async def test_scattered_duplicates_do_not_cost_a_page_decode_each(
+    devices: Devices, mal: FakeSeeder, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, role: str
+) -> None:
+    """The duplicates of consecutive files are in different pages, of which there are more than the cache holds."""
+    ben, crew = await devices.add("ben"), tmp_path / "crew"
+    lists = [ChunkList(struct.pack(">I32s", 100_000, b"%d" % number)) for number in range(4000)]
+    files = [FileEntry(f"b/{number % 48}/empty{number}", 0, blake3_digest(b"")) for number in range(24_000)]
+    for number, chunks in enumerate(lists):
+        for path in (f"a/{number:04}", f"b/{number % 48}/{number}"):
+            files.append(FileEntry(path, chunks.size_bytes, chunks.file_hash))
+    await mal.publish("data", Manifest.of("folder", files), lists)
+    monkeypatch.setattr("peer.manifest.decompress", decodes := Mock(wraps=decompress))
+    with disk_space(total_bytes=1 << 40, free_bytes=1 << 40):
+        if role == "sync":
+            await ben.sync.add("boats", crew, mode="receive-only")
+        else:
+            await devices.promote("ben")
+            await ben.replicas.add("boats", crew)
+        await until(lambda: any(crew.glob(".trimaran-*/*")))
+    assert decodes.call_count < len(lists)
