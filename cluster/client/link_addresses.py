@@ -43,8 +43,11 @@ async def new_invite_link(trackers: TrackerClient, link_type: LinkType, subject:
     `subject` is the group, or the user that a device signs in as. It may be empty for a tracker invite.
     """
     first, *others = await addresses_for_link(trackers)
-    if link_type == "key":  # A key is used for months, so it names every node.
-        nodes = [node.address for node in (await _current_status(trackers)).nodes if node.role != "removed"]
+    status = await _current_status(trackers)
+    # Any node may be down when the link is used, so it names all of them. Addresses that change are worth
+    # adding only to a key, which is used for months.
+    if link_type == "key" or not status.addresses:
+        nodes = [node.address for node in status.nodes if node.role != "removed"]
         # Loopback addresses are useful only in a link that works only on this device anyway.
         is_local_link = is_loopback_url(first)
         others += [url for url in nodes if is_local_link or not is_loopback_url(url)]
@@ -74,7 +77,7 @@ async def _current_status(trackers: TrackerClient) -> StatusResponse:
 async def addresses_for_link(trackers: TrackerClient) -> list[str]:
     """Return the URLs of running nodes, best first. Raises `TrackerError`.
 
-    If the trackers have fixed addresses, only one URL is returned, which keeps the link short.
+    If the trackers have fixed addresses, only the best URL is returned.
     """
     status = await _current_status(trackers)
     reachable_url_by_node = {node.id: node.address for node in status.nodes if node.reachable}

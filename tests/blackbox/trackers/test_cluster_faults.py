@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 from rig import Cluster, Person, Process, run, running_cluster, wait_for
 
+from cluster.api.invite_links import parse_invite_link
 from testkit.network.ports import free_base_port
 
 
@@ -67,6 +68,21 @@ def test_client_fails_over_from_its_only_configured_tracker(fresh: Cluster, tmp_
     assert cho.ok("login", "cho")["user"] == "cho"
     # If an option names other trackers, the home's own are not used as a fallback.
     cho.rejected(6, "group", "list", environment={"TRIMARAN_TRACKERS": "https://127.0.0.1:9"})
+
+
+def test_an_invite_outlives_the_tracker_that_created_it(fresh: Cluster, tmp_path: Path) -> None:
+    ana = Person(fresh.options, tmp_path / "ana", "ana")
+    ana.ok("register", "ana")
+    ana.ok("group", "create", "crew")
+    invite = ana.ok("invite", "create", "crew")["link"]
+    (first,) = [node for node in fresh.nodes if node["http"] == parse_invite_link(invite).tracker]
+    os.kill(first["pid"], signal.SIGKILL)
+    home = {"TRIMARAN_HOME": str(tmp_path / "ben")}
+    try:
+        joined = run("join", invite, "--name", "ben", environment=home)
+        assert joined.code == 0, joined
+    finally:
+        run("stop", environment=home)
 
 
 def test_operator_sees_the_cluster_while_the_local_node_is_down(fresh: Cluster) -> None:
