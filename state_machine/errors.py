@@ -263,6 +263,14 @@ def _invite_noun(params: Any) -> str:
     return "access key" if params.type == "key" else f"{params.type} invite"
 
 
+def create_or_join_hint(group: str) -> str:
+    """Return the hint for a user who is not a member. It does not reveal whether the group exists."""
+    return (
+        f"Create a new group with `{command_line('group create', group)}`. "
+        f"If it exists, ask to join: {command_line('group join', group)}"
+    )
+
+
 def _see_invites(params: Any) -> str:
     if params.type == "key":
         return f"List them: {command_line('key list', params.subject)}"
@@ -408,7 +416,7 @@ _DESCRIPTIONS: Final[dict[Error, _Template]] = {
     Error.NOT_A_MEMBER: _Template(
         Code.DENIED,
         "{user} is not a member of group {group}",
-        hint="Ask to join the group, and wait until an admin accepts.",
+        hint=lambda params: create_or_join_hint(params.group),
     ),
     Error.READ_ONLY: _Template(
         Code.DENIED,

@@ -22,6 +22,7 @@ from cluster.service.request import Request
 from cluster.service.service import Service
 from state_machine import queries
 from state_machine.copies import CopyCounter
+from state_machine.errors import create_or_join_hint
 from state_machine.rules.permissions import require_admin
 from state_machine.rules.tracker_owners import is_uninvited
 from state_machine.schema.operations import ReadQuery
@@ -56,10 +57,7 @@ def require_member(service: Service, request: Request) -> Member:
         if service.machine.state.join_requests.get(request.group, request.user) is not None:
             hint = "You have asked to join; an admin of the group must accept."
         else:
-            hint = (
-                f"Create a new group with `{command_line('group create', request.group)}`. "
-                f"If it exists, ask to join: {command_line('group join', request.group)}"
-            )
+            hint = create_or_join_hint(request.group)
         raise ProblemError(
             kinds.DENIED, f"{request.user!r} is not a member of group {request.group!r}.", hint=hint
         )

@@ -127,6 +127,10 @@ def test_a_home_belongs_to_two_clusters(
     assert dan.answer("status", "--home", other_home)["pid"] is None
 
 
+def test_invite_to_a_missing_group_suggests_creating_it(ana: Person) -> None:
+    assert "trimaran group create nowhere" in ana.run("invite", "create", "nowhere").stderr
+
+
 def test_invite_can_be_passed_on_stdin(invite_to_crew: str, tmp_path: Path) -> None:
     done = Person(tmp_path / "home").run("join", "--json", "--name", "cia", stdin=invite_to_crew[:-9] + "\n")
     assert (done.returncode, json.loads(done.stderr)["error"]["message"]) == (2, "The link is incomplete.")
