@@ -215,16 +215,22 @@ def would_delete_excluded(copy: WorkingCopy, paths: list[str]) -> TrimaranError:
     )
 
 
-def mass_deletion(copy: WorkingCopy, loss: str, *, is_filtered: bool = False) -> TrimaranError:
+def mass_deletion(copy: WorkingCopy, loss: str, folder: FolderConfig | None = None) -> TrimaranError:
     """Return the error for a version that would lose most of a share. `loss` describes what is lost.
 
-    `is_filtered` says that a two-way folder's patterns may leave out files, which `share` would delete too.
+    `folder` is the synced folder that would have published the version, if any.
     """
+    is_two_way = folder is not None and folder.receives
+    # A two-way folder's patterns may leave out files, which `share` would delete too.
+    is_filtered = folder is not None and is_two_way and folder.selection.has_patterns
     again = command_line("share", copy.path, group=copy.group.name, replace=True, allow_mass_deletion=True)
     if is_filtered or (not copy.is_whole and copy.base is not None):
         again = "repeat your whole `sync add` command with --allow-mass-deletion"
-    message = f"{label(copy)} was not published, because {loss}. If that is intended: {again}"
-    return ConflictError(message, code="mass-deletion")
+    message = f"{label(copy)} was not published, because {loss}."
+    if is_two_way:
+        repair = command_line("get", label(copy), output=copy.output, replace=True)
+        message += f" `{repair}` undoes that."
+    return ConflictError(f"{message} If the deletion is intended: {again}", code="mass-deletion")
 
 
 def not_shareable(copy: WorkingCopy, error: ManifestError) -> TrimaranError:

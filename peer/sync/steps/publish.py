@@ -154,9 +154,7 @@ def _apply_guarded(
     if not folder.allow_mass_deletion and (loss := merge.mass_deletion(before, after, other_sizes)):
         tree, updates = merge.apply_changes(head, rows, merge.without_losses(rows, changes))
         if tree == head:
-            raise errors.mass_deletion(
-                copy, loss, is_filtered=folder.receives and folder.selection.has_patterns
-            )
+            raise errors.mass_deletion(copy, loss, folder)
     return tree, updates
 
 

@@ -83,6 +83,28 @@ async def test_excluded_files_do_not_dilute_a_mass_deletion(devices: Devices, tm
     assert len(await ana.log("boats/site")) == 1
 
 
+@pytest.mark.parametrize("shared", ["boats", "boats/site"])
+@pytest.mark.parametrize("exclude", [[], ["*.log"]])
+async def test_a_mass_deletion_says_how_to_get_the_files_back(
+    devices: Devices, tmp_path: Path, shared: str, exclude: list[str]
+) -> None:
+    ana, ben, bens = await devices.add("ana"), await devices.add("ben"), tmp_path / "bens"
+    anas = write(tmp_path / "anas", dict.fromkeys("abcdefgh", "1"))
+    await ana.sync.add("boats/site", anas)
+    await ben.sync.add(shared, bens, exclude=exclude)
+    await ben.until_sync(lambda report: report.present == 1)
+    site = bens / "site" if shared == "boats" else bens
+    write(site, dict.fromkeys("abcdefgh"))
+    report = await ben.until_skipped("site", "mass-deletion")
+
+    hint = shlex.split(report.skipped[0].reason.partition("`")[2].partition("`")[0])
+    assert hint[:3] == ["trimaran", "get", "boats/site"]
+    await ben.get(hint[2], Path(hint[hint.index("--output") + 1]), replace="--replace" in hint)
+    await ben.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
+    assert read(site) == read(anas)
+    assert len(await ana.log("boats/site")) == 1
+
+
 async def test_an_abandoned_busy_version_blocks_a_mirror_and_is_not_deployed(
     devices: Devices, tmp_path: Path
 ) -> None:
