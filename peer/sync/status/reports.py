@@ -310,9 +310,10 @@ async def folder_report(context: SyncContext, folder: FolderConfig) -> SyncFolde
     """
     unavailable = await context.folders.unavailable_reason(folder)
     trash, top_conflicts = await asyncio.to_thread(_read_folder, context, folder)
+    mirrored = {live.copy.path for live in context.copies.in_folder(folder) if _is_mirrored(context, live)}
     report = replace(
         _empty_report(folder),
-        conflicts=top_conflicts,
+        conflicts=[conflict for conflict in top_conflicts if conflict.path not in mirrored],
         old_versions=len(trash),
         old_versions_bytes=sum(row.size_bytes for row in trash),
         unlisted_reason=context.rollout.reporter.rejection(folder.group.name),
@@ -458,6 +459,12 @@ def _read_folder(context: SyncContext, folder: FolderConfig) -> tuple[list[index
     return trash, conflicts
 
 
+def _is_mirrored(context: SyncContext, live: LiveCopy) -> bool:
+    """Whether local changes to a working copy are reverted, so that its conflicts cannot be resolved here."""
+    folder = context.copies.effective_folder(live)
+    return folder is not None and folder.mode == "mirror"
+
+
 def _conflict_copy(path: Path, original: str) -> Conflict:
     return Conflict(
         path=str(path),
@@ -468,13 +475,13 @@ def _conflict_copy(path: Path, original: str) -> Conflict:
 def _conflicts(context: SyncContext, live: LiveCopy, folder: FolderConfig) -> Iterator[Conflict]:
     """Yield the paths of a working copy that need the user's attention: conflict copies and skipped paths."""
     copy = live.copy
-    for path in live.local.observation.conflicts:
+    for path in () if _is_mirrored(context, live) else live.local.observation.conflicts:
         # A path without a slash is a conflict copy of a whole share, which `_read_folder` reports.
         if "/" in path and os.path.lexists(copy.folder / path):
             yield _conflict_copy(copy.folder / path, conflict_original_path(path) or path)
     for path, issue in (*copy.issues.items(), *live.local.disk.issues.items()):
         yield Conflict(path=str(copy.folder / path), reason=issue.message, code=issue.code)
     # A mirror treats some working copies as receive-only, so their local changes are not reverted.
-    is_spared = folder.mode == "mirror" and context.copies.effective_folder(live) != folder
+    is_spared = folder.mode == "mirror" and not _is_mirrored(context, live)
     if is_spared and (live.local.disk.changes or live.local.disk.added):
         yield Conflict(path=copy.path, reason=NOT_MIRRORED, code="local-changes")

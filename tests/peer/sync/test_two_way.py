@@ -206,6 +206,21 @@ async def test_excluded_files_of_others_survive_a_publish(pair: Pair) -> None:
     assert {path.name for path in pair.bens.glob("*.iso")} == {"own.iso"}
 
 
+async def test_a_mirror_is_not_asked_to_resolve_the_conflicts_of_the_group(
+    pair: Pair, devices: Devices, tmp_path: Path
+) -> None:
+    inner, whole = "brief.conflict-ben-2026-01-02.txt", "plan.conflict-ben-2026-01-02.txt"
+    write(pair.anas, {inner: "ben's"})
+    await pair.ana.until_sync(lambda report: report.conflicts)
+    await pair.converge()
+    await pair.ana.share(write(tmp_path / "shared", {whole: "ben's"}) / whole)
+    server, mirror = await devices.add("server"), tmp_path / "srv"
+    await server.sync.add("boats", mirror, mode="mirror")
+    report = await server.until_sync(lambda report: report.present == 2)
+    assert (mirror / "campaign" / inner).exists() and (mirror / whole).exists()
+    assert report.conflicts == []
+
+
 async def test_a_secret_is_reported_and_blocks_no_other_file(pair: Pair) -> None:
     write(pair.anas, {".env": "PASSWORD=1", "brief.txt": "second"})
     await arrives(pair.bens / "brief.txt", "second")
