@@ -74,6 +74,15 @@ def test_usage_errors_have_exit_code_2_and_two_lines_or_one_document(
             f'Invalid value "{"a" * 80}" for USER. A name has at most 64 characters; this one has 80.',
             "See: trimaran register --help",
         ),
+        *(
+            (
+                ("sync", command, path),
+                f'Invalid value "{path}" for TARGET. Give GROUP or GROUP/NAME, not a path.',
+                f"See: trimaran sync {command} --help",
+            )
+            for command in ("add", "remove")
+            for path in ("/srv/crew", "~/Crew", "./crew", "../crew", ".", "Trimaran/crew/campaign")
+        ),
         (("kick", "ben"), 'Unknown command "kick". Did you mean "member remove"?', "See: trimaran --help"),
         (("grup",), 'Unknown command "grup". Did you mean "group"?', "See: trimaran --help"),
         (("zzz",), 'Unknown command "zzz".', "See: trimaran --help"),

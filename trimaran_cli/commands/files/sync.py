@@ -30,12 +30,21 @@ from trimaran_cli.progress import ProgressDisplay
 SHOWN_MAX = 10
 _PUBLISHING_MODES = ("two-way", "send-only")
 
+
+def _check_target(kind: object, target: str) -> None:
+    """Reject a path, which is easily given instead of the group or share that it is synced with."""
+    group, _, name = target.partition("/")
+    if target.startswith(("/", "~")) or group in (".", "..") or "/" in name:
+        raise ValueError("Give GROUP or GROUP/NAME, not a path.")
+    check_name(kind, group)
+
+
 Synced = Annotated[
     str,
     Parameter(
         name="TARGET",
         help="GROUP for all of its shares, or GROUP/NAME for one.",
-        validator=lambda kind, given: check_name(kind, given.partition("/")[0]),
+        validator=_check_target,
     ),
 ]
 
