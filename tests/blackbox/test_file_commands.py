@@ -76,6 +76,20 @@ def test_purging_a_share_that_no_replica_holds(ana: Person, tmp_path: Path) -> N
     assert (ana.answer("ls"), ana.answer("ls", "--deleted")) == ([], [])
 
 
+def test_a_skipped_secret_names_the_options_and_no_skipped_share(ana: Person, tmp_path: Path) -> None:
+    (folder := tmp_path / "folder").mkdir()
+    (folder / "poster").write_text("first")
+    (folder / ".env").write_text("PASSWORD=1")
+    shown = ana.run("sync", "add", "crew/campaign", str(folder)).stdout
+    assert "--allow-secret PATTERN or --exclude PATTERN" in shown
+    assert "skipped:" not in shown
+    assert ana.run("cat", "crew/campaign/poster").stdout == "first"
+
+
+def test_a_file_that_is_not_in_the_trash_may_be_in_the_history(ana: Person, tmp_path: Path) -> None:
+    assert "trimaran restore GROUP/NAME@N/PATH" in ana.run("trash", "restore", str(tmp_path / "gone")).stderr
+
+
 def test_a_send_only_folder_is_listed_and_can_be_removed(ana: Person, tmp_path: Path) -> None:
     (folder := tmp_path / "folder").mkdir()
     (folder / "poster").write_text("first")

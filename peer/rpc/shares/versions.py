@@ -184,7 +184,8 @@ async def restore(host: Host, what: Path, to: Path | None) -> list[r.TrashEntry]
         raise NotFoundError(
             f"{what} is not in the trash.",
             code="not-in-trash",
-            hint=f"To list the trash: {command_line('trash list')}",
+            hint=f"`{command_line('trash list')}` lists the files that updates have replaced or removed. "
+            f"For a file that you deleted yourself, use the history: {command_line('restore', 'GROUP/NAME@N/PATH')}",
         )
     newest = {Path(row.folder, row.path): row for row in rows}
     # A symbolic link must keep its depth in the share, or its target could end up outside.

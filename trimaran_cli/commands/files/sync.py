@@ -305,7 +305,18 @@ def _print_folders(out: Output, reports: list[SyncFolder]) -> None:
         for problems in (
             [f"exec failed: {failure.name}: {failure.reason}" for failure in report.command_failures],
             [f"{conflict.code}: {conflict.path}: {conflict.reason}" for conflict in report.conflicts],
-            [f"skipped: {share.name}: {share.reason}" for share in report.skipped],
+            # The summary of a single share already has its reason.
+            [
+                f"skipped: {share.name}: {share.reason}"
+                for share in report.skipped
+                if share.reason != report.reason
+            ],
         ):
             details += abridged(problems, SHOWN_MAX, "--json lists all")
+        if "secrets" in (report.reason_code, *(conflict.code for conflict in report.conflicts)):
+            others = "Other files keep syncing. " if report.mode == "two-way" else ""
+            details.append(
+                f"{others}To publish or ignore a file that looks secret, repeat your whole `sync add` command "
+                "with --allow-secret PATTERN or --exclude PATTERN."
+            )
         out.lines(folder_summary(report), *(f"  {line}" for line in details))
