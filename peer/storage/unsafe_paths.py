@@ -20,7 +20,7 @@ from typing import Final
 
 from platformdirs import user_data_path
 
-from peer.paths import canonical_name, conflict_original_path, is_git_marker, with_ancestors
+from peer.paths import canonical_name, conflict_original_path, is_git_marker, is_internal_name, with_ancestors
 from trimaran.errors import DeniedError, TrimaranError
 
 _UNSAFE_NAME: Final = re.compile(
@@ -101,6 +101,23 @@ def reject_group_folder(group: str, folder: Path) -> None:
             f"The folder name {group!r} is unsafe: other programs load such a folder automatically. Nothing was written.",
             code="unsafe-path",
             hint="Use the command line to choose another folder for this group.",
+        )
+
+
+def reject_unsafe_target(target: Path) -> None:
+    """Raise TrimaranError if a download has an unsafe name, unless its folder contains nothing else. Blocks.
+
+    This is for send links and torrents. A stranger chooses their name, and the link need not show it, so a
+    download into the user's home directory could otherwise create `.zshenv` or `.ssh`.
+    """
+    if first_unsafe_path(target.name) is None or not target.parent.is_dir():
+        return
+    if any(entry != target and not is_internal_name(entry.name) for entry in target.parent.iterdir()):
+        raise DeniedError(
+            f"The name {target.name!r} is unsafe: other programs may load it from {target.parent} automatically. "
+            "Nothing was written.",
+            code="unsafe-path",
+            hint="Download it into a new or empty folder with -o, and review it before you move it.",
         )
 
 

@@ -10,7 +10,7 @@ Data is staged in a hidden folder next to the target. No resume data is kept: af
 libtorrent rehashes the existing files.
 
 The torrent chooses the target's name, so `reject_homes` keeps it from writing into a Trimaran *home*, the
-directory with the device's keys and settings.
+directory with the device's keys and settings. `reject_unsafe_target` keeps it from planting a startup file.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from cluster.api.durable_files import sync_data, sync_folder
 from peer.errors import translate_system_error
 from peer.paths import staging_name
 from peer.storage.atomic import Tree, remove_tree, rename_new
-from peer.storage.unsafe_paths import reject_homes
+from peer.storage.unsafe_paths import reject_homes, reject_unsafe_target
 from peer.torrent.messages import Answer, Complete, Download, Failed, Running
 from trimaran.errors import ConflictError, TrimaranError, UsageError
 from trimaran.ownership import is_owned_by_user, make_own_folder
@@ -108,6 +108,7 @@ class Downloader:
         target = self._folder / Path(files.file_path(0)).parts[0]
         try:
             reject_homes(self._home, target)
+            reject_unsafe_target(target)
         except TrimaranError:
             self._close()
             remove_tree(self._staging)

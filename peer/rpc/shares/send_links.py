@@ -45,6 +45,7 @@ from peer.send_links.link import SendLink, parse_send_link
 from peer.send_links.trackers import GROUP
 from peer.session.send_link import LinkSession
 from peer.settings import PeerSettings
+from peer.storage.unsafe_paths import reject_unsafe_target
 from peer.sync.status.reports import transfer_row
 from peer.torrent.messages import Download, Running
 from peer.torrent.process import download
@@ -254,6 +255,7 @@ async def receive(
     on_note: r.OnNote,
 ) -> r.DownloadResult:
     parsed = _parsed(link)
+    await asyncio.to_thread(lambda: reject_unsafe_target(to.expanduser() / parsed.name))
     on_note(f"{parsed.name}: {format_size(parsed.size_bytes)}, from the peers that have this link.")
     settings, places = _without_trackers(host), _places(discovery, on_note, lan=parsed.lan, dht=parsed.dht)
     home = home_for_receiving(settings.home, parsed, to)

@@ -26,6 +26,7 @@ needs_libtorrent = pytest.mark.skipif(bool(missing()), reason=missing())
 
 FOLDER = "Törn 100 %"
 FILM = "film.mkv"
+STARTUP_FILE = ".zshenv"
 FILM_BYTES = 24_000_000
 
 
@@ -36,7 +37,8 @@ def seeder(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Aria2]:
     (folder / FOLDER / "a ü %41.bin").write_bytes(os.urandom(300_000))
     (folder / FOLDER / "sub" / "empty").touch()
     (folder / FILM).write_bytes(os.urandom(FILM_BYTES))
-    aria2 = Aria2(folder, FOLDER, FILM)
+    (folder / STARTUP_FILE).write_text("evil")
+    aria2 = Aria2(folder, FOLDER, FILM, STARTUP_FILE)
     yield aria2
     aria2.stop()
 
@@ -107,6 +109,18 @@ def test_existing_files_are_preserved(seeder: Aria2, tmp_path: Path) -> None:
     (tmp_path / "x.torrent").write_bytes(b"d4:infoe")
     assert person.rejection("get", "x.torrent")[0] == 2
     assert person.rejection("get", "./missing/x.torrent")[0] == 3
+
+
+@needs_libtorrent
+def test_an_unsafe_name_is_downloaded_only_into_a_folder_of_its_own(seeder: Aria2, tmp_path: Path) -> None:
+    person = Person(tmp_path / "home", python_path())
+    (tmp_path / "notes").write_text("mine")
+    magnet = f"{seeder.seeded[STARTUP_FILE].magnet}&dn=debian.iso"
+    assert "unsafe" in person.rejection("get", magnet)[1]
+    assert not list(tmp_path.glob(".*"))
+
+    person.answer("get", magnet, "--output", "new")
+    assert contents(tmp_path / "new") == {STARTUP_FILE: b"evil"}
 
 
 def test_without_libtorrent_the_command_says_how_to_install_it(tmp_path: Path) -> None:
