@@ -25,6 +25,12 @@ def page_name(page_hash: bytes) -> str:
     return page_hash.hex() + PAGE_SUFFIX
 
 
+def file_sizes(manifest: Manifest) -> dict[str, int]:
+    """Return the size of each file that stores a part of a manifest, by name."""
+    sizes = {page_name(page.hash): len(page.compressed) for page in manifest.pages[:-1]}
+    return sizes | {manifest.id: len(manifest.encode_root())}
+
+
 class ManifestFolder:
     """A folder of manifests. An instance reads and writes a page only once, as long as the page stays in memory."""
 

@@ -16,7 +16,7 @@ from typing import Final
 from peer.download import errors
 from peer.home.records import GroupKey
 from peer.manifest import Manifest
-from peer.manifest_folder import page_name
+from peer.manifest_folder import file_sizes
 from peer.sharing.context import SharingContext
 from peer.storage.index import disk_bytes
 
@@ -58,9 +58,7 @@ class ManifestQuota:
         An account is charged only once for a manifest. This blocks, and the caller must hold the account's
         lock.
         """
-        store = self._context.store
-        sizes = {page_name(page.hash): len(page.compressed) for page in manifest.pages[:-1]}
-        sizes[manifest.id] = len(manifest.encode_root())
+        store, sizes = self._context.store, file_sizes(manifest)
         charges = {name: disk_bytes(sizes[name]) for name in store.index.uncharged(account, sizes)}
         if not charges:
             if store.touch_manifest(manifest.id) is None:  # Its root or one of its pages is corrupt.

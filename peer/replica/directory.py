@@ -29,9 +29,10 @@ from msgspec import Struct
 from cluster.api.durable_files import sync_folder, write_durably
 from peer.home.records import GroupKey
 from peer.manifest import Manifest
-from peer.manifest_folder import ManifestFolder
+from peer.manifest_folder import ManifestFolder, file_sizes
 from peer.paths import METADATA_FOLDER
 from peer.replica.rules import StoredVersion
+from peer.storage.index import disk_bytes
 from peer.storage.trash import make_trash
 from trimaran.errors import UsageError
 
@@ -116,6 +117,15 @@ class ShareDirectory:
     def save_manifest(self, manifest: Manifest) -> None:
         self.create()
         ManifestFolder(self._manifests).save(manifest)
+
+    def manifest_bytes(self) -> int:
+        """Return the disk space of the saved manifests."""
+        return sum(disk_bytes(file.stat().st_size) for file in self._manifests.glob("*"))
+
+    def unsaved_bytes(self, manifest: Manifest) -> int:
+        """Return the disk space that `save_manifest` would add."""
+        sizes = file_sizes(manifest)
+        return sum(disk_bytes(sizes[name]) for name in sizes if not (self._manifests / name).exists())
 
     def load_manifest(self, manifest_id: str) -> Manifest | None:
         """Return a manifest, or None if it is missing or corrupt. A new `ManifestFolder` reads every page."""

@@ -27,9 +27,11 @@ from cluster.client.errors import TrackerError
 from peer.chunks import blake3_digest
 from peer.download.context import DownloadContext
 from peer.download.download import Download
-from peer.download.space import free_disk_bytes, require_quota, unfinished_bytes
+from peer.download.space import free_disk_bytes, require_disk_space, require_quota, unfinished_bytes
+from peer.manifest import Manifest
 from peer.paths import staging_name
 from peer.replica import plain_files
+from peer.replica.directory import ShareDirectory
 from peer.replica.inventory import Inventory
 from peer.replica.objects import StoredShare
 from peer.storage.atomic import remove_tree
@@ -234,7 +236,7 @@ class ReplicaDownloads:
 
     def _share_bytes(self) -> int:
         shares = list(self._inventory.shares.values())
-        return sum(share.object_bytes + share.record.plain.size_bytes for share in shares)
+        return sum(share.object_bytes + share.manifest_bytes + share.record.plain.size_bytes for share in shares)
 
     def _available_bytes(self) -> int:
         """Return the space that is free on the disk and within the quota, or that the trash can give up.
@@ -279,6 +281,18 @@ class ReplicaDownloads:
                     total_bytes,
                 )
             job.reserved_bytes = needed_bytes
+
+    async def _reserve_manifest(self, job: Job, manifest: Manifest) -> None:
+        """Reserve space for a manifest, of which each share stores its own copy. Raises NoSpaceError."""
+        directory = ShareDirectory(self._inventory.folder, job.version.file_id)
+        needed_bytes = await asyncio.to_thread(directory.unsaved_bytes, manifest)
+        await self._require_disk_space(needed_bytes)
+        await self._reserve(job, max(job.reserved_bytes, needed_bytes))
+
+    async def _require_disk_space(self, needed_bytes: int) -> None:
+        """Check that metadata leaves the disk's reserve free, as a download does for files. Raises NoSpaceError."""
+        group, folder = self._inventory.group, self._inventory.folder
+        await asyncio.to_thread(require_disk_space, self._context, group, folder, needed_bytes, True)
 
     # --- Running ---
 
@@ -339,6 +353,7 @@ class ReplicaDownloads:
             has_failed=self.last_failure(version) is not None,
         ) as job.download:
             manifest = await job.download.fetch_manifest()
+            await self._reserve_manifest(job, manifest)
             share = await inventory.add_version(version, manifest, job.head, response)
             missing = await asyncio.to_thread(share.missing_files, manifest)
             # In this order, each page is decoded only once.
@@ -350,6 +365,7 @@ class ReplicaDownloads:
             growth_bytes = (
                 await asyncio.to_thread(plain_files.overhead_bytes, manifest) - share.record.plain.size_bytes
             )
+            await self._require_disk_space(max(0, growth_bytes))
             await self._reserve(job, sum(map(disk_bytes, sizes.values())) + max(0, growth_bytes))
             # `fetch_files` returns early if only some files are available. Store those, and ask for the rest.
             while missing:

@@ -141,7 +141,7 @@ class Inventory:
                 scrubbed_at=time.time(),
             )
             share = self.shares[listed.file_id] = StoredShare(self.folder, record)
-        await self.on_disk(share.directory.save_manifest, manifest)
+        await self.on_disk(share.save_manifest, manifest)
         _record_version(share.record, listed, response.era, response.revision)
         await self.on_disk(share.save)
         # Any member can publish the manifest of a retired version, and must not get its content back that
@@ -248,7 +248,7 @@ class Inventory:
             # Save the record first, so that after a crash it cannot refer to a deleted manifest.
             share.save()
             needed = {version.manifest_id for version in record.versions}
-            share.directory.delete_manifests({version.manifest_id for version in ended} - needed)
+            share.delete_manifests({version.manifest_id for version in ended} - needed)
 
         await self.on_disk(delete_manifests)
 

@@ -58,6 +58,43 @@ async def test_one_publishers_manifests_are_limited_and_do_not_block_others(
     assert sum(file.stat().st_size for file in (ben.home / "manifests").iterdir()) < 8 * MIB
 
 
+@pytest.mark.parametrize("limit", ["over-quota", "no-space"])
+async def test_a_manifest_that_many_shares_list_does_not_overfill_a_replica(
+    devices: Devices, mal: FakeSeeder, tmp_path: Path, limit: str
+) -> None:
+    """The home stores the manifest once, but the replica's directory stores it for each share."""
+    ben, crew = await devices.add("ben"), tmp_path / "crew"
+    await devices.promote("ben")
+    files = [FileEntry(secrets.token_urlsafe(186), 0, blake3_digest(b"")) for _ in range(2000)]
+    manifest = Manifest.of("folder", files)
+    for number in range(8):
+        await mal.publish(f"copy{number}", manifest)
+
+    async def has_decided() -> bool:
+        (report,) = await ben.replicas.local()
+        return bool(report.skipped) or len(list(crew.glob("copy*"))) == 8
+
+    free_bytes = 1000 * MIB if limit == "over-quota" else MIB + 200_000
+    with disk_space(total_bytes=20 * MIB, free_bytes=free_bytes, below=crew):
+        await ben.replicas.add("boats", crew, quota_bytes=MIB if limit == "over-quota" else 0)
+        await until(has_decided)
+        await ben.stop()
+    stored_bytes = sum(file.stat().st_size for file in crew.glob(".trimaran/shares/*/manifests/*"))
+    assert stored_bytes <= (MIB if limit == "over-quota" else 0)
+
+
+async def test_the_directories_of_a_replica_do_not_use_up_the_free_space_reserve(
+    devices: Devices, mal: FakeSeeder, tmp_path: Path
+) -> None:
+    ben, crew = await devices.add("ben"), tmp_path / "crew"
+    await devices.promote("ben")
+    await mal.publish("tree", Manifest.of("folder", [], map(str, range(100))))
+    with disk_space(total_bytes=20 * MIB, free_bytes=MIB + 200_000, below=crew):
+        await ben.replicas.add("boats", crew)
+        await eventually(ben.replicas.local, lambda found: found[0].skipped or (crew / "tree").exists())
+    assert not (crew / "tree").exists()
+
+
 async def test_manifests_of_old_versions_are_evicted_for_a_new_version(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
