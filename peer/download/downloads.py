@@ -75,7 +75,7 @@ class Downloads:
 
         def create() -> None:
             self._stagings[path] = Staging(path, group, self._context.store)
-            self._context.store.stagings[str(path)] = group
+            self._context.store.add_staging(path, group)
 
         if path not in self._stagings:
             await finish_in_thread(create)

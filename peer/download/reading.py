@@ -265,9 +265,7 @@ class Reading:
         if remaining and buffer is not None:
             remaining = store.cache.read(group, remaining, buffer[remaining[0].offset - base :])
         if remaining and (
-            locations := existing_locations(
-                store.locations(group, [entry.file_hash]).get(entry.file_hash, ())
-            )
+            locations := existing_locations(store.locations(group, [entry]).get(entry.file_hash, ()))
         ):
             if buffer is None:
                 buffer = _buffer_for(chunks)

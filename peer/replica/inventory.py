@@ -105,15 +105,21 @@ class Inventory:
         heads = self._context.agent.views.get(self.group).shares
         for file_hash in file_hashes:
             for share in self.objects.holders.get(file_hash, ()):
-                head = heads.get(share.id)
-                if head is None or self.shares.get(share.id) is not share:
+                head, signature = heads.get(share.id), share.objects.get(file_hash)
+                if head is None or signature is None or self.shares.get(share.id) is not share:
                     continue
                 # Until a withdrawal is applied, any object of the share may be withdrawn content. That
                 # normally takes a moment, during which the versions still count as held.
                 is_settled = head.withdrawn_revision <= share.record.withdrawn_revision
                 if is_settled or (self.is_reconciling and not for_reading):
-                    status = FileStatus.CHANGED if file_hash in share.record.damaged else FileStatus.UNCHANGED
-                    yield file_hash, ContentLocation(None, share.directory.object_path(file_hash), status)
+                    path = share.directory.object_path(file_hash)
+                    if file_hash in share.record.damaged:  # It may have been truncated.
+                        yield file_hash, ContentLocation(None, path, FileStatus.CHANGED, None)
+                    else:
+                        yield (
+                            file_hash,
+                            ContentLocation(None, path, FileStatus.UNCHANGED, signature.size_bytes),
+                        )
 
     def file_hashes(self) -> Iterable[bytes]:
         return list(self.objects.holders)

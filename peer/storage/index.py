@@ -170,6 +170,7 @@ class ContentLocation(Struct, frozen=True, gc=False):
     copy_id: int | None
     path: str
     status: FileStatus
+    size_bytes: int | None  # The size of the original content, or None if that is unknown.
     is_dereferenced: bool = False  # See `Row`.
 
 
@@ -336,8 +337,8 @@ class Index:
         """Return candidate locations by file hash, unmodified files first. Unknown hashes are omitted."""
         found: dict[bytes, list[ContentLocation]] = {}
         rows = self._in_batches(_LOCATIONS_BY_HASH, group, file_hashes)
-        for file_hash, copy_id, path, status, is_dereferenced in rows:
-            place = ContentLocation(copy_id, path, FileStatus(status), is_dereferenced > 0)
+        for file_hash, copy_id, path, status, size_bytes, is_dereferenced in rows:
+            place = ContentLocation(copy_id, path, FileStatus(status), size_bytes, is_dereferenced > 0)
             found.setdefault(file_hash, []).append(place)
         return found
 
@@ -361,18 +362,16 @@ class Index:
         """Return a working copy's `WITHDRAWN` files. Only the same author's next version may reuse their
         chunks.
         """
-        sql = (
-            "SELECT content, path FROM files INDEXED BY unserved_files WHERE copy=? AND scope!=1 AND scope=2"
-        )
+        sql = "SELECT content, path, size FROM files INDEXED BY unserved_files WHERE copy=? AND scope!=1 AND scope=2"
         return {
-            content: [ContentLocation(copy.id, path, FileStatus.CHANGED)]
-            for content, path in self._database.read(sql, (copy.id,))
+            content: [ContentLocation(copy.id, path, FileStatus.CHANGED, size_bytes)]
+            for content, path, size_bytes in self._database.read(sql, (copy.id,))
         }
 
     def statuses(self, group: GroupKey, file_hashes: Iterable[bytes]) -> dict[bytes, int]:
         """Return the best (lowest) `FileStatus` of each file that has a known location."""
         best: dict[bytes, int] = {}
-        for file_hash, _, _, status, _ in self._in_batches(_LOCATIONS_BY_HASH, group, file_hashes):
+        for file_hash, _, _, status, _, _ in self._in_batches(_LOCATIONS_BY_HASH, group, file_hashes):
             best.setdefault(file_hash, status)  # The query returns the lowest status first.
         return best
 
@@ -534,10 +533,10 @@ _PUT_ROW: Final = "INSERT OR REPLACE INTO files VALUES (?, ?, ?, ?, ?, ?, ?, ?, 
 # half covers working copies. It includes pending rows, with status `CHANGED`, so that a file can be found while an
 # update moves it into place. The second half covers the trash, with no id and an absolute path.
 _LOCATIONS_BY_HASH: Final = """
-SELECT content, copy, path, max(status, is_pending), is_dereferenced FROM files INDEXED BY files_by_content
+SELECT content, copy, path, max(status, is_pending), size, is_dereferenced FROM files INDEXED BY files_by_content
     CROSS JOIN copies ON copies.id=copy
     WHERE content IN ({}) AND group_key=?1 AND scope=1 AND status<2
-UNION ALL SELECT content, NULL, folder || '/.trimaran/trash/' || stored, 0, 0
+UNION ALL SELECT content, NULL, folder || '/.trimaran/trash/' || stored, 0, size, 0
     FROM trash INDEXED BY trash_by_content
     WHERE content IN ({}) AND group_key=?1 AND scope=1
 ORDER BY 4"""

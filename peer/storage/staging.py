@@ -298,7 +298,7 @@ class Staging:
         has_cache = cache.has_group(group)
         for start in range(0, len(entries), _LOOKUP_BATCH_SIZE):
             batch = entries[start : start + _LOOKUP_BATCH_SIZE]
-            places = self._store.locations(group, (entry.file_hash for entry in batch))
+            places = self._store.locations(group, batch)
             for entry in batch:
                 own_path = self._path_of(entry.file_hash)
                 if has_cache:
@@ -311,6 +311,8 @@ class Staging:
                     self._copy_chunks(entry, on_read, also or {})
         for name in self._staged_names() - {file_hash.hex() for file_hash in self._needed}:
             remove_tree(self.path / name)
+            if (staged := self._store.stagings.get(str(self.path))) is not None:
+                staged.discard(name)
         self._missing = {file_hash: self._missing[file_hash] for file_hash in self._needed}
 
     def _copy_file(
@@ -428,6 +430,8 @@ class Staging:
         flags = os.O_RDWR | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC | (os.O_CREAT if creates else 0)
         file = os.open(name, flags, 0o600, dir_fd=self.folder)
         try:
+            if (staged := self._store.stagings.get(str(self.path))) is not None:
+                staged.add(entry.file_hash, entry.size_bytes)
             yield file
         finally:
             os.close(file)

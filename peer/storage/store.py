@@ -14,12 +14,12 @@ from __future__ import annotations
 
 import errno
 import os
-import re
 import stat
 import threading
 from collections import Counter, OrderedDict, deque
 from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, suppress
+from pathlib import Path
 from typing import Final, Generic, Protocol, TypeVar
 
 from msgspec.structs import replace
@@ -40,6 +40,7 @@ from peer.manifest import FileEntry, Manifest
 from peer.storage.availability import Availability
 from peer.storage.cache import ReadCache
 from peer.storage.index import ContentLocation, FileStatus, Index
+from peer.storage.staged_files import STAGED_NAME, StagedFiles
 from peer.storage.threads import OnRead
 
 T = TypeVar("T")
@@ -50,8 +51,7 @@ FETCHED_KEPT_MAX: Final = 4_096
 LIST_BYTES_CACHED: Final = 32 << 20
 # The subfolder of a staging folder in which a whole working copy is assembled, so that it appears atomically.
 NEW_TREE: Final = "tree"
-_STAGED_NAME: Final = re.compile("[0-9a-f]{64}")
-_SOURCES_MAX: Final = 4  # The maximum number of other files to try for one chunk.
+_SOURCES_MAX: Final = 4  # The maximum number of other files to try for one chunk, and of locations of each.
 
 # O_NONBLOCK avoids hanging if the file was replaced by a FIFO.
 _READ: Final = os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC
@@ -137,8 +137,7 @@ class Store:
         self._copies = copies
         self._on_suspect = on_suspect
         self.replicas: dict[GroupKey, ObjectSource] = {}
-        # The staging folders of unfinished downloads, and their groups.
-        self.stagings: dict[str, GroupKey] = {}
+        self.stagings: dict[str, StagedFiles] = {}  # The staging folders of unfinished downloads, by path.
         # By `id(download)`: the file hashes whose chunk lists a running download needs. The sets are never modified.
         self.pinned_lists: dict[int, frozenset[bytes]] = {}
         self.suspect_files: set[str] = set()  # Staged files that failed verification and must be rehashed.
@@ -173,7 +172,7 @@ class Store:
         for folder in list(self.stagings):
             with suppress(OSError):  # If the disk is unmounted, the download fetches its lists again.
                 names = os.listdir(folder)  # noqa: PTH208
-                needed.update(bytes.fromhex(name) for name in names if _STAGED_NAME.fullmatch(name))
+                needed.update(bytes.fromhex(name) for name in names if STAGED_NAME.fullmatch(name))
         return needed
 
     def chunks(self, group: GroupKey, file_hash: bytes, size_bytes: int) -> ChunkList | None:
@@ -205,24 +204,38 @@ class Store:
 
     # --- Reading ---
 
-    def locations(self, group: GroupKey, file_hashes: Iterable[bytes]) -> dict[bytes, list[ContentLocation]]:
-        """Return the candidate locations of each file, including staging folders."""
-        wanted = set(file_hashes)
+    def add_staging(self, folder: Path, group: GroupKey) -> None:
+        """Let reads for a group use the files in a staging folder."""
+        self.stagings[str(folder)] = StagedFiles(str(folder), group)
+
+    def locations(self, group: GroupKey, files: Iterable[FileEntry]) -> dict[bytes, list[ContentLocation]]:
+        """Return the candidate locations of files from one manifest by hash, including staging folders.
+
+        A member can list a known hash with a false size. Such a file has no location, because reading it would fail
+        in every copy of the real file, and have each of them hashed again.
+        """
+        sizes = {entry.file_hash: entry.size_bytes for entry in files}
+        return {
+            file_hash: [place for place in places if place.size_bytes in (sizes[file_hash], None)]
+            for file_hash, places in self._locations_of_hashes(group, set(sizes)).items()
+        }
+
+    def _locations_of_hashes(self, group: GroupKey, wanted: set[bytes]) -> dict[bytes, list[ContentLocation]]:
         found = self.index.locations(group, wanted)
         for places in found.values():
             for place in list(places):
                 copy = self._copies.get(place.copy_id) if place.copy_id is not None else None
                 if copy and place.status is FileStatus.CHANGED and copy.staging:
                     path = f"{copy.staging}/{NEW_TREE}/{place.path}"
-                    places.append(ContentLocation(copy.id, path, FileStatus.CHANGED))
+                    places.append(ContentLocation(copy.id, path, FileStatus.CHANGED, place.size_bytes))
         if (replica := self.replicas.get(group)) is not None:
             for file_hash, place in replica.locate(wanted, for_reading=True):
                 found.setdefault(file_hash, []).append(place)
-        for folder, owner in list(self.stagings.items()):
-            if owner == group:
-                for file_hash in wanted:
+        for folder, staged in list(self.stagings.items()):
+            if staged.group == group:
+                for file_hash, size_bytes in staged.find(wanted).items():
                     found.setdefault(file_hash, []).append(
-                        ContentLocation(None, f"{folder}/{file_hash.hex()}", FileStatus.CHANGED)
+                        ContentLocation(None, f"{folder}/{file_hash.hex()}", FileStatus.CHANGED, size_bytes)
                     )
         return found
 
@@ -278,7 +291,7 @@ class Store:
         """
         matches = self.index.locate_chunks(group, (chunk.digest for chunk in chunks))
         found = [(digest, other, offset) for digest, other, offset in matches if other != file_hash]
-        by_file = self.locations(group, (other for _, other, _ in found))
+        by_file = self._locations_of_hashes(group, {other for _, other, _ in found})
         places = {other: existing_locations(all_places) for other, all_places in by_file.items()}
         sources: dict[bytes, list[tuple[list[ContentLocation], int]]] = {}
         for digest, other, offset in found:
@@ -289,7 +302,7 @@ class Store:
                 buffer = memoryview(bytearray(chunk.length))
                 # Use status `CHANGED`, so that a failed read does not cast doubt on the source file. A
                 # hostile chunk list may claim a wrong length for the hash.
-                hints = [replace(place, status=FileStatus.CHANGED) for place in source]
+                hints = [replace(place, status=FileStatus.CHANGED) for place in source[:_SOURCES_MAX]]
                 if not self.read(hints, [chunk._replace(offset=offset)], buffer, may_lack=True):
                     yield chunk, buffer
                     break
@@ -302,7 +315,7 @@ class Store:
         chunks = [chunk_list[number] for number in chunk_list.covering(start, end)]
         base = chunks[0].offset
         buffer = memoryview(bytearray(chunks[-1].offset + chunks[-1].length - base))
-        if self.read(self.locations(group, [entry.file_hash]).get(entry.file_hash, ()), chunks, buffer):
+        if self.read(self.locations(group, [entry]).get(entry.file_hash, ()), chunks, buffer):
             return None
         return buffer[start - base : end - base]
 

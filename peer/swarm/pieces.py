@@ -80,7 +80,7 @@ def read_piece(
     count = sum(len(chunks) for _, _, chunks in runs)
     # Leave room for one range per chunk. One more covers the array's header and its 4-byte length.
     body = memoryview(bytearray(size_bytes + _RANGE_BYTES_MAX * (count + 1)))
-    places = store.locations(group, (entry.file_hash for _, entry, _ in runs))
+    places = store.locations(group, (entry for _, entry, _ in runs))
     # `body[:filled]` is the finished data, and `ranges` says where it belongs in the concatenated files.
     filled, ranges = 0, []
     for file_start, entry, chunks in runs:

@@ -90,7 +90,7 @@ class Reconciler:
                 copy.request = None  # Its command has ended with the previous daemon.
             self._copies.add(LiveCopy(copy, is_saved=True))
             if copy.staging and not copy.is_removed:
-                context.store.stagings[str(update.staging_path(copy))] = copy.group
+                context.store.add_staging(update.staging_path(copy), copy.group)
 
     def start(self) -> None:
         """Start the loop. Until `resume`, it runs no hook, and only the downloads that a command asks for."""

@@ -319,7 +319,8 @@ async def _collect(engine: Engine, version: t.FileView, only: Container[bytes] |
             for number, entry in enumerate(manifest.files)
             if entry.size_bytes and (only is None or entry.file_hash in only)
         }
-        for file_hash, places in engine.store.locations(key, wanted).items():
+        entries = (entry for entry in manifest.files if entry.file_hash in wanted)
+        for file_hash, places in engine.store.locations(key, entries).items():
             if any(place.status is FileStatus.UNCHANGED for place in places):
                 del wanted[file_hash]
         return list(wanted.values())

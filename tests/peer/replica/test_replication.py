@@ -323,7 +323,7 @@ async def test_a_replica_does_not_serve_a_removed_file_by_its_hash(crew: Crew) -
     manifest = engine.store.manifest(shared.manifest_id)
     assert manifest is not None
     group = engine.replicas.by_group["boats"].config.group
-    assert engine.store.locations(group, [manifest.files[0].file_hash]) == {}
+    assert engine.store.locations(group, [manifest.files[0]]) == {}
 
 
 async def test_a_removed_file_is_deleted_when_purged_or_after_30_days_by_both_clocks(crew: Crew) -> None:

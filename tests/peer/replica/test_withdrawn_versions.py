@@ -141,7 +141,7 @@ async def test_the_manifest_of_a_withdrawn_version_does_not_recover_its_content(
         engine, secret = ben.internals.engine, manifest.find("cfg")
         view = engine.agent.views.by_name("boats")
         assert view is not None and secret is not None
-        places = engine.store.locations(view.key, [secret.file_hash]).get(secret.file_hash, [])
+        places = engine.store.locations(view.key, [secret]).get(secret.file_hash, [])
         assert not existing_locations(places)
 
 
