@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Final, TypeVar
 
@@ -24,7 +25,7 @@ from peer.download.driver import Contribution, DownloadDriver
 from peer.download.space import require_disk_space, require_space_for_lists
 from peer.errors import banned_error, translate_tracker_error
 from peer.home.records import GroupKey
-from peer.manifest import Manifest
+from peer.manifest import Manifest, ManifestError
 from peer.sharing.fetcher import NO_PEER_ONLINE, Fetcher, FetchRequest, Responders
 from peer.storage.index import ContentLocation
 from peer.storage.staging import Staging
@@ -38,6 +39,8 @@ T = TypeVar("T")
 
 # How long an automatic download asks for a manifest before it gives up and frees its slot.
 MANIFEST_SECONDS_MAX: Final = 3.0
+# Automatic downloads of manifests that expand to at least this size run one at a time for each author.
+LARGE_MANIFEST_BYTES: Final = 3 << 20
 # Maps the scheduler's wait reasons to `Progress.reason_code`.
 _WAIT_CODES: Final = {
     WaitReason.NO_PEERS: "no-peers",
@@ -181,6 +184,26 @@ class Download:
         self.manifest = manifest
         await context.offers.offer(self.group, version, manifest)
         return manifest
+
+    @asynccontextmanager
+    async def manifest_in_turn(self, share_name: str = "") -> AsyncIterator[Manifest]:
+        """Yield the result of `fetch_manifest` once the caller may expand its paths in memory.
+
+        `share_name` is the prefix that the caller adds to each path. Raises `TrimaranError` and `OSError`.
+        """
+        manifest, author = await self.fetch_manifest(), self.version.shared_by
+        try:
+            expanded_bytes = await asyncio.to_thread(manifest.expanded_bytes, share_name)
+        except ManifestError as error:
+            raise errors.bad_manifest(self.version, error) from error
+        if not self.account or expanded_bytes < LARGE_MANIFEST_BYTES:
+            yield manifest
+            return
+        self.manifest = None
+        del manifest  # It must not take memory during the wait.
+        self.set_state(State.QUEUED, f"another large folder of {author} comes first")
+        async with self._context.lock(("many paths", self.account, author)):
+            yield await self.fetch_manifest()
 
     async def fetch_files(self, numbers: Sequence[int]) -> bool:
         """Fetch files into the staging folder, where each is named by its hash.

@@ -344,15 +344,17 @@ class ReplicaDownloads:
     async def _download(self, job: Job, response: t.AssignmentsResponse) -> Problem | None:
         """Download the missing objects of a version. Return why it was postponed, or None if it is whole."""
         inventory, version = self._inventory, job.version
-        async with self._context.downloads.open(
-            inventory.group,
-            version,
-            job.staging_path,
-            account="replica",
-            quota_bytes=self._quota_bytes,
-            has_failed=self.last_failure(version) is not None,
-        ) as job.download:
-            manifest = await job.download.fetch_manifest()
+        async with (
+            self._context.downloads.open(
+                inventory.group,
+                version,
+                job.staging_path,
+                account="replica",
+                quota_bytes=self._quota_bytes,
+                has_failed=self.last_failure(version) is not None,
+            ) as job.download,
+            job.download.manifest_in_turn() as manifest,
+        ):
             await self._reserve_manifest(job, manifest)
             share = await inventory.add_version(version, manifest, job.head, response)
             missing = await asyncio.to_thread(share.missing_files, manifest)

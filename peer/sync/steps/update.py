@@ -20,7 +20,7 @@ import posixpath
 import time
 from collections import Counter
 from collections.abc import Iterator, Mapping
-from contextlib import AsyncExitStack, suppress
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cache, partial
 from itertools import chain, islice
@@ -86,13 +86,10 @@ from peer.sync.planning.situation import Discard, Get, Situation, Update
 from peer.sync.private_paths import PrivatePaths, has_other_spelling
 from trimaran.errors import DeniedError, TrimaranError
 from trimaran.formatting import format_names
-from trimaran.reports import State
 from trimaran.values import exact_pattern
 
 log = logging.getLogger("trimaran.peer.sync")
 
-# Automatic downloads of manifests that expand to at least this size run one at a time for each author.
-LARGE_MANIFEST_BYTES: Final = 3 << 20
 # The maximum number of fully downloaded plans in one step, if the local files keep changing.
 PLANS_MAX: Final = 4
 # The errors which suggest that a disk was unmounted or disconnected.
@@ -354,20 +351,7 @@ class _Updating:
 
         Another round is needed if only some files were available, or if local files changed after planning.
         """
-        manifest = await download.fetch_manifest()
-        try:
-            expanded_bytes = await asyncio.to_thread(manifest.expanded_bytes, self._copy.top)
-        except ManifestError as error:
-            raise bad_manifest(self.version, error) from error
-        async with AsyncExitStack() as stack:
-            if self.folder is not None and expanded_bytes >= LARGE_MANIFEST_BYTES:
-                download.manifest = None
-                del manifest  # It must not take memory during the wait.
-                download.set_state(
-                    State.QUEUED, f"another large folder of {self.version.shared_by} comes first"
-                )
-                await stack.enter_async_context(self.context.lock(("many paths", self.version.shared_by)))
-                manifest = await download.fetch_manifest()
+        async with download.manifest_in_turn(self._copy.top) as manifest:
             complete_plans = 0
             while True:
                 async with self.live.lock:

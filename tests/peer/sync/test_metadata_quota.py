@@ -95,6 +95,30 @@ async def test_the_directories_of_a_replica_do_not_use_up_the_free_space_reserve
     assert not (crew / "tree").exists()
 
 
+async def test_a_replica_plans_one_large_manifest_of_an_author_at_a_time(
+    devices: Devices, mal: FakeSeeder, tmp_path: Path
+) -> None:
+    """A stalled download keeps its list of files in memory, which takes hundreds of megabytes for the largest."""
+    ana, ben, crew = await devices.add("ana"), await devices.add("ben"), tmp_path / "crew"
+    await devices.promote("ben")
+    for name in ("first", "second", "third"):
+        files = [FileEntry(f"{number:0250}", 1, os.urandom(32)) for number in range(7000)]
+        await mal.publish(name, Manifest.of("folder", files))
+    await ben.replicas.add("boats", crew)
+    downloads = ben.internals.engine.downloads
+
+    def count_planned() -> int:
+        return sum(download.staging is not None for download in downloads.active)
+
+    def count_waiting() -> int:
+        return sum("comes first" in download.progress().message for download in downloads.active)
+
+    await until(lambda: count_planned() + count_waiting() == 3)
+    assert count_planned() == 1
+    await ana.share(write(tmp_path, plan="honest") / "plan")
+    await arrives(crew / "plan", "honest")
+
+
 async def test_manifests_of_old_versions_are_evicted_for_a_new_version(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
