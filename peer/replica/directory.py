@@ -56,7 +56,7 @@ class PlainFiles(Struct, kw_only=True):
     name: str = ""  # The entry of the replica's directory that belongs to this share, or "".
     manifest_id: str = ""  # The version that the entry shows, or "" if it needs an update.
     is_complete: bool = False  # False if a path was left out.
-    size_bytes: int = 0  # The disk space of its directories and symbolic links.
+    size_bytes: int = 0  # The disk space that it takes in addition to the objects.
 
 
 class ShareRecord(Struct, kw_only=True):

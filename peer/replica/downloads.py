@@ -232,11 +232,7 @@ class ReplicaDownloads:
 
     def _stored_bytes(self) -> int:
         """Return the disk space of all shares and of the trash. Blocks."""
-        return self._share_bytes() + _total_bytes(self._context.trash.rows(self._inventory.folder))
-
-    def _share_bytes(self) -> int:
-        shares = list(self._inventory.shares.values())
-        return sum(share.object_bytes + share.manifest_bytes + share.record.plain.size_bytes for share in shares)
+        return self._inventory.share_bytes() + _total_bytes(self._context.trash.rows(self._inventory.folder))
 
     def _available_bytes(self) -> int:
         """Return the space that is free on the disk and within the quota, or that the trash can give up.
@@ -271,7 +267,7 @@ class ReplicaDownloads:
                 }
                 claims.pop(job.staging_path, None)
                 others_bytes = await asyncio.to_thread(unfinished_bytes, claims)
-                total_bytes = self._share_bytes() + others_bytes + needed_bytes
+                total_bytes = inventory.share_bytes() + others_bytes + needed_bytes
                 await asyncio.to_thread(
                     require_quota,
                     self._context,

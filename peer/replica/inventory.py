@@ -20,6 +20,7 @@ import msgspec
 
 from cluster.api import types as t
 from cluster.api.tasks import finish_in_thread
+from peer.download.space import require_disk_space, require_quota
 from peer.home.records import GroupKey
 from peer.manifest import Manifest
 from peer.paths import fold_case
@@ -30,6 +31,7 @@ from peer.replica.rules import LocalShareState, StoredVersion, is_orphaned
 from peer.sharing.context import SharingContext
 from peer.storage.index import ContentLocation, FileStatus
 from state_machine.limits import REMOVED_RETENTION_MS
+from trimaran.errors import NoSpaceError
 
 T = TypeVar("T")
 
@@ -42,9 +44,15 @@ class Inventory:
     """
 
     def __init__(
-        self, context: SharingContext, group: GroupKey, folder: Path, on_change: Callable[[str], None]
+        self,
+        context: SharingContext,
+        group: GroupKey,
+        folder: Path,
+        quota_bytes: int,
+        on_change: Callable[[str], None],
     ) -> None:
         self._context = context
+        self._quota_bytes = quota_bytes  # 0 is unlimited.
         self._on_change = on_change
         self.group = group
         self.folder = folder
@@ -91,6 +99,13 @@ class Inventory:
         """Tell the trackers and other peers that the stored content of these shares has changed."""
         for share_id in list(share_ids):
             await self._context.offers.refresh(self.group, share_id, is_thorough=True)
+
+    def share_bytes(self) -> int:
+        """Return the disk space of all shares. Any thread may call this."""
+        shares = list(self.shares.values())
+        return sum(
+            share.object_bytes + share.manifest_bytes + share.record.plain.size_bytes for share in shares
+        )
 
     # --- Serving (ObjectSource) ---
 
@@ -309,10 +324,26 @@ class Inventory:
             # Without a name, which `_hide` may have cleared meanwhile, the paths would be outside the share.
             if record.plain.name and not share.missing_files(manifest):
                 record.plain.manifest_id = ""
-                record.plain = plain_files.materialize(self.objects, share, manifest, max(self._clocks()))
+                record.plain = plain_files.materialize(
+                    self.objects, share, manifest, max(self._clocks()), self._has_room
+                )
                 share.save()
 
         await self.on_disk(show)
+
+    def _has_room(self, needed_bytes: int) -> bool:
+        """Whether more plain files fit on the disk and into the quota, evicting trash if necessary. Blocks.
+
+        A download checks this too, but a revert or a withdrawal shows another version without a download.
+        """
+        context, group, folder = self._context, self.group, self.folder
+        try:
+            require_disk_space(context, group, folder, needed_bytes, is_automatic=True)
+            if self._quota_bytes:
+                require_quota(context, group, folder, self._quota_bytes, self.share_bytes() + needed_bytes)
+        except NoSpaceError:
+            return False
+        return True
 
     async def _hide(self, share: StoredShare) -> None:
         """Remove the plain files of a share, which frees its name."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import os
 import stat
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 
@@ -34,19 +34,31 @@ def is_safe_name(name: str) -> bool:
 
 
 def overhead_bytes(manifest: Manifest) -> int:
-    """Estimate the disk space that the directories and symbolic links of a version take as plain files."""
-    tree = target_entries(manifest, "share", Selector(Selection()))
-    return BLOCK_BYTES * (len(tree) - len(manifest.files))
+    """Estimate the disk space that the plain files of a version take in addition to its objects."""
+    return _overhead_of(target_entries(manifest, "share", Selector(Selection())))
 
 
-def materialize(objects: ObjectStore, share: StoredShare, manifest: Manifest, now: float) -> PlainFiles:
+def _overhead_of(tree: Mapping[str, TargetEntry]) -> int:
+    """Count a block for each directory and symbolic link, and for each additional name of an object."""
+    return BLOCK_BYTES * (len(tree) - len({item.content for item in tree.values() if item.entry}))
+
+
+def materialize(
+    objects: ObjectStore, share: StoredShare, manifest: Manifest, now: float, has_room: Callable[[int], bool]
+) -> PlainFiles:
     """Make the entry `share.record.plain.name` equal to a whole version, and return its new state.
 
-    Raises OSError.
+    If `has_room` rejects the number of additional bytes, the entry is removed instead. Raises OSError.
     """
     name = share.record.plain.name
     unsafe = {f"{name}/{path}" for path in iter_unsafe_paths("", manifest.paths())}
     tree = target_entries(manifest, name, Selector(Selection()))
+    size_bytes = _overhead_of(tree)
+    if size_bytes > share.record.plain.size_bytes and not has_room(
+        size_bytes - share.record.plain.size_bytes
+    ):
+        remove_outdated(objects, share, {}, now)
+        return PlainFiles(name=name, manifest_id=manifest.id)
     wanted = {path: entry for path, entry in tree.items() if covering_path(path, unsafe) is None}
     up_to_date = remove_outdated(objects, share, wanted, now)
     # All paths with the same content share one inode, and therefore one mode.
@@ -62,7 +74,6 @@ def materialize(objects: ObjectStore, share: StoredShare, manifest: Manifest, no
                     os.chmod(share.directory.object_path(entry.content), mode)  # noqa: PTH101
             except OSError:  # For example, the file system has no hard links, or rejects this name.
                 is_complete = False
-    size_bytes = BLOCK_BYTES * (len(tree) - len(manifest.files))
     return PlainFiles(name=name, manifest_id=manifest.id, is_complete=is_complete, size_bytes=size_bytes)
 
 

@@ -78,7 +78,9 @@ class Replica:
         self._context = context
         self._group_name = config.group.name
         self.config = config
-        self.inventory = Inventory(context, config.group, Path(config.folder), self.mark_dirty)
+        self.inventory = Inventory(
+            context, config.group, Path(config.folder), config.quota_bytes, self.mark_dirty
+        )
         self.downloads = ReplicaDownloads(context, self.inventory, config.quota_bytes, self.mark_dirty)
         self.scrubber = Scrubber(context, self.inventory, self.mark_dirty)
         self.lock = asyncio.Lock()  # Held during a round.

@@ -48,7 +48,8 @@ class LocalReplica(Struct, frozen=True, kw_only=True):
     pending: int = 0
     is_full: bool = False
     skipped: list[SkippedShare] = []
-    # The shares whose plain files are incomplete: a name is taken or unsafe, or the disk has no hard links.
+    # The shares whose plain files are incomplete: a name is taken or unsafe, the replica is full, or the disk has
+    # no hard links.
     export_only: list[str] = []
     # Orphans: shares that the trackers no longer know, as after a restore from a snapshot. They stay until you
     # restore or purge them.

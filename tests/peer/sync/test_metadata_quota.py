@@ -95,6 +95,49 @@ async def test_the_directories_of_a_replica_do_not_use_up_the_free_space_reserve
     assert not (crew / "tree").exists()
 
 
+@pytest.mark.parametrize("limit", ["over-quota", "no-space"])
+async def test_reverting_to_a_version_with_many_directories_does_not_overfill_a_replica(
+    devices: Devices, mal: FakeSeeder, tmp_path: Path, limit: str
+) -> None:
+    """Each version fits when it arrives, and a revert needs no download."""
+    ben, crew, names = await devices.add("ben"), tmp_path / "crew", ("first", "second")
+    await devices.promote("ben")
+    await ben.replicas.add("boats", crew, quota_bytes=MIB if limit == "over-quota" else 0)
+    large, small = Manifest.of("folder", [], map(str, range(150))), Manifest.of("folder", [], ["small"])
+    for name in names:
+        await mal.publish(name, large)
+        await until((crew / name / "99").exists)
+        await mal.publish(name, small)
+        await until((crew / name / "small").exists)
+
+    async def has_decided() -> bool:
+        (report,) = await ben.replicas.local()
+        is_replaced = not any(crew.glob("*/small"))
+        return is_replaced and all(
+            (crew / name / "99").exists() or name in report.export_only for name in names
+        )
+
+    free_bytes = 1000 * MIB if limit == "over-quota" else MIB + 200_000
+    with disk_space(total_bytes=20 * MIB, free_bytes=free_bytes, below=crew):
+        for name in names:
+            await mal.publish(name, large)
+        await until(has_decided)
+    assert len(list(crew.glob("*/99"))) == (1 if limit == "over-quota" else 0)
+
+
+async def test_the_hard_links_of_identical_files_count_toward_the_quota_of_a_replica(
+    devices: Devices, mal: FakeSeeder, tmp_path: Path
+) -> None:
+    """These names take over 200 kB in their directory, but almost nothing in a compressed manifest."""
+    ben, crew = await devices.add("ben"), tmp_path / "crew"
+    await devices.promote("ben")
+    files = [FileEntry(f"{number:0250}", 0, blake3_digest(b"")) for number in range(1000)]
+    await mal.publish("tree", Manifest.of("folder", files))
+    await ben.replicas.add("boats", crew, quota_bytes=100_000)
+    await eventually(ben.replicas.local, lambda found: found[0].skipped or (crew / "tree").exists())
+    assert not (crew / "tree").exists()
+
+
 async def test_a_replica_plans_one_large_manifest_of_an_author_at_a_time(
     devices: Devices, mal: FakeSeeder, tmp_path: Path
 ) -> None:
