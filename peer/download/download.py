@@ -28,7 +28,7 @@ from peer.home.records import GroupKey
 from peer.manifest import Manifest, ManifestError
 from peer.sharing.fetcher import NO_PEER_ONLINE, Fetcher, FetchRequest, Responders
 from peer.storage.index import ContentLocation
-from peer.storage.staging import Staging
+from peer.storage.staging import RESERVE_BYTES_MIN, Staging
 from peer.storage.threads import OnRead, read_in_thread
 from peer.strategy.events import WaitReason
 from trimaran.errors import UnfinishedError
@@ -93,6 +93,11 @@ class Download:
         self.reusable: Mapping[bytes, list[ContentLocation]] = {}
         self.has_begun = False  # Whether peers have been asked for pieces.
         self.is_behind_other = False  # Whether it waits for another download of the same manifest.
+        # The space for files that are not preallocated, and for further copies of identical files.
+        self._small_bytes = self._duplicate_bytes = 0
+        self._device: int | None = (
+            None  # The staging folder's file system, once the download has space there.
+        )
         self._responders = Responders()
         self._is_held = False  # Remembered here so that it also applies to the next driver.
         self._has_met_gap = False  # Whether `fetch_files` has returned early because of unavailable pieces.
@@ -101,6 +106,12 @@ class Download:
     @property
     def is_stalled(self) -> bool:
         return self._state is not State.QUEUED and self.activity.is_stalled
+
+    def unallocated_bytes(self, device: int) -> int:
+        """Estimate the space on a file system that this download counts on, but that still shows as free."""
+        if self.staging is None or self._device != device:
+            return 0
+        return self._duplicate_bytes + min(self._small_bytes, self.staging.missing_bytes)
 
     def set_state(self, state: State, reason: str = "", code: str = "") -> None:
         """Set the state that `progress` reports.
@@ -221,7 +232,9 @@ class Download:
         staging = self.staging = await context.downloads.open_staging(self.staging_path, self.group)
         total_bytes = sum(file.size_bytes for file in files)
         # Identical files are staged only once, but the caller needs space for every copy.
-        duplicate_bytes = total_bytes - sum({file.file_hash: file.size_bytes for file in files}.values())
+        sizes = list({file.file_hash: file.size_bytes for file in files}.values())
+        self._duplicate_bytes = total_bytes - sum(sizes)
+        self._small_bytes = sum(size_bytes for size_bytes in sizes if size_bytes < RESERVE_BYTES_MIN)
 
         def require_space(needed_bytes: int) -> None:
             require_disk_space(
@@ -230,7 +243,14 @@ class Download:
 
         def prepare(on_read: OnRead) -> None:
             staging.want(manifest, numbers, on_read)
-            require_space(staging.bytes_to_reserve() + duplicate_bytes)
+            needed_bytes = staging.bytes_to_reserve() + self._duplicate_bytes
+            device = os.fstat(staging.folder).st_dev
+            with context.downloads.space_lock:
+                if needed_bytes and self.account:
+                    others = (other for other in list(context.downloads.active) if other is not self)
+                    needed_bytes += sum(other.unallocated_bytes(device) for other in others)
+                require_space(needed_bytes)
+                self._device = device
             staging.reserve()
             staging.reuse(on_read, self.reusable)
 

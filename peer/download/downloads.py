@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import threading
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -34,6 +35,8 @@ class Downloads:
         self._stagings: dict[Path, Staging] = {}
         self.manifest_quota = ManifestQuota(context)
         self.active: set[Download] = set()  # Including those that are queued.
+        # Serializes the free space checks in worker threads, so that each sees what the others have claimed.
+        self.space_lock = threading.Lock()
 
     @asynccontextmanager
     async def open(

@@ -278,6 +278,31 @@ async def test_directories_and_links_do_not_use_up_the_free_space_reserve(
     assert not (crew / "links").exists()
 
 
+@pytest.mark.parametrize("content", ["small files", "identical files"])
+async def test_concurrent_downloads_do_not_count_on_the_same_free_space(
+    devices: Devices, mal: FakeSeeder, tmp_path: Path, content: str
+) -> None:
+    """These files are not preallocated, so the publisher could deliver all shares after each has passed the check."""
+    ben, crew = await devices.add("ben"), tmp_path / "crew"
+    for name in ("first", "second"):
+        hashes = [os.urandom(32) for _ in range(20)] if content == "small files" else [os.urandom(32)] * 20
+        files = [FileEntry(str(number), 50_000, file_hash) for number, file_hash in enumerate(hashes)]
+        await mal.publish(name, Manifest.of("folder", files))
+    downloads = ben.internals.engine.downloads.active
+
+    async def count_rejected() -> int:
+        (report,) = await ben.sync.list()
+        return sum(skipped.code == "no-space" for skipped in report.skipped)
+
+    async def has_decided() -> bool:
+        return await count_rejected() + sum(download.has_begun for download in downloads) == 2
+
+    with disk_space(total_bytes=20 * MIB, free_bytes=MIB + 1_500_000, below=crew):
+        await ben.sync.add("boats", crew, mode="receive-only")
+        await until(has_decided)
+        assert await count_rejected() == 1
+
+
 @pytest.mark.parametrize("role", ["sync", "replica"])
 async def test_the_preallocated_space_of_a_stopped_download_counts_toward_the_quota(
     devices: Devices, mal: FakeSeeder, tmp_path: Path, role: str
