@@ -25,7 +25,7 @@ from peer.download.driver import Contribution, DownloadDriver
 from peer.download.space import require_disk_space, require_space_for_lists
 from peer.errors import banned_error, translate_tracker_error
 from peer.home.records import GroupKey
-from peer.manifest import Manifest, ManifestError
+from peer.manifest import FileEntry, Manifest, ManifestError
 from peer.sharing.fetcher import NO_PEER_ONLINE, Fetcher, FetchRequest, Responders
 from peer.storage.index import ContentLocation
 from peer.storage.staging import RESERVE_BYTES_MIN, Staging
@@ -95,9 +95,8 @@ class Download:
         self.is_behind_other = False  # Whether it waits for another download of the same manifest.
         # The space for files that are not preallocated, and for further copies of identical files.
         self._small_bytes = self._duplicate_bytes = 0
-        self._device: int | None = (
-            None  # The staging folder's file system, once the download has space there.
-        )
+        # The staging folder's file system, once the download has space there.
+        self._device: int | None = None
         self._responders = Responders()
         self._is_held = False  # Remembered here so that it also applies to the next driver.
         self._has_met_gap = False  # Whether `fetch_files` has returned early because of unavailable pieces.
@@ -227,14 +226,8 @@ class Download:
         """
         context, manifest = self._context, self.manifest
         assert manifest is not None, "call fetch_manifest first"
-        # In this order, each page is decoded only once.
-        files = [manifest.files[number] for number in sorted(numbers)]
+        total_bytes, large = await asyncio.to_thread(self._measure, manifest, numbers)
         staging = self.staging = await context.downloads.open_staging(self.staging_path, self.group)
-        total_bytes = sum(file.size_bytes for file in files)
-        # Identical files are staged only once, but the caller needs space for every copy.
-        sizes = list({file.file_hash: file.size_bytes for file in files}.values())
-        self._duplicate_bytes = total_bytes - sum(sizes)
-        self._small_bytes = sum(size_bytes for size_bytes in sizes if size_bytes < RESERVE_BYTES_MIN)
 
         def require_space(needed_bytes: int) -> None:
             require_disk_space(
@@ -254,7 +247,6 @@ class Download:
             staging.reserve()
             staging.reuse(on_read, self.reusable)
 
-        large = [file for file in files if file.size_bytes > SMALL_BYTES_MAX]
         # Check the free space before fetching chunk lists. Otherwise a member could fill the home's disk with
         # the lists of files that will never fit.
         if self.account and large:
@@ -280,6 +272,20 @@ class Download:
                     return is_complete
         except ChunkListError as error:
             raise errors.bad_manifest(self.version, error) from error
+
+    def _measure(self, manifest: Manifest, numbers: Sequence[int]) -> tuple[int, list[FileEntry]]:
+        """Record the space that these files need. Return their total bytes, and those that have chunk lists. Blocks."""
+        total_bytes, sizes, large = 0, {}, []
+        for number in sorted(numbers):  # In this order, each page is decoded only once.
+            file = manifest.files[number]
+            total_bytes += file.size_bytes
+            sizes[file.file_hash] = file.size_bytes
+            if file.size_bytes > SMALL_BYTES_MAX:
+                large.append(file)
+        # Identical files are staged only once, but the caller needs space for every copy.
+        self._duplicate_bytes = total_bytes - sum(sizes.values())
+        self._small_bytes = sum(size_bytes for size_bytes in sizes.values() if size_bytes < RESERVE_BYTES_MIN)
+        return total_bytes, large
 
     def _fetcher(self, patience_seconds: float) -> Fetcher:
         """Create a metadata fetcher. `patience_seconds` is its timeout if the download is automatic."""

@@ -18,6 +18,7 @@ import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
+from itertools import islice
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -214,8 +215,8 @@ class Staging:
     def _staged_names(self) -> set[str]:
         return set(os.listdir(self.folder))  # noqa: PTH208 - it is a descriptor
 
-    def _needed_entries(self) -> list[FileEntry]:
-        return [self.manifest.files[number] for number in sorted(self._needed.values())]
+    def _needed_entries(self) -> Iterator[FileEntry]:
+        return (self.manifest.files[number] for number in sorted(self._needed.values()))
 
     def _chunks(self, entry: FileEntry) -> ChunkList:
         chunks = self._store.chunks(self._group, entry.file_hash, entry.size_bytes)
@@ -293,11 +294,10 @@ class Staging:
         chunks. `also` gives extra locations, by file hash, for the last of these. Files that are no longer
         needed are deleted at the end, so that they can still serve as sources.
         """
-        entries = [entry for entry in self._needed_entries() if not self.has(entry.file_hash)]
+        entries = (entry for entry in self._needed_entries() if not self.has(entry.file_hash))
         cache, group = self._store.cache, self._group
         has_cache = cache.has_group(group)
-        for start in range(0, len(entries), _LOOKUP_BATCH_SIZE):
-            batch = entries[start : start + _LOOKUP_BATCH_SIZE]
+        while batch := list(islice(entries, _LOOKUP_BATCH_SIZE)):
             places = self._store.locations(group, batch)
             for entry in batch:
                 own_path = self._path_of(entry.file_hash)
@@ -309,7 +309,7 @@ class Staging:
                     self._copy_file(entry, partial(self._store.read, others), on_read)
                 if entry.size_bytes > SMALL_BYTES_MAX:
                     self._copy_chunks(entry, on_read, also or {})
-        for name in self._staged_names() - {file_hash.hex() for file_hash in self._needed}:
+        for name in self._staged_names().difference(file_hash.hex() for file_hash in self._needed):
             remove_tree(self.path / name)
             if (staged := self._store.stagings.get(str(self.path))) is not None:
                 staged.discard(name)
