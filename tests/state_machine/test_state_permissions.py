@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any
 
 import pytest
@@ -110,7 +111,7 @@ def test_a_non_member_is_denied_and_cannot_tell_what_exists(world: World, action
     nowhere = world.no(IN_GROUP[action]("q", "out")).describe()
     assert there.code == nowhere.code == Code.DENIED
     assert there.message.replace("'g'", "'q'") == nowhere.message
-    assert (there.hint, there.field) == (nowhere.hint, nowhere.field)
+    assert (re.sub(r"\bg\b", "q", there.hint), there.field) == (nowhere.hint, nowhere.field)
 
 
 # Each command, and which of the owner, an admin and a member may send it.
