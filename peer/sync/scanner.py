@@ -16,14 +16,16 @@ import asyncio
 import logging
 import math
 import time
-from collections.abc import Awaitable, Callable, Collection, Container, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Container, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final
 
 from cluster.api.tasks import wait_for_event
 from peer.download.context import DownloadContext
+from peer.home.records import WorkingCopy
 from peer.paths import outermost_paths
+from peer.storage.index import Index, Row
 from peer.storage.threads import OnRead, read_in_thread
 from peer.storage.update import unchanged_entries
 from peer.sync.changes import Comparison, Observation
@@ -126,7 +128,7 @@ class Scanner:
                 comparison.on_read = on_read if may_hash else None
                 found = comparison.run()
                 if found.row_updates:
-                    context.store.index.update_file_states(copy, found.row_updates)
+                    _save_file_states(context.store.index, copy, found.row_updates)
                 return found
 
             found = await read_in_thread(context.file_threads, compare)
@@ -235,3 +237,15 @@ class Scanner:
             # Pause for a multiple of the scan's duration, which bounds the load that a large folder causes.
             seconds = self._context.timings.rescan_pause_factor * (time.monotonic() - started_at)
             pause_seconds = max(pause_seconds_min, min(seconds, PAUSE_SECONDS_MAX))
+
+
+def _save_file_states(index: Index, copy: WorkingCopy, rows: Mapping[str, Row]) -> None:
+    """Save the rows that a scan has updated. Blocks. Raises `OSError` only if a new status cannot be saved.
+
+    New timestamps merely spare the next scan from hashing, so a full disk need not fail the scan because of them.
+    """
+    try:
+        index.update_file_states(copy, rows)
+    except OSError:
+        if any(index.content_at(copy, path) != (row.content, row.status) for path, row in rows.items()):
+            raise

@@ -216,6 +216,7 @@ async def test_a_peer_starts_on_a_full_disk_after_a_kill(
     await ben.stop()
     if gone:
         (ben.home / "manifests" / row.manifest_id).unlink()
+    os.utime(tmp_path / "another", (1, 1))  # The scan cannot save the new time either.
     with monkeypatch.context() as patched:
         for method in ("write", "transaction"):
             patched.setattr(StateDatabase, method, reject)
