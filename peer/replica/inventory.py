@@ -19,7 +19,7 @@ from typing import TypeVar
 import msgspec
 
 from cluster.api import types as t
-from cluster.api.tasks import finish_in_thread
+from cluster.api.tasks import finish_even_if_cancelled, finish_in_thread
 from peer.download.space import require_disk_space, require_quota
 from peer.home.records import GroupKey
 from peer.manifest import Manifest
@@ -178,9 +178,14 @@ class Inventory:
         if not any(version.was_whole and not version.is_orphaned for version in newer):
             # The plain files come first, so that they exist when `share --wait` returns.
             await self._show(share, manifest)
-        await self.on_disk(self.objects.update_completeness, share, manifest.id)
-        await self.on_disk(share.save)
-        await self._context.offers.offer(self.group, listed, manifest)
+
+        async def record_and_offer() -> None:
+            await self.on_disk(self.objects.update_completeness, share, manifest.id)
+            await self.on_disk(share.save)
+            await self._context.offers.offer(self.group, listed, manifest)
+
+        # A whole version gets no further download, so nothing else would tell the trackers about it.
+        await finish_even_if_cancelled(record_and_offer())
 
     def record_reverts(
         self, share: StoredShare, history: Sequence[t.FileView], era: int, revision: int

@@ -11,6 +11,11 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from cluster.api.types import FileView
+from peer.home.records import GroupKey
+from peer.manifest import Manifest
+from peer.replica.downloads import Job, ReplicaDownloads
+from peer.sharing.offers import Offers
 from testkit.files import disk_space, read, write
 from testkit.peers.devices import fast
 from testkit.peers.fake_seeder import fake_seeder
@@ -100,6 +105,35 @@ async def test_a_share_of_the_replica_s_own_device_is_replicated_after_an_immedi
         )  # This varies the step of the replication that the rename interrupts.
         await crew["ben"].mv(f"boats/draft{number}", f"final{number}")
         await crew.until_replicated(f"final{number}", 1)
+
+
+async def test_a_version_counts_if_a_rename_cancels_its_download_at_the_last_moment(
+    crew: Crew, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await crew["ben"].restart(timings=fast(rescan_seconds=3600))
+    await crew.share(write(crew.directory / "draft", notes=b"one"), "ben", wait=False)
+    reached: set[str] = set()
+    offer, cancel = Offers.offer, ReplicaDownloads.cancel
+
+    async def offer_late(offers: Offers, group: GroupKey, version: FileView, manifest: Manifest) -> None:
+        is_whole = offers.is_replicated(group, version.file_id, manifest.id)
+        reached.add("whole" if is_whole else "started")
+        await until(lambda: ("cancelled" if is_whole else "renamed") in reached)
+        await offer(offers, group, version, manifest)
+
+    async def cancel_late(downloads: ReplicaDownloads, jobs: list[Job]) -> None:
+        if jobs:
+            reached.add("renamed")
+            await until(lambda: "whole" in reached)
+            reached.add("cancelled")
+        await cancel(downloads, jobs)
+
+    monkeypatch.setattr(Offers, "offer", offer_late)
+    monkeypatch.setattr(ReplicaDownloads, "cancel", cancel_late)
+    await crew.add_replica("ben")
+    await until(lambda: "started" in reached)
+    await crew["ben"].mv("boats/draft", "final")
+    await crew.until_replicated("final", 1)
 
 
 async def test_slow_files_do_not_occupy_all_slots(crew: Crew) -> None:
