@@ -115,18 +115,18 @@ def sync_statuses(
     members: Collection[str] = state.members.rows(group).keys()
     if key:
         members = [row.key_user for row in state.invites_in_scope(KeyGrant, group).values() if row.id == key]
-    for peer_id, follower in state.sync_reports.rows(group).items():
+    for peer_id, device in state.sync_reports.rows(group).items():
         if (peer := state.peers.get(peer_id)) is None or peer.user not in members:
             continue  # The device is filtered out, or its access key was revoked.
         if peer_id not in state.leases:
             yield peer_id, "offline", ""
-        elif seen := bisect_right(revisions, follower.report.seen_revision):
+        elif seen := bisect_right(revisions, device.report.seen_revision):
             latest = versions[seen - 1]
             swarm_entry = state.swarm_entry(swarm_key(group, name, latest.manifest_id), peer_id)
-            is_part = follower.report.has_patterns and latest.kind == "folder"
+            is_part = device.report.has_patterns and latest.kind == "folder"
             is_held = swarm_entry is not None and (swarm_entry.complete or is_part)
             sync_status, reason = _reported_status(
-                follower.report, name, latest.first_revision, is_held=is_held
+                device.report, name, latest.first_revision, is_held=is_held
             )
             yield peer_id, sync_status, reason
         else:

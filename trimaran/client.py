@@ -368,7 +368,7 @@ class Client(RpcNamespace):
 
         With `wait`, return when all devices are done, except those that exclude the share or have been offline for an
         hour. The call then raises `ConflictError` (`rollout-failed`) if a device has failed and none is downloading,
-        `NotFoundError` (`no-followers`) if no device syncs the group, and `UnfinishedError` after `timeout_seconds`.
+        `NotFoundError` (`no-syncing-devices`) if no device syncs the group, and `UnfinishedError` after `timeout_seconds`.
         The error's `details` name the devices. With `expect`, the call also waits until at least that many are done.
         """
 

@@ -144,9 +144,9 @@ class ShareRequest(Struct, frozen=True, kw_only=True, tag=True):
     force: bool = False  # With `replace`, publish even if that undoes changes which this working copy lacks.
     allow_mass_deletion: bool = False  # Publish even if most of the head's files or bytes would be lost.
     message: str = ""  # The user's description of the version.
-    exclude: tuple[str, ...] = ()  # Patterns to add to `Choices.exclude`.
-    allow_secrets: tuple[str, ...] = ()  # Patterns to add to `Choices.allow_secrets`.
-    dereference: bool | None = None  # Overrides `Choices.dereference`. None keeps the saved value.
+    exclude: tuple[str, ...] = ()  # Patterns to add to `SavedOptions.exclude`.
+    allow_secrets: tuple[str, ...] = ()  # Patterns to add to `SavedOptions.allow_secrets`.
+    dereference: bool | None = None  # Overrides `SavedOptions.dereference`. None keeps the saved value.
     is_spooled: bool = False  # The file holds the input of `share -`, and is renamed once it is published.
     # None unless the request is queued. Then it is the id of the head that this device knew at the time, or 0
     # if it knew none. `replace` and `force` do not apply to any other head.
@@ -162,7 +162,7 @@ class ShareRequest(Struct, frozen=True, kw_only=True, tag=True):
         return self.seen_version_id is not None
 
 
-class Choices(Struct, frozen=True, kw_only=True):
+class SavedOptions(Struct, frozen=True, kw_only=True):
     """The options of `share` that the later versions from a working copy inherit."""
 
     exclude: tuple[str, ...] = ()  # Patterns of paths that are not published.
@@ -246,7 +246,9 @@ class WorkingCopy(Struct, kw_only=True, eq=False):
     deleted_at: float | None = None  # The Unix time at which it was found deleted. None while it exists.
     # The user cancelled its first automatic download, so its synced folder skips it.
     is_dismissed: bool = False
-    choices: Choices | None = None  # The saved options of `share`. None until it is shared with that command.
+    saved_options: SavedOptions | None = (
+        None  # The saved options of `share`. None until it is shared with that command.
+    )
     # The unfinished command, if any. It takes priority over automatic syncing.
     request: GetRequest | ShareRequest | None = None
     # The version whose publication has an unknown outcome, if any. It is resolved before any other step.

@@ -55,7 +55,7 @@ async def publish_manifest(
         replace=bool(parent_id),
         parent_id=parent_id or None,
         message=message,
-        is_watch=is_automatic,
+        is_automatic=is_automatic,
         is_busy=bool(manifest.busy),
         editors=editors,
         recovered_era=recovered.era if recovered else 0,

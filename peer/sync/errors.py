@@ -80,7 +80,7 @@ def target_exists(copy: WorkingCopy, paths: list[str]) -> TrimaranError:
 
 def in_replica(path: Path) -> TrimaranError:
     return ConflictError(
-        f"{path} belongs to a replica. Nothing was changed.", code="kept", hint="Use another folder."
+        f"{path} belongs to a replica. Nothing was changed.", code="in-replica", hint="Use another folder."
     )
 
 

@@ -43,7 +43,7 @@ class PublishVersion(Command, Operation[FileResponse], tag="version.publish"):
     """Share a new file, or with `replace` publish a new version of a file.
 
     A nonzero `parent_id` makes the request a compare-and-set: it is rejected unless `parent_id` is the
-    `version_id` of the current version. Versions that a file watcher published (`is_watch`) are pruned by age.
+    `version_id` of the current version. Versions that a file watcher published (`is_automatic`) are pruned by age.
     `machine` is the id of the publisher's device. A replica on that device is never sufficient as the only
     replica of the version. `editors` applies only if the request creates the file. `recovered_era` and
     `recovered_id` name a version that was lost in a restore of the cluster or skipped by a revert, if this one
@@ -65,7 +65,7 @@ class PublishVersion(Command, Operation[FileResponse], tag="version.publish"):
     token_expiry_ms: Milliseconds = 0
     parent_id: Annotated[int | None, InRequest(Number | None)] = None
     message: Annotated[str, InRequest(Message)] = ""
-    is_watch: bool = False
+    is_automatic: bool = False
     machine: Annotated[str, InRequest(MachineId)] = ""
     is_busy: bool = False
     editors: FILE_EDITORS = "owner"

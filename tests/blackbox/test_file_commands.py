@@ -108,7 +108,7 @@ def test_a_send_only_folder_is_listed_and_can_be_removed(ana: Person, tmp_path: 
 
     ana.answer("sync", "remove", "crew/campaign")
     assert ana.answer("sync", "list") == []
-    assert error_code(ana, "sync", "remove", "crew/campaign") == "not-followed"
+    assert error_code(ana, "sync", "remove", "crew/campaign") == "not-synced"
     assert ana.run("cat", "crew/campaign/poster").stdout == "first"
 
 

@@ -17,7 +17,7 @@ from cluster.api import types as t
 from peer.home.group_routes import add_group_route
 from peer.home.home import Home, HomeCluster, load_cluster
 from peer.home.identity import Identity, SignIn, load_sign_in
-from peer.home.records import Choices, FolderConfig, WorkingCopy
+from peer.home.records import FolderConfig, SavedOptions, WorkingCopy
 from peer.home.saved_credentials import SavedCredentials, save_credentials, saved_credentials
 from peer.home.settings_file import save_settings
 from peer.home.state_db import StateDatabase
@@ -39,7 +39,7 @@ from peer.storage.index import (
     link_target,
 )
 from peer.sync import pattern_guard
-from peer.sync.choices import choices_of, save_exclusions
+from peer.sync.saved_options import save_exclusions, saved_options_of
 from peer.tracker import cache, group_view, saved_permissions
 from trimaran import home as layout
 from trimaran.settings import SETTINGS, saved_settings
@@ -75,7 +75,7 @@ COPY = WorkingCopy(
     path="/data/plans",
     share_id=8,
     base=VERSION,
-    choices=Choices(exclude=("*.bak",)),
+    saved_options=SavedOptions(exclude=("*.bak",)),
 )
 OFFER = OfferedManifest(
     group=GROUP, versions=[VERSION], era=0, pieces=1, file_count=4, changed_at=1.5, have=b"\x80"
@@ -206,7 +206,7 @@ def test_the_database_of_the_golden_home_is_read(tmp_path: Path) -> None:
         assert list(map(astuple, load_offered(database, "ana"))) == [astuple(OFFER)]
         assert database.folders("ana") == [SYNCED_FOLDER]
         assert database.pending("ana leave crew") == ("request", b"body")
-        assert choices_of(database, replace(COPY, choices=None)).exclude == ("*.bak",)
+        assert saved_options_of(database, replace(COPY, saved_options=None)).exclude == ("*.bak",)
 
         index = Index(database)
         assert index.rows(COPY) == ROWS

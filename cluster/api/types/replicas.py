@@ -2,8 +2,8 @@
 
 A replica is a device that stores a group's files and their history for redundancy. Its assignments say which
 versions it should store, and it claims a version before downloading it. A copy is any device with a complete
-version. A device that syncs a group reports its status (under the path `/followers`, which is unrelated to
-Raft), and a rollout sums up those reports for one version. A revision counts the changes to the trackers' state.
+version. A device that syncs a group reports its status,
+and a rollout sums up those reports for one version. A revision counts the changes to the trackers' state.
 A share is called a file here, even if it is a folder.
 
 On a route, `role` is the least role that the caller needs in the group, `own_peer` restricts `{peer_id}` to
@@ -195,7 +195,7 @@ class SyncReportResponse(ApiResponse, frozen=True, kw_only=True):
 
 @Route(
     "PUT",
-    "/v1/groups/{group}/followers/{peer_id}",
+    "/v1/groups/{group}/sync-reports/{peer_id}",
     role="member",
     own_peer=True,
     allows_keys=True,

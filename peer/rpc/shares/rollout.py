@@ -118,7 +118,7 @@ def _has_ended(report: r.Rollout, expect: int) -> bool:
     if not report.done:
         raise NotFoundError(
             f"No online device{report.key_phrase} syncs {report.group}/{report.name}.",
-            code="no-followers",
+            code="no-syncing-devices",
             details=_details(report),
             hint=report.sync_hint,
         )

@@ -253,7 +253,7 @@ async def remove(host: Host, shared: str) -> None:
     if not folders:
         raise NotFoundError(
             f"{shared} is not synced on this device.",
-            code="not-followed",
+            code="not-synced",
             hint=f"To list the synced folders: {command_line('sync list')}",
         )
     for folder in folders:

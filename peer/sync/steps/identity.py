@@ -32,12 +32,12 @@ from peer.storage.unsafe_paths import reject_homes
 from peer.storage.update import recover, unchanged_entries
 from peer.sync import errors
 from peer.sync.changes import is_disk_unavailable, private_paths_of, scan_options
-from peer.sync.choices import choices_of, save_exclusions
 from peer.sync.context import SyncContext
 from peer.sync.copies import LiveCopy
 from peer.sync.planning import merge
 from peer.sync.planning.planner import descends_from, has_version, is_left_behind, merge_base
 from peer.sync.planning.situation import Adopt, Move, Rebase, Rebind, Record, RenameShare, SetAside, Situation
+from peer.sync.saved_options import save_exclusions, saved_options_of
 from peer.sync.steps.publish import (
     build_manifest,
     hash_whole_copy,
@@ -107,9 +107,9 @@ async def _adopt_matching_version(context: SyncContext, live: LiveCopy, situatio
     assert folder is not None
     if situation.history is None:
         raise UnavailableError("waiting for the share's history", code="cluster-unavailable")
-    choices = await asyncio.to_thread(choices_of, context.database, copy)
+    saved_options = await asyncio.to_thread(saved_options_of, context.database, copy)
     found = await asyncio.to_thread(
-        lambda: scan(Path(copy.path), scan_options(context.store, choices, folder))
+        lambda: scan(Path(copy.path), scan_options(context.store, saved_options, folder))
     )
     size_bytes = sum(seen.signature.size_bytes for seen in found.files.values() if seen.target is None)
     # A folder that only receives needs no base for files that equal the head, because the merge keeps them.

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from cluster.api import types as t
 from cluster.api.tasks import finish_even_if_cancelled
 from peer.errors import translated_errors
-from peer.home.records import Choices, PendingPublish, ShareRequest, WorkingCopy
+from peer.home.records import PendingPublish, SavedOptions, ShareRequest, WorkingCopy
 from peer.manifest import Manifest, ManifestError
 from peer.paths import conflict_original_path
 from peer.sharing.fetcher import Fetcher, FetchRequest
@@ -26,11 +26,11 @@ from peer.storage.plan import Selector
 from peer.storage.scanner import Scan, raise_for_issues, scan
 from peer.sync import errors
 from peer.sync.changes import scan_options
-from peer.sync.choices import choices_of, save_exclusions, with_options
 from peer.sync.context import SyncContext
 from peer.sync.copies import LiveCopy
 from peer.sync.planning import merge
 from peer.sync.planning.situation import Share, Situation
+from peer.sync.saved_options import save_exclusions, saved_options_of, with_options
 from peer.sync.steps.publish import (
     build_manifest,
     hash_whole_copy,
@@ -64,17 +64,17 @@ async def share(context: SyncContext, live: LiveCopy, situation: Situation, step
 
 async def scan_source(
     context: SyncContext, copy: WorkingCopy, request: ShareRequest
-) -> tuple[Scan, Choices, ShareResult]:
+) -> tuple[Scan, SavedOptions, ShareResult]:
     """Scan what a request would publish. Raises `TrimaranError` if any of it cannot be shared.
 
-    Also returns the choices to save, and the part of the result that is known before the files are hashed.
+    Also returns the options to save, and the part of the result that is known before the files are hashed.
     """
     folder = context.copies.synced_folder(copy)
     folder = folder if folder is not None and folder.publishes else None
 
-    def run() -> tuple[Scan, Choices, ShareResult]:
-        choices, inherited = with_options(choices_of(context.database, copy), request)
-        found = scan(Path(copy.path), scan_options(context.store, choices, folder))
+    def run() -> tuple[Scan, SavedOptions, ShareResult]:
+        saved_options, inherited = with_options(saved_options_of(context.database, copy), request)
+        found = scan(Path(copy.path), scan_options(context.store, saved_options, folder))
         raise_for_issues(found)
         if folder is not None and folder.selection.has_patterns and found.kind == "folder":
             selector = Selector(folder.selection)
@@ -94,7 +94,7 @@ async def scan_source(
             warnings=tuple(found.warnings),
             ignored=tuple(sorted(path.partition("/")[2] for path in found.ignored)[:IGNORED_NAMED_MAX]),
         )
-        return found, choices, result
+        return found, saved_options, result
 
     return await asyncio.get_running_loop().run_in_executor(context.file_threads, run)
 
@@ -110,7 +110,7 @@ async def _share(context: SyncContext, live: LiveCopy, request: ShareRequest) ->
     if request.is_queued and head is not None and head.version_id != request.seen_version_id:
         request = replace(request, replace=False, force=False)  # The user has not seen this version.
 
-    found, choices, result = await scan_source(context, copy, request)
+    found, saved_options, result = await scan_source(context, copy, request)
     tree, updates = await hash_whole_copy(context, live, found)
     manifest = await asyncio.to_thread(build_manifest, copy, tree)
     if head is not None:
@@ -144,7 +144,7 @@ async def _share(context: SyncContext, live: LiveCopy, request: ShareRequest) ->
 
     async def record() -> ShareResult:
         if not request.is_spooled:  # The path of a spooled file does not last.
-            copy.choices = choices
+            copy.saved_options = saved_options
             await asyncio.to_thread(save_exclusions, context.database, copy, version.name)
         changed = await asyncio.to_thread(_changed_rows, context, copy, updates)
         copy.has_own_name = copy.top != version.name

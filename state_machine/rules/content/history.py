@@ -78,11 +78,13 @@ def plan_pruning(state: State, group: str, name: str, new: File, *, manages: boo
     """
     # This fast path avoids reading the history. The 1 is for the current version, which may come from a file
     # watcher.
-    may_prune = state.watch_version_counts.get(file_key(group, name), 0) + 1 > limits.WATCH_VERSIONS_KEPT
+    may_prune = (
+        state.automatic_version_counts.get(file_key(group, name), 0) + 1 > limits.AUTOMATIC_VERSIONS_KEPT
+    )
     if not may_prune and _is_below_all_limits(state, group, name):
         return []
     listed, author = state.history(group, name), new.shared_by
-    if pruned := _redundant_watch_versions(listed, new):
+    if pruned := _redundant_automatic_versions(listed, new):
         return pruned
     own = [version for version in listed if version.shared_by == author]
     is_author_full = (
@@ -105,9 +107,11 @@ def plan_pruning(state: State, group: str, name: str, new: File, *, manages: boo
     ]
     if expired:
         _check_key_eviction_rate(state, group, own, new)
-        return [min(expired, key=lambda version: (not version.is_watch, version.number))]
+        return [min(expired, key=lambda version: (not version.is_automatic, version.number))]
     is_file_full = len(listed) >= limits.HISTORY_PER_FILE_MAX and not is_author_full
-    if new.is_watch and (evicted := _watch_version_to_evict(listed, author, of_any_author=is_file_full)):
+    if new.is_automatic and (
+        evicted := _automatic_version_to_evict(listed, author, of_any_author=is_file_full)
+    ):
         _check_key_eviction_rate(state, group, own, new)
         return [evicted]
     removable = [version for version in listed[:-1] if may_evict_others or version.shared_by == author]
@@ -116,7 +120,7 @@ def plan_pruning(state: State, group: str, name: str, new: File, *, manages: boo
     )
 
 
-def _watch_version_to_evict(listed: list[File], author: str, *, of_any_author: bool) -> File | None:
+def _automatic_version_to_evict(listed: list[File], author: str, *, of_any_author: bool) -> File | None:
     """Return the oldest file watcher version of the member who has the most, so that two-way sync can go on.
 
     This is max-min fairness: `author` evicts the versions of others only while they have more than `author`.
@@ -124,7 +128,7 @@ def _watch_version_to_evict(listed: list[File], author: str, *, of_any_author: b
     candidates = [
         version
         for version in listed[:-1]
-        if version.is_watch and (of_any_author or version.shared_by == author)
+        if version.is_automatic and (of_any_author or version.shared_by == author)
     ]
     counts = Counter(version.shared_by for version in candidates)
     largest = max(counts, key=lambda member: (counts[member], member == author, member), default=None)
@@ -150,20 +154,20 @@ def _check_key_eviction_rate(state: State, group: str, own: list[File], new: Fil
         raise RuleError(Error.TOO_MANY_KEY_VERSIONS, count=today)
 
 
-def _redundant_watch_versions(listed: list[File], new: File) -> list[File]:
+def _redundant_automatic_versions(listed: list[File], new: File) -> list[File]:
     """Return the versions from the author's file watcher that the retention policy prunes.
 
-    The newest `WATCH_VERSIONS_KEPT` versions stay. Of the others, the last version of each hour stays for a
+    The newest `AUTOMATIC_VERSIONS_KEPT` versions stay. Of the others, the last version of each hour stays for a
     day, and after that the last version of each day.
     """
     now_ms = min(new.shared_ms, listed[-1].shared_ms)  # Using the earlier time tolerates one fast clock.
-    watched = [version for version in listed if version.is_watch and version.shared_by == new.shared_by]
+    automatic = [version for version in listed if version.is_automatic and version.shared_by == new.shared_by]
     periods: set[tuple[int, int]] = set()
     pruned = []
-    for index, version in enumerate(reversed(watched)):
+    for index, version in enumerate(reversed(automatic)):
         period_ms = _HOUR_MS if now_ms - version.shared_ms < _DAY_MS else _DAY_MS
         period = (period_ms, version.shared_ms // period_ms)
-        if period in periods and index >= limits.WATCH_VERSIONS_KEPT:
+        if period in periods and index >= limits.AUTOMATIC_VERSIONS_KEPT:
             pruned.append(version)
         periods.add(period)
     return pruned
@@ -178,7 +182,7 @@ def intermediate_versions(listed: list[File]) -> list[int]:
     return [
         version.number
         for before, version, after in zip(listed, listed[1:], listed[2:], strict=False)
-        if version.is_watch
+        if version.is_automatic
         and uses[version.manifest_id] == 1
         and before.shared_ms // _HOUR_MS == version.shared_ms // _HOUR_MS == after.shared_ms // _HOUR_MS
     ]

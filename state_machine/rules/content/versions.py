@@ -166,7 +166,7 @@ def revert_file(state: State, command: RevertFile, draft: Draft) -> Any:
         shared_ms=command.at_ms,
         revision=draft.revision,
         message=command.message,
-        is_watch=False,
+        is_automatic=False,
         skipped_after=command.skipped_after,
         recovered_id=0,
     )

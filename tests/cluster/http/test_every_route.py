@@ -136,7 +136,7 @@ SAMPLES: dict[str, Sample] = {
     "show_risk": Sample("/v1/groups/boats/copies"),
     "count_last_copies": Sample("/v1/groups/boats/last-copies"),
     "put_sync_report": Sample(
-        f"/v1/groups/boats/followers/{ANNAS}", {"report": {"seen_revision": 1}, "after_revision": 1}
+        f"/v1/groups/boats/sync-reports/{ANNAS}", {"report": {"seen_revision": 1}, "after_revision": 1}
     ),
     "show_rollout": Sample("/v1/groups/boats/files/hull.bin/rollout"),
     "list_replicas": Sample("/v1/groups/boats/replicas"),

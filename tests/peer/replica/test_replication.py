@@ -83,9 +83,9 @@ async def test_a_working_copy_on_a_replica_device_does_not_count_as_a_replica(cr
     shutil.rmtree(crew.directory / "model")
     await crew["ben"].stop()
     assert (await crew.fetch("model@1"), await crew.fetch("model")) == (first, second)
-    await fails("kept", crew["ana"].share(folder / "model", replace=True))
-    await fails("kept", crew["ana"].share(folder / "model/more"))
-    await fails("kept", crew["ana"].get("boats/model", folder, replace=True))
+    await fails("in-replica", crew["ana"].share(folder / "model", replace=True))
+    await fails("in-replica", crew["ana"].share(folder / "model/more"))
+    await fails("in-replica", crew["ana"].get("boats/model", folder, replace=True))
     assert await crew["ana"].trash.empty() == []
 
 

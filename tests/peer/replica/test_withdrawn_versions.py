@@ -59,7 +59,7 @@ def publish_automatically(monkeypatch: pytest.MonkeyPatch) -> None:
     async def publish_as_watch(
         client: TrackerClient, version: PublishVersion, **options: Any
     ) -> t.FileResponse:
-        return await publish(client, replace(version, is_watch=True), **options)
+        return await publish(client, replace(version, is_automatic=True), **options)
 
     monkeypatch.setattr(TrackerClient, "publish_file", publish_as_watch)
     monkeypatch.setattr(history, "_HOUR_MS", 1 << 60)  # No hour may end during the test.
@@ -69,7 +69,7 @@ def publish_automatically(monkeypatch: pytest.MonkeyPatch) -> None:
 def quick_pruning(monkeypatch: pytest.MonkeyPatch) -> None:
     """Treat every version as one from a synced folder, of which the trackers keep only three."""
     publish_automatically(monkeypatch)
-    monkeypatch.setattr(limits, "WATCH_VERSIONS_KEPT", 3)
+    monkeypatch.setattr(limits, "AUTOMATIC_VERSIONS_KEPT", 3)
 
 
 @pytest.mark.usefixtures("quick_pruning")

@@ -28,7 +28,7 @@ async def forge_head(devices: Devices, notes: Path, **fields: Any) -> Device:
     await ana.stop()
     async with fake_seeder(devices, "mal") as mal:
         await mal.publish("notes", Manifest.of("folder", [], ["other"]))
-        await mal.publish("notes", decode_manifest(first.manifest_id, encoded), is_watch=True, **fields)
+        await mal.publish("notes", decode_manifest(first.manifest_id, encoded), is_automatic=True, **fields)
         await mal.leave()  # `restore NAME@N` does not skip a version whose seeder is still listed.
     await ana.start()
     return ana

@@ -58,7 +58,7 @@ async def test_the_hook_runs_for_each_version_and_the_next_version_waits(
     ana = await devices.add("ana")
     ben = await devices.add("ben", timings=fast(rescan_seconds=600, status_report_seconds=0.2))
     await ana.share(plan)
-    await fails("no-followers", wait(ana))
+    await fails("no-syncing-devices", wait(ana))
     await ben.sync.add("boats", crew, mode="receive-only")
     assert (await wait(ana)).done == 1
     with monkeypatch.context() as patch:
@@ -101,7 +101,7 @@ async def test_the_hook_runs_for_each_version_and_the_next_version_waits(
     assert log.read_text().splitlines()[3:] == ["plan.odt@2 second", "plan.odt@3 first", f"{name}@3 first"]
 
     await ben.sync.remove("boats")
-    await fails("no-followers", wait(ana, name))
+    await fails("no-syncing-devices", wait(ana, name))
     assert "0 of 0" not in (await ana.rollout(f"boats/{name}")).summary
     assert (await ana.mv(f"boats/{name}", "plan.odt")).renumbered == [(1, 4), (2, 5), (3, 6)]
 
@@ -146,7 +146,7 @@ async def test_a_failed_hook_is_reported_and_retried_and_does_not_block_the_next
     assert (await fails("rollout-failed", wait(ana))).details[0].endswith(": plan.odt")
     await ben.sync.add("boats", crew, mode="receive-only", exclude=["*.odt"])
     await publish(ana, plan, "fourth")
-    await fails("no-followers", wait(ana))
+    await fails("no-syncing-devices", wait(ana))
     assert (await ana.rollout("boats/plan.odt")).unwanted == 1
     # Members could replace a script that is inside the synced directory.
     await fails("usage", ben.sync.add("boats", crew, mode="receive-only", command=f"{crew}/install.sh now"))

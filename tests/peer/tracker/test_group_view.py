@@ -69,7 +69,7 @@ async def change_something(client: TrackerClient, state: State, rng: random.Rand
         c.RemoveVersion("boats", name, rng.choice(numbers or [1])),
         c.SetFileEditors("boats", name, rng.choice(["owner", "all"])),
         rng.choice([c.RemoveFile("boats", name), c.RestoreFile("boats", name)]),
-        *(version(name, rng.randrange(9), is_watch=True) for _ in range(4)),
+        *(version(name, rng.randrange(9), is_automatic=True) for _ in range(4)),
     ]
     with suppress(ApiProblem):
         return getattr(await client.send(rng.choice(operations)), "file", None)
@@ -80,7 +80,7 @@ async def change_something(client: TrackerClient, state: State, rng: random.Rand
 async def test_the_view_converges_with_a_lagging_stream_and_across_restarts(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
-    monkeypatch.setattr(limits, "WATCH_VERSIONS_KEPT", 2)
+    monkeypatch.setattr(limits, "AUTOMATIC_VERSIONS_KEPT", 2)
     rng, database, responses = random.Random(seed), SettingsInMemory(), list[t.FileView]()
     async with running(tmp_path) as trackers:
         ada, state = await trackers.user("ada"), trackers[0].machine.state

@@ -11,20 +11,20 @@ from collections.abc import Sequence
 
 import msgspec
 
-from peer.home.records import Choices, ShareRequest, WorkingCopy
+from peer.home.records import SavedOptions, ShareRequest, WorkingCopy
 from peer.home.state_db import StateDatabase
 
 
-def choices_of(database: StateDatabase, copy: WorkingCopy) -> Choices:
-    """Return the choices that the next version of a working copy inherits. Blocks."""
-    return copy.choices or Choices(
+def saved_options_of(database: StateDatabase, copy: WorkingCopy) -> SavedOptions:
+    """Return the options that the next version of a working copy inherits. Blocks."""
+    return copy.saved_options or SavedOptions(
         exclude=_joined(_load(database, copy, copy.name), _load(database, copy, copy.path))
     )
 
 
 def save_exclusions(database: StateDatabase, copy: WorkingCopy, name: str) -> None:
     """Save the exclusions of a working copy for its path and for a share's name. Blocks. Raises `OSError`."""
-    exclude = choices_of(database, copy).exclude
+    exclude = saved_options_of(database, copy).exclude
     for key in (name, copy.path):  # They cannot collide, because only a path has a slash.
         if joined := _joined(_load(database, copy, key), exclude):
             database.put_setting(_setting_name(copy, key), msgspec.msgpack.encode(joined))
@@ -40,7 +40,7 @@ def _setting_name(copy: WorkingCopy, key: str) -> str:
     return f"exclusions/{copy.group.name}/{key}"
 
 
-def with_options(earlier: Choices, given: ShareRequest) -> tuple[Choices, list[str]]:
+def with_options(earlier: SavedOptions, given: ShareRequest) -> tuple[SavedOptions, list[str]]:
     """Merge the options of a `share` command into the saved ones, and return the result.
 
     Also return the saved options that still apply although the command did not repeat them, formatted as
@@ -51,12 +51,12 @@ def with_options(earlier: Choices, given: ShareRequest) -> tuple[Choices, list[s
         f"--allow-secret={pattern}" for pattern in earlier.allow_secrets if pattern not in given.allow_secrets
     ]
     kept += ["--dereference"] if earlier.dereference and given.dereference is None else []
-    choices = Choices(
+    saved_options = SavedOptions(
         exclude=_joined(earlier.exclude, given.exclude),
         allow_secrets=_joined(earlier.allow_secrets, given.allow_secrets),
         dereference=earlier.dereference if given.dereference is None else given.dereference,
     )
-    return choices, kept
+    return saved_options, kept
 
 
 def _joined(earlier: Sequence[str], later: Sequence[str]) -> tuple[str, ...]:
