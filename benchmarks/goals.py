@@ -54,20 +54,25 @@ def one_file(trial: Trial) -> Iterator[Measurement]:
 
 
 def one_change(trial: Trial) -> Iterator[Measurement]:
-    cost, _ = watched_change(trial, 100_000, SMALL_FILE_BYTES)
+    cost = watched_change(trial, 100_000, SMALL_FILE_BYTES).counters
     yield Measurement("CPU seconds of both peers", cost.cpu_seconds, 1)
     yield Measurement("kB on the wire", cost.wire / 1000, 200)
 
 
 def million_files(trial: Trial) -> Iterator[Measurement]:
     try:
-        cost, (sharer_bytes, receiver_bytes) = watched_change(trial, 1_000_000, SMALL_FILE_BYTES)
+        cost = watched_change(trial, 1_000_000, SMALL_FILE_BYTES)
     except Refused as refusal:
         yield Measurement("CPU seconds of both peers", None, 3, f"`{refusal.code}`")
         return
-    yield Measurement("CPU seconds of both peers", cost.cpu_seconds, 3)
-    yield Measurement("MB of the publisher's peak memory", sharer_bytes / MB, 1000)
-    yield Measurement("MB of the receiver's peak memory", receiver_bytes / MB, 1000)
+    note = f"first sync: {cost.first_sync_seconds:.0f} s"
+    yield Measurement("CPU seconds of both peers", cost.counters.cpu_seconds, 3, note)
+    for when, peaks in (
+        ("in the first sync", cost.first_peak_bytes),
+        ("after a restart", cost.later_peak_bytes),
+    ):
+        for peer, peak_bytes in zip(("publisher", "receiver"), peaks, strict=True):
+            yield Measurement(f"MB of the {peer}'s peak memory {when}", peak_bytes / MB, 1000)
 
 
 def writes(trial: Trial) -> Iterator[Measurement]:

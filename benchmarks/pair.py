@@ -65,6 +65,20 @@ class Pair:
     peers: list[Process]  # The publisher's daemon, then the receiver's.
     arrivals: Path  # The receiver's download directory.
 
+    def start_peers(self) -> None:
+        """Start both daemons, after killing the ones that are running."""
+        self.kill_peers()
+        self.peers[:] = [
+            person.start("start", "--foreground", "--listen", f"{person.host.address}:0")
+            for person in (self.sharer, self.receiver)
+        ]
+        for peer in self.peers:
+            first_json_output(peer)
+
+    def kill_peers(self) -> None:
+        for peer in self.peers:
+            peer.kill()
+
     def share(self, source: Path, *options: str) -> None:
         run(self.sharer, "share", str(source), "--group", GROUP, "--allow-secret=*", *options)
 
@@ -157,10 +171,7 @@ def started(folder: Path, variables: Mapping[str, str] | None = None) -> Iterato
         run(sharer, "register", "bench")
         run(sharer, "group", "create", GROUP)
         run(receiver, "login", "bench")
-        peers = []
-        for person in (sharer, receiver):
-            peers.append(person.start("start", "--foreground", "--listen", f"{person.host.address}:0"))
-            stack.callback(peers[-1].kill)
-        for peer in peers:
-            first_json_output(peer)
-        yield Pair(sharer, receiver, bridge, processes[0], peers, folder / "arrivals")
+        pair = Pair(sharer, receiver, bridge, processes[0], [], folder / "arrivals")
+        stack.callback(pair.kill_peers)
+        pair.start_peers()
+        yield pair

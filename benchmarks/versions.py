@@ -24,7 +24,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from benchmarks import results
 from benchmarks.contenders.contender import Work
@@ -133,11 +133,17 @@ def next_release(old: str, new: str, trial: Trial) -> Iterator[Measurement]:
     yield Measurement("MB on the wire", ours, 2 * theirs + 0.5, others={"rsync -z": theirs})
 
 
-def watched_change(trial: Trial, files: int, file_bytes: int) -> tuple[Counters, list[int]]:
-    """Append one byte to a small file in a watched folder that the receiver syncs.
+class ChangeCost(NamedTuple):
+    """The result of `watched_change`. Memory is listed for the publisher and then the receiver."""
 
-    Return the median cost of such a change, and the peak memory of each peer since its start.
-    """
+    counters: Counters  # The median of one change.
+    first_sync_seconds: float
+    first_peak_bytes: list[int]  # During the first sync and the changes.
+    later_peak_bytes: list[int]  # After a restart, which scans everything, and one more change.
+
+
+def watched_change(trial: Trial, files: int, file_bytes: int) -> ChangeCost:
+    """Measure appending one byte to a small file in a watched folder that the receiver syncs."""
     source, small = trial.source, "settings.txt"
     names = [
         f"{number // 100:04d}/{number:06d}.bin" for number in range(max(1, int(files * trial.scale) - 1))
@@ -158,25 +164,33 @@ def watched_change(trial: Trial, files: int, file_bytes: int) -> tuple[Counters,
                 return (copy / small).read_bytes() == (source / small).read_bytes()
             return False
 
-        pair.watch(source)
-        pair.follow()
-        wait_until(has_all, WAIT_SECONDS_MAX, "the initial sync", pair.peers)
-        costs = []
-        for _ in range(trial.rounds):
+        def change() -> Counters:
             before = pair.counters()
             with (source / small).open("ab") as file:
                 file.write(b"!")
             wait_until(has_change, WAIT_SECONDS_MAX, "the change", pair.peers)
             # The receiver's file watcher reacts to the update only after a delay, and that work counts too.
             time.sleep(DEFAULT_TIMINGS.settle_seconds)
-            costs.append(pair.counters().since(before))
+            return pair.counters().since(before)
+
+        started_at = time.monotonic()
+        pair.watch(source)
+        pair.follow()
+        wait_until(has_all, WAIT_SECONDS_MAX, "the initial sync", pair.peers)
+        first_sync_seconds = time.monotonic() - started_at
+        costs = [change() for _ in range(trial.rounds)]
+        first_peak_bytes = [peer.peak_bytes() for peer in pair.peers]
+        pair.start_peers()
+        change()
         check(source, copy)
-        cost = Counters(*map(statistics.median, zip(*costs, strict=True)))
-        return cost, [peer.peak_bytes() for peer in pair.peers]
+        median = Counters(*map(statistics.median, zip(*costs, strict=True)))
+        return ChangeCost(
+            median, first_sync_seconds, first_peak_bytes, [peer.peak_bytes() for peer in pair.peers]
+        )
 
 
 def one_byte(trial: Trial) -> Iterator[Measurement]:
-    cost, _ = watched_change(trial, 1000, 2 * MB)
+    cost = watched_change(trial, 1000, 2 * MB).counters
     yield Measurement("MB on the wire", cost.wire / MB, 1)
     yield Measurement("MB that the publisher reads", cost.sharer_read / MB, 20)
     yield Measurement("MB that the publisher writes", cost.sharer_written / MB, 20)
