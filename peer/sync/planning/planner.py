@@ -53,9 +53,6 @@ SYNCING: Final = Status(SyncState.SYNCING)
 STARTING: Final = Status(SyncState.WAITING, "starting", "waiting for the trackers")
 PAUSED: Final = Status(SyncState.BLOCKED, "paused", "the download is paused")
 REMOVED: Final = Status(SyncState.SKIPPED, "removed", "the share was deleted from the group")
-DELETED: Final = Status(
-    SyncState.SKIPPED, "deleted-locally", "it was deleted locally, so it is no longer synced"
-)
 
 
 def next_step(situation: Situation) -> Step | Status:
@@ -477,7 +474,9 @@ def _why_skipped(situation: Situation, folder: FolderConfig, head: t.FileView) -
     """Return why the user's options or actions leave a share out, or None if they do not."""
     copy = situation.copy
     if copy.is_dismissed or (situation.disk.presence is Presence.DELETED and folder.mode != "mirror"):
-        return DELETED
+        again = command_line("get", f"{copy.group.name}/{head.name}", output=copy.output)
+        message = f"it was deleted locally, so it is no longer synced. To sync it again: {again}"
+        return Status(SyncState.SKIPPED, "deleted-locally", message)
     if situation.exclusion:
         return Status(SyncState.SKIPPED, situation.exclusion, "the patterns leave it out")
     if has_version(copy, head):

@@ -65,6 +65,37 @@ async def test_a_local_deletion_is_remembered_across_a_restart(devices: Devices,
     assert await ana.file_paths("boats/campaign") == ["brief", "other"]
 
 
+@pytest.mark.parametrize("mode", ["two-way", "receive-only"])
+@pytest.mark.parametrize(
+    ("target", "folder", "working_copy"),
+    [
+        ("boats/campaign", "Work", "Work"),
+        ("boats/campaign", "campaign", "campaign"),
+        ("boats", "Boats", "Boats/campaign"),
+    ],
+)
+async def test_a_deleted_working_copy_names_the_command_that_syncs_it_again(
+    devices: Devices, tmp_path: Path, mode: SyncMode, target: str, folder: str, working_copy: str
+) -> None:
+    ana, ben = await devices.add("ana"), await devices.add("ben")
+    anas, bens = write(tmp_path / "anas", brief="first"), tmp_path / working_copy
+    await ana.sync.add("boats/campaign", anas)
+    await ben.sync.add(target, tmp_path / folder, mode=mode, busy_timeout_seconds=0.01)
+    await arrives(bens / "brief", "first")
+    await ben.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
+    await ben.stop()
+    shutil.rmtree(bens)
+    await ben.start()  # A running receive-only folder would not notice the deletion until its next scan.
+    (skipped,) = (await ben.until_skipped("campaign", "deleted-locally")).skipped
+
+    *command, output = shlex.split(skipped.reason.rpartition(": ")[2])
+    assert command == ["trimaran", "get", "boats/campaign", "--output"]
+    await ben.get("boats/campaign", output)
+    assert (bens / "brief").read_text() == "first"
+    write(anas, brief="second")
+    await arrives(bens / "brief", "second")
+
+
 def test_no_deletion_is_published_while_another_one_has_not_settled() -> None:
     local = LocalState()
     early: dict[str, Change] = {"top/deleted": None, "top/new": FOLDER_ROW}
