@@ -254,6 +254,14 @@ def _current_version_hint(params: Any) -> str:
     return "Ask an admin of the group to replace or revert it first."
 
 
+def _removed_file_hint(params: Any) -> str:
+    share = f"{params.group}/{params.name}"
+    return (
+        f"For an earlier version, add @N to the name; `{command_line('log', share)}` lists the numbers. "
+        f"List the removed files: {command_line('ls', params.group, deleted=True)}"
+    )
+
+
 def _rejected_message(params: Any) -> str:
     when = "in an hour" if params.hours == 1 else f"in {params.hours} hours"
     return f"an admin of {quoted(params.group)} has rejected {quoted(params.user)}, who may ask again {when}"
@@ -652,7 +660,7 @@ _DESCRIPTIONS: Final[dict[Error, _Template]] = {
         Code.NOT_FOUND,
         "{group} has no removed file {name}",
         "name",
-        lambda params: f"List the removed files: {command_line('ls', params.group, deleted=True)}",
+        _removed_file_hint,
     ),
     Error.REMOVED_FILE_NAME_TAKEN: _Template(
         Code.CONFLICT,
