@@ -238,5 +238,7 @@ def restore(
     else:
         summary = f"Restored {shared}. Its current version is {share.version}."
     out.result(share, summary)
+    if share.source_version and not share.is_unchanged:
+        out.note("Synced folders update automatically. Update other working copies with `get --replace`.")
     for warning in share.warnings:
         out.note(warning)
