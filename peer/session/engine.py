@@ -157,6 +157,7 @@ class Engine:
             swarms=self.swarms,
             authorizer=self.authorizer,
             executor=self.piece_threads,
+            threads_per_user=threads // 2,
             store=self.store,
             compress=settings.compress,
             manifest_file=home.manifest_file,

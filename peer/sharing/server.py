@@ -19,7 +19,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from concurrent.futures import Executor
 from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final, TypeVar, TypeVarTuple
+from weakref import WeakValueDictionary
 
 import msgspec
 import orjson
@@ -28,6 +29,7 @@ from aiohttp import web
 from cluster.api.decoding import DECODE_ERRORS
 from cluster.api.network.abort import abort
 from cluster.api.network.addresses import HELLO_PATH
+from cluster.api.tasks import finish_even_if_cancelled
 from cluster.api.tokens import Claims
 from peer.bitfield import BitfieldError, from_wire
 from peer.settings import Compress
@@ -55,6 +57,7 @@ MANIFESTS_PER_KEY_MAX: Final = 24  # One access key is used by a whole fleet.
 HEAD_START_BYTES_MIN: Final = 32 << 10  # A smaller manifest or chunk list is always sent at once.
 
 T = TypeVar("T")
+Ts = TypeVarTuple("Ts")
 _Route = Callable[[web.BaseRequest, str, int], Awaitable[web.StreamResponse]]
 
 
@@ -76,7 +79,8 @@ class PieceServer:
     """Serves this peer's swarms.
 
     `on_lack` is called when the store is missing a chunk of a version that should be complete. `connect`
-    upgrades a request to a swarm connection.
+    upgrades a request to a swarm connection. One user's requests take at most `threads_per_user` threads of
+    `executor`.
     """
 
     def __init__(
@@ -86,6 +90,7 @@ class PieceServer:
         swarms: Swarms,
         authorizer: Authorizer,
         executor: Executor,
+        threads_per_user: int,
         store: Store,
         compress: Compress,
         manifest_file: Callable[[str], Path],
@@ -100,6 +105,9 @@ class PieceServer:
         self._swarms = swarms
         self._authorizer = authorizer
         self._executor = executor
+        self._threads_per_user = threads_per_user
+        # A user's semaphore exists only while a request holds it or waits for it.
+        self._user_threads: WeakValueDictionary[str, asyncio.Semaphore] = WeakValueDictionary()
         self._store = store
         self._compress = compress
         self._manifest_file = manifest_file
@@ -255,7 +263,7 @@ class PieceServer:
         swarm.head_start.count(claims.peer_id, self._loop.time())
         async with self._metadata_slot(claims):
             try:
-                body = await asyncio.to_thread(self._manifest_file(swarm.manifest_id).read_bytes)
+                body = await self._read_for(claims, self._manifest_file(swarm.manifest_id).read_bytes)
             except FileNotFoundError:
                 raise _not_held() from None
             self._authorize(request, manifest_id)  # Access may have been revoked meanwhile.
@@ -269,7 +277,7 @@ class PieceServer:
         swarm.head_start.count(claims.peer_id, self._loop.time())
         async with self._metadata_slot(claims):
             asked = await _read_body(request, PagesBody)
-            manifest = await asyncio.to_thread(self._store.manifest, manifest_id)
+            manifest = await self._read_for(claims, self._store.manifest, manifest_id)
             self._authorize(request, manifest_id)
             if manifest is None or max(asked.pages) >= len(manifest.pages):
                 raise _not_held()
@@ -286,7 +294,9 @@ class PieceServer:
         swarm.head_start.count(claims.peer_id, self._loop.time())
         async with self._metadata_slot(claims):
             asked = await _read_body(request, ListsBody)
-            body = await asyncio.to_thread(read_lists, self._store, swarm.group, manifest_id, asked.files)
+            body = await self._read_for(
+                claims, read_lists, self._store, swarm.group, manifest_id, asked.files
+            )
             self._authorize(request, manifest_id)
             if len(body) >= HEAD_START_BYTES_MIN:
                 self._give_head_start(swarm, claims, LISTS)
@@ -336,8 +346,8 @@ class PieceServer:
         # Record the upload now, so that the piece is not picked for another peer during the disk read.
         swarm.seed_picker.send_started(claims.peer_id, index, self._loop.time(), NAMED_SECONDS)
         try:
-            piece = await self._loop.run_in_executor(
-                self._executor, read_piece, self._store, swarm.key, index, asked.ranges, compresses
+            piece = await self._read_for(
+                claims, read_piece, self._store, swarm.key, index, asked.ranges, compresses
             )
             if piece.lacks_chunks and swarm.is_whole:
                 self._on_lack(swarm)
@@ -362,6 +372,18 @@ class PieceServer:
         return await self._connect(request, swarm, claims)
 
     # --- slots ----------------------------------------------------------------------------------
+
+    async def _read_for(self, claims: Claims, read: Callable[[*Ts], T], *arguments: *Ts) -> T:
+        """Run a blocking read for a request, once its user may take another thread.
+
+        A member can publish manifests that take seconds to load or to read a piece of. A thread cannot be
+        cancelled, so it counts against its user until it has finished, even if the client disconnects.
+        """
+        threads = self._user_threads.setdefault(claims.user, asyncio.Semaphore(self._threads_per_user))
+        async with threads:
+            return await finish_even_if_cancelled(
+                self._loop.run_in_executor(self._executor, read, *arguments)
+            )
 
     def _give_head_start(self, swarm: Swarm, claims: Claims, part: int) -> None:
         """Reject a request if this seeder has just sent `part` to another peer, which should pass it on.

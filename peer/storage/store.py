@@ -21,6 +21,7 @@ from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, 
 from contextlib import AbstractContextManager, suppress
 from pathlib import Path
 from typing import Final, Generic, Protocol, TypeVar
+from weakref import WeakValueDictionary
 
 from msgspec.structs import replace
 
@@ -74,19 +75,33 @@ class _LruCache(Generic[T]):
         self._weight = 0
         self._references: Counter[object] = Counter()  # The number of values that have each part.
         self._values: OrderedDict[Hashable, T] = OrderedDict()
-        # Held during loads too, so that threads do not load the same value twice.
         self._lock = threading.Lock()
+        # A key's lock keeps threads from loading its value twice. A load can take seconds, so it must not block
+        # the other keys.
+        self._key_locks: WeakValueDictionary[Hashable, threading.Lock] = WeakValueDictionary()
 
     def get(self, key: Hashable, load: Callable[[], T | None]) -> T | None:
+        if (value := self._cached(key)) is not None:
+            return value
+        with self._lock:
+            key_lock = self._key_locks.setdefault(key, threading.Lock())
+        with key_lock:
+            if (value := self._cached(key)) is None and (value := load()) is not None:
+                self._insert(key, value)
+            return value
+
+    def _cached(self, key: Hashable) -> T | None:
         with self._lock:
             if (value := self._values.get(key)) is not None:
                 self._values.move_to_end(key)
-            elif (value := load()) is not None:
-                self._values[key] = value
-                self._add_parts(value)
-                while self._weight > self._weight_max and len(self._values) > 1:
-                    self._remove_parts(self._values.popitem(last=False)[1])
             return value
+
+    def _insert(self, key: Hashable, value: T) -> None:
+        with self._lock:
+            self._values[key] = value
+            self._add_parts(value)
+            while self._weight > self._weight_max and len(self._values) > 1:
+                self._remove_parts(self._values.popitem(last=False)[1])
 
     def _add_parts(self, value: T) -> None:
         parts = self._parts_of(value)

@@ -50,6 +50,7 @@ def now_ms() -> int:
 class Seeder:
     server: PieceServer
     swarm: Swarm
+    swarms: Swarms
     access: Authorizer
     source: Path
     bytes: bytes
@@ -113,6 +114,7 @@ async def piece_server(
     access: Authorizer,
     connect: Callable[[web.BaseRequest, Swarm, Claims], Awaitable[web.StreamResponse]],
     on_suspect: Callable[[str], None] = lambda path: None,
+    swarms: Swarms | None = None,
 ) -> AsyncIterator[tuple[PieceServer, Swarm]]:
     """Share `data` as the folder `hull`. Each file is one chunk, so that all pieces have the same size.
 
@@ -131,13 +133,14 @@ async def piece_server(
         store.index.apply_row_changes(copy, hasher.rows, saves_copy=True)
         store.save_manifest(manifest)
         (tmp_path / manifest.id).write_bytes(manifest.encode_root())
-        swarm, swarms = Swarm(peer_id, copy.group, manifest.id, manifest.pieces), Swarms()
+        swarm, swarms = Swarm(peer_id, copy.group, manifest.id, manifest.pieces), swarms or Swarms()
         swarm.names, swarm.is_whole = {"hull"}, True
         swarm.add_pieces(swarm.all_pieces)
         swarms.add(swarm)
         server = PieceServer(
             peer_id=peer_id, swarms=swarms, authorizer=access, executor=executor, store=store, compress="never",
             manifest_file=lambda manifest_id: tmp_path / manifest_id, on_lack=lambda swarm: None, connect=connect,
+            threads_per_user=1,
         )  # fmt: skip
         try:
             yield server, swarm
@@ -154,9 +157,11 @@ async def seeding(tmp_path: Path) -> AsyncIterator[Seeder]:
     async def connection(request: web.BaseRequest, swarm: Swarm, claims: Claims) -> web.StreamResponse:
         return web.Response(text="connected")
 
-    async with piece_server(tmp_path, data, "s" * 52, access, connection, doubted.append) as (server, swarm):
+    swarms = Swarms()
+    serving = piece_server(tmp_path, data, "s" * 52, access, connection, doubted.append, swarms)
+    async with serving as (server, swarm):
         _, port = await server.start("127.0.0.1", 0, None)
-        yield Seeder(server, swarm, access, tmp_path / "hull", data, port, key, doubted)
+        yield Seeder(server, swarm, swarms, access, tmp_path / "hull", data, port, key, doubted)
 
 
 class Line(RawLine):
