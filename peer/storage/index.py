@@ -404,6 +404,11 @@ class Index:
         sql = "SELECT body FROM lists WHERE group_key=? AND file_hash=?"
         return next((body for (body,) in self._database.read(sql, (str(group), file_hash))), None)
 
+    def chunk_list_bytes(self, group: GroupKey, file_hash: bytes) -> int:
+        """Return the length of a file's encoded chunk list without loading it, or 0 if it is not stored."""
+        sql = "SELECT length(body) FROM lists WHERE group_key=? AND file_hash=?"
+        return next((length for (length,) in self._database.read(sql, (str(group), file_hash))), 0)
+
     def hashes_with_chunk_lists(self, group: GroupKey, file_hashes: Iterable[bytes]) -> set[bytes]:
         """Return the subset of `file_hashes` whose chunk lists are stored."""
         sql = "SELECT file_hash FROM lists WHERE group_key=?1 AND file_hash IN ({})"

@@ -34,6 +34,7 @@ from peer.chunks import (
     blake3_digest,
     chunk_file,
     hash_chunk_list,
+    list_bytes_max,
 )
 from peer.home.home import Home
 from peer.home.records import GroupKey, WorkingCopy
@@ -198,6 +199,9 @@ class Store:
             return ChunkList.of_small_file(size_bytes, file_hash)
 
         def load() -> ChunkList | None:
+            # A member can list a huge file's hash with a small size, in hundreds of entries of one piece.
+            if (list_bytes := self.index.chunk_list_bytes(group, file_hash)) > list_bytes_max(size_bytes):
+                raise ChunkListError(f"a chunk list of {list_bytes} bytes")
             encoded = self.index.chunk_list(group, file_hash)
             is_valid = encoded is not None and hash_chunk_list(encoded) == file_hash
             return ChunkList.decode(encoded, size_bytes) if encoded and is_valid else None

@@ -45,6 +45,20 @@ def test_a_hash_with_a_false_size_opens_no_file(
     assert ben.store.read_range(CREW, genuine, 0, len(content)) == content
 
 
+def test_a_long_chunk_list_is_not_loaded_for_entries_with_a_false_size(
+    ben: Receiver, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The rejection is not cached, so one piece would load a list of up to 96 MiB for each of its entries."""
+    content = os.urandom(2 << 20)
+    ben.get({"large": content})
+    file_hash = Shared({"large": content}).manifest.files[0].file_hash
+    entries = [FileEntry(str(number), SMALL_BYTES_MAX + 1, file_hash) for number in range(COPIES)]
+    ben.store.save_manifest(forged := Manifest.of("folder", entries))
+    monkeypatch.setattr(ben.store.index, "chunk_list", loads := Mock(wraps=ben.store.index.chunk_list))
+    assert read_piece(ben.store, (CREW, forged.id), 0, None, compresses=False).lacks_chunks
+    assert loads.call_count == 0
+
+
 def test_a_chunk_with_a_false_length_is_not_looked_for_in_every_copy(
     ben: Receiver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
