@@ -108,9 +108,11 @@ def reject_unsafe_target(target: Path) -> None:
     """Raise TrimaranError if a download has an unsafe name, unless its folder contains nothing else. Blocks.
 
     This is for send links and torrents. A stranger chooses their name, and the link need not show it, so a
-    download into the user's home directory could otherwise create `.zshenv` or `.ssh`.
+    download into the user's home directory could otherwise create `.zshenv` or `.ssh`. There, `bin` is unsafe
+    too, because login scripts put it first on the search path.
     """
-    if first_unsafe_path(target.name) is None or not target.parent.is_dir():
+    is_unsafe = first_unsafe_path(target.name) is not None or canonical_name(target.name) == "bin"
+    if not is_unsafe or not target.parent.is_dir():
         return
     if any(entry != target and not is_internal_name(entry.name) for entry in target.parent.iterdir()):
         raise DeniedError(

@@ -15,7 +15,7 @@ from trimaran.errors import TrimaranError
 from trimaran.reports import DownloadOptions, SendResult
 
 
-@pytest.mark.parametrize("name", [".ssh", "LaunchAgents"])
+@pytest.mark.parametrize("name", [".ssh", "LaunchAgents", "bin"])
 async def test_an_unsafe_name_is_received_only_into_a_folder_of_its_own(
     devices: Devices, tmp_path: Path, name: str
 ) -> None:
