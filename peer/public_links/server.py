@@ -23,15 +23,18 @@ import hashlib
 import logging
 import re
 import ssl
-from typing import Final
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from typing import Final, TypeVar
 from urllib.parse import quote, unquote, urlsplit
 
 from aiohttp import web
 from msgspec.structs import replace
 
 from cluster.api.network.acceptor import client_network
+from cluster.api.tasks import finish_even_if_cancelled
 from peer.home.records import GroupKey
-from peer.manifest import FileEntry, Manifest
+from peer.manifest import FileEntry, LinkEntry, Manifest
 from peer.public_links import pages
 from peer.public_links.links import PublicLink, PublicLinkContext, PublicLinks
 from peer.public_links.ranges import content_range, requested_range
@@ -44,6 +47,8 @@ from trimaran.hints import command_line
 
 log = logging.getLogger("trimaran.peer.public_links")
 
+T = TypeVar("T")
+
 CONNECTIONS_MAX: Final = 128
 BLOCK_BYTES: Final = 1 << 20  # The size of one disk read.
 WRITE_SECONDS_MAX: Final = 60.0  # A client that stops reading for this long is disconnected.
@@ -53,6 +58,8 @@ CERTIFICATE_SECONDS: Final = 3600.0  # How often the TLS certificate is reloaded
 # An address from the documentation range (RFC 5737). The route to it selects the interface that faces the
 # internet, because the clients of a link need not be on the trackers' network.
 _INTERNET_URL: Final = "https://192.0.2.1"
+# Loads manifests and lists their folders. Strangers cause this work, so it stays out of the pools that groups need.
+_THREADS: Final = ThreadPoolExecutor(2, "public-links")
 
 
 class PublicLinkServer:
@@ -168,12 +175,10 @@ class PublicLinkServer:
         assert self._http is not None
         # A valid secret authenticates the connection for the purpose of the connection limits.
         self._http.mark_authenticated(request.protocol, client_network(request.remote or ""))
+        manifest = await self._run_for(link, lambda: self._context.store.manifest(link.manifest_id))
         group = self._links.group_if_servable(link)  # The link's group, or None while the link is suspended.
-        manifest = await asyncio.to_thread(self._context.store.manifest, link.manifest_id)
         if group is None or manifest is None:
-            return _plain(
-                503, "This file is temporarily unavailable. Try again later.", {"Retry-After": "30"}
-            )
+            return _unavailable()
         # In the manifest of a single file, that file has the empty path.
         if (entry := manifest.find("/".join(parts))) is not None:
             # The page's download button adds a query, and so gets the file itself.
@@ -181,10 +186,19 @@ class PublicLinkServer:
                 return _html(pages.file_page(link))
             return await self._send_file(request, link, group, entry)
         folder = parts[:-1] if parts and not parts[-1] else parts  # Ignore a trailing slash.
-        entries = await asyncio.to_thread(_list_folder, manifest, folder) if manifest.kind == "folder" else []
-        if folder and not entries:
-            return _not_found()
-        return _html(pages.folder_page(link, folder, entries))
+        page = await self._run_for(link, lambda: _folder_page(link, manifest, folder))
+        if self._links.group_if_servable(link) is None:  # The link may have been revoked meanwhile.
+            return _unavailable()
+        return _not_found() if page is None else _html(page)
+
+    async def _run_for(self, link: PublicLink, work: Callable[[], T]) -> T:
+        """Run blocking work on a link's manifest, one request of the link at a time.
+
+        Loading or listing a large manifest takes seconds. A thread cannot be cancelled, so the next request
+        waits until it has finished, even if the client disconnects.
+        """
+        async with self._context.lock(("public link", link.link_id)):
+            return await finish_even_if_cancelled(asyncio.get_running_loop().run_in_executor(_THREADS, work))
 
     async def _send_file(
         self, request: web.BaseRequest, link: PublicLink, group: GroupKey, entry: FileEntry
@@ -285,14 +299,20 @@ class PublicLinkServer:
         return True
 
 
+def _folder_page(link: PublicLink, manifest: Manifest, folder: list[str]) -> str | None:
+    """Return the index of a folder, or None if the manifest has no such folder. Blocks."""
+    entries = _list_folder(manifest, folder) if manifest.kind == "folder" else []
+    return None if folder and not entries else pages.folder_page(link, folder, entries)
+
+
 def _list_folder(manifest: Manifest, folder: list[str]) -> list[tuple[str, int, bool]]:
     """Return (name, total size in bytes, whether it is a folder) for each child of a folder. Blocks."""
     prefix = "".join(f"{part}/" for part in folder)
     found: dict[tuple[str, bool], int] = {}
-    for path, size_bytes in [
-        *((entry.path, entry.size_bytes) for entry in manifest.files),
-        *((f"{empty_folder}/", 0) for empty_folder in manifest.empty_folders),
-    ]:
+    for entry, _ in manifest.entries_below("/".join(folder)):
+        if isinstance(entry, LinkEntry):
+            continue
+        path, size_bytes = (f"{entry}/", 0) if isinstance(entry, str) else (entry.path, entry.size_bytes)
         if path.startswith(prefix) and path != prefix:
             name, slash, _ = path.removeprefix(prefix).partition("/")
             found[name, bool(slash)] = found.get((name, bool(slash)), 0) + size_bytes
@@ -328,6 +348,10 @@ def _html(page: str, status: int = 200) -> web.Response:
 
 def _not_found() -> web.Response:
     return _html(pages.not_found_page(), 404)
+
+
+def _unavailable() -> web.Response:
+    return _plain(503, "This file is temporarily unavailable. Try again later.", {"Retry-After": "30"})
 
 
 def _plain(status: int, text: str, headers: dict[str, str] | None = None) -> web.Response:

@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import os
 import ssl
-from collections.abc import AsyncIterator
+import threading
+from collections.abc import AsyncIterator, Iterator
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -19,6 +20,9 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 from cluster.api.durable_files import write_durably
+from cluster.api.tasks import cancel_and_wait
+from peer.manifest import Manifest
+from peer.public_links.links import PublicLink, PublicLinks
 from peer.settings import PublicLinkAddress
 from testkit.files import corrupt
 from testkit.network.ports import free_ports
@@ -128,6 +132,69 @@ async def test_a_folder_link_serves_indexes_and_files(
         assert (response.status, await response.read()) == (200, b"")
     for missing in ("none", "in%20%C3%BC/none", "../../x", "%ff"):
         assert await status(http, URL(link.url + missing, encoded=True)) == 404
+
+
+class SlowListings:
+    """Blocks every listing of a folder until `may_end` is set, as a large manifest does for seconds."""
+
+    def __init__(self) -> None:
+        self.requests = 0  # The requests that have reached the server, for any link.
+        self.started = 0
+        self.may_end = threading.Event()
+
+    def __call__(self, manifest: Manifest, folder: list[str]) -> list[tuple[str, int, bool]]:
+        self.started += 1
+        self.may_end.wait()
+        return [("sail", 4, False)]
+
+
+@pytest.fixture
+def listings(ana: Device, monkeypatch: pytest.MonkeyPatch) -> Iterator[SlowListings]:
+    slow, find = SlowListings(), PublicLinks.find
+
+    def count_and_find(links: PublicLinks, secret: str) -> PublicLink | None:
+        slow.requests += 1
+        return find(links, secret)
+
+    monkeypatch.setattr(PublicLinks, "find", count_and_find)
+    monkeypatch.setattr("peer.public_links.server._list_folder", slow)
+    yield slow
+    slow.may_end.set()
+
+
+async def link_to_folder(device: Device, folder: Path) -> PublicLinkInfo:
+    folder.mkdir()
+    (folder / "sail").write_bytes(b"sail")
+    await device.share(folder, "boats")
+    return await device.links.create(f"boats/{folder.name}", valid_seconds=3600)
+
+
+@pytest.mark.parametrize("disconnects", [False, True], ids=["waiting", "disconnecting"])
+async def test_slow_listings_of_one_link_take_one_thread(
+    ana: Device, http: aiohttp.ClientSession, tmp_path: Path, listings: SlowListings, disconnects: bool
+) -> None:
+    link = await link_to_folder(ana, tmp_path / "boat")
+    requests: list[asyncio.Task[int]] = []
+    for _ in range(40):  # The default thread pool has at most 32 threads.
+        requests.append(asyncio.create_task(status(http, link.url)))
+        await until(lambda: listings.started and listings.requests == len(requests))
+        if disconnects:
+            await cancel_and_wait(requests[-1])
+    assert listings.started == 1
+    _, other = await share_and_link(ana, tmp_path, 1000)
+    assert await status(http, other.url) == 200
+    await cancel_and_wait(*requests)
+
+
+async def test_a_link_that_is_revoked_during_a_listing_shows_no_names(
+    ana: Device, http: aiohttp.ClientSession, tmp_path: Path, listings: SlowListings
+) -> None:
+    link = await link_to_folder(ana, tmp_path / "boat")
+    request = asyncio.create_task(status(http, link.url))
+    await until(lambda: listings.started)
+    await ana.links.revoke(link.url)
+    listings.may_end.set()
+    assert await request != 200
 
 
 async def test_revoking_a_link_aborts_its_transfers(
