@@ -12,6 +12,7 @@ to those layouts.
 from __future__ import annotations
 
 import os
+import re
 import stat
 from collections.abc import Collection, Mapping
 from fnmatch import fnmatchcase
@@ -87,6 +88,8 @@ def secret_file(path: Path) -> str:
 
 # Certificates and Keynote files use these too, so the content decides.
 _KEY_SUFFIXES: Final = (".pem", ".key")
+# The header of PEM, OpenSSH and OpenPGP keys.
+_PRIVATE_KEY: Final = re.compile(rb"PRIVATE KEY( BLOCK)?-----")
 _KEY_BYTES_MAX: Final = 64 << 10
 _DETAILS_MAX: Final = 50
 _secrets = Patterns(SECRETS)
@@ -112,7 +115,7 @@ def secret_reason(path: Path, status: os.stat_result, relative: str = "") -> str
     is_small_and_private = not status.st_mode & 0o077 and status.st_size <= _KEY_BYTES_MAX
     if has_key_suffix(path.name) or is_small_and_private:
         with path.open("rb") as file:
-            if b"PRIVATE KEY-----" in file.read(_KEY_BYTES_MAX):
+            if _PRIVATE_KEY.search(file.read(_KEY_BYTES_MAX)):
                 return "it contains a private key"
     return ""
 

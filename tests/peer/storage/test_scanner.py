@@ -153,6 +153,14 @@ def test_secrets_are_listed_and_must_be_allowed_explicitly(tmp_path: Path) -> No
     assert shared(root, ".*", "*.pem", "private.txt") == ["main.py", "talk.key"]
 
 
+def test_an_exported_openpgp_key_is_secret_only_if_it_is_private(tmp_path: Path) -> None:
+    root = write(tmp_path / "keys", "private.key", data=b"-----BEGIN PGP PRIVATE KEY BLOCK-----\nabc")
+    write(root, "public.key", data=b"-----BEGIN PGP PUBLIC KEY BLOCK-----\nabc")
+    with pytest.raises(TrimaranError) as rejected:
+        scan_strictly(root, ScanOptions())
+    assert rejected.value.details == ("/private.key: it contains a private key",)
+
+
 def test_error_messages_keep_unicode_and_escape_control_characters(tmp_path: Path) -> None:
     with pytest.raises(TrimaranError, match="日本/夏休み"):
         scan_strictly(write(tmp_path / "日本", "夏休み/a\nb", "夏休み/ok"), ScanOptions())
