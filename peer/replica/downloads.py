@@ -354,9 +354,7 @@ class ReplicaDownloads:
             await self._reserve_manifest(job, manifest)
             share = await inventory.add_version(version, manifest, job.head, response)
             missing = await asyncio.to_thread(share.missing_files, manifest)
-            # In this order, each page is decoded only once.
-            entries = (manifest.files[number] for number in sorted(missing.values()))
-            sizes = {entry.file_hash: entry.size_bytes for entry in entries}
+            sizes = await asyncio.to_thread(_sizes_by_hash, manifest, missing.values())
             if self._overlaps(job, sizes):
                 return _OVERLAPPING
             job.fetching, job.fetching_since = sizes, time.monotonic()
@@ -397,3 +395,10 @@ class ReplicaDownloads:
 
 def _total_bytes(rows: Iterable[TrashRow]) -> int:
     return sum(row.used_bytes for row in rows)
+
+
+def _sizes_by_hash(manifest: Manifest, numbers: Iterable[int]) -> dict[bytes, int]:
+    """Return the sizes of the files with these numbers. Blocks."""
+    # In this order, each page is decoded only once.
+    entries = (manifest.files[number] for number in sorted(numbers))
+    return {entry.file_hash: entry.size_bytes for entry in entries}

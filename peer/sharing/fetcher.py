@@ -25,7 +25,7 @@ from cluster.client.errors import TrackerError
 from peer.chunks import SMALL_BYTES_MAX, ChunkList, hash_chunk_list, list_bytes_max
 from peer.errors import banned_error, is_rejection, translate_tracker_error
 from peer.home.records import GroupKey
-from peer.manifest import PAGE_BYTES_MAX, Manifest, ManifestMismatchError, Page, Root, check_limits
+from peer.manifest import PAGE_BYTES_MAX, FileEntry, Manifest, ManifestMismatchError, Page, Root, check_limits
 from peer.sharing.context import SharingContext
 from peer.strategy import head_start
 from peer.strategy.events import WaitReason
@@ -198,12 +198,17 @@ class Fetcher:
         invalid list.
         """
         index, group = self._context.store.index, self._asked.group
-        # The entries are looked up once and in order, because any other access may decode a page.
-        in_order = ((number, manifest.files[number]) for number in sorted(numbers))
-        entries = {number: entry for number, entry in in_order if entry.size_bytes > SMALL_BYTES_MAX}
-        large = {entry.file_hash: number for number, entry in entries.items()}
-        listed = await asyncio.to_thread(index.hashes_with_chunk_lists, group, large) if large else set()
-        remaining = sorted(number for file_hash, number in large.items() if file_hash not in listed)
+
+        def find_missing() -> tuple[dict[int, FileEntry], list[int]]:
+            """Return the large files by number, and the numbers of those whose lists are missing."""
+            # The entries are looked up once and in order, because any other access may decode a page.
+            in_order = ((number, manifest.files[number]) for number in sorted(numbers))
+            entries = {number: entry for number, entry in in_order if entry.size_bytes > SMALL_BYTES_MAX}
+            large = {entry.file_hash: number for number, entry in entries.items()}
+            listed = index.hashes_with_chunk_lists(group, large) if large else set()
+            return entries, sorted(number for file_hash, number in large.items() if file_hash not in listed)
+
+        entries, remaining = await asyncio.to_thread(find_missing)
         while remaining:
             batch = remaining[:LISTS_MAX]
 
@@ -227,7 +232,7 @@ class Fetcher:
             await self._context.cleaner.note_fetched_lists(
                 sum(len(chunks.encoded) for chunks in found.values())
             )
-            remaining = [number for number in remaining if number not in found]
+            remaining[: len(batch)] = [number for number in batch if number not in found]
 
     async def _from_any_peer(
         self, resource: str, body: bytes | None, bytes_max: int, decode: Callable[[memoryview], T | None]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import struct
+import threading
 from collections.abc import AsyncIterator
 from pathlib import Path
 from unittest.mock import Mock
@@ -146,3 +147,28 @@ async def test_scattered_duplicates_do_not_cost_a_page_decode_each(
             await ben.replicas.add("boats", crew)
         await until(lambda: any(crew.glob(".trimaran-*/*")))
     assert decodes.call_count < len(lists)
+
+
+@pytest.mark.parametrize("role", ["sync", "replica"])
+async def test_a_download_does_not_decode_its_pages_in_the_event_loop(
+    devices: Devices, mal: FakeSeeder, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, role: str
+) -> None:
+    """One pass over the largest manifest takes about a second, in which the daemon would serve no group."""
+    ben, crew = await devices.add("ben"), tmp_path / "crew"
+    files = [FileEntry(f"{number:05}", 1, number.to_bytes(32)) for number in range(24_000)]
+    await mal.publish("data", manifest := Manifest.of("folder", files))
+    threads = []
+
+    def record_thread(compressed: bytes, bytes_max: int) -> bytes:
+        threads.append(threading.current_thread())
+        return decompress(compressed, bytes_max)
+
+    monkeypatch.setattr("peer.manifest.decompress", record_thread)
+    with disk_space(total_bytes=1 << 40, free_bytes=1 << 40):
+        if role == "sync":
+            await ben.sync.add("boats", crew, mode="receive-only")
+        else:
+            await devices.promote("ben")
+            await ben.replicas.add("boats", crew)
+        await until(lambda: any(download.has_begun for download in ben.internals.engine.downloads.active))
+    assert threads.count(threading.current_thread()) < len(manifest.pages) // 10
