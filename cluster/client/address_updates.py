@@ -23,6 +23,7 @@ import msgspec
 
 from cluster.api.decoding import DECODE_ERRORS
 from cluster.api.network.addresses import host_and_port
+from cluster.api.network.resolver import peer_connector
 from cluster.api.types import Status, StatusResponse
 from cluster.client.http_exchange import Exchange, Succeeded, encode_request, exact_timeout
 from cluster.client.trusted_ca import TrustedCa
@@ -53,7 +54,7 @@ async def call_daemon(
     with suppress(TimeoutError):
         async with (
             asyncio.timeout(PEER_SECONDS_MAX),
-            aiohttp.ClientSession(timeout=timeout, auto_decompress=False) as http,
+            aiohttp.ClientSession(connector=peer_connector(), timeout=timeout, auto_decompress=False) as http,
         ):
             for address in addresses:
                 with suppress(aiohttp.ClientError, OSError, ValueError):

@@ -16,6 +16,7 @@ from typing import Final
 
 from cluster.api.certificates import remote_peer_id
 from cluster.api.network.addresses import host_and_port
+from cluster.api.network.resolver import connect_to_host
 from cluster.api.tasks import cancel_and_wait, wait_for_event
 from cluster.api.types import SwarmPeer
 from peer.send_links.discovery import DiscoveryMethod
@@ -102,7 +103,10 @@ class PeerSearch:
         try:
             host, port = host_and_port(address)
             async with asyncio.timeout(CONNECT_SECONDS_MAX):
-                _, writer = await asyncio.open_connection(host, port, ssl=self.context())
+                _, writer = await connect_to_host(
+                    host,
+                    lambda ip: asyncio.open_connection(ip, port, ssl=self.context(), server_hostname=host),
+                )
             peer_id = remote_peer_id(writer.get_extra_info("ssl_object"))
             writer.close()
         except (OSError, ValueError, TimeoutError):  # The peer is offline, or does not have the link.

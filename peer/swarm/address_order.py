@@ -12,6 +12,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from cluster.api.network.addresses import host_and_port
+from cluster.api.network.resolver import connect_to_host
 
 HEAD_START_SECONDS: Final = 0.3  # The delay before the next address is probed.
 LAST_PROBE_SECONDS: Final = 2.0  # How long all probes may continue once the last one has started.
@@ -45,7 +46,9 @@ async def answering_first(addresses: Sequence[str], *, is_encrypted: bool) -> li
 async def _accepts(address: str, is_encrypted: bool) -> bool:
     try:
         host, port = host_and_port(address, is_encrypted=is_encrypted)
-        transport, _ = await asyncio.get_running_loop().create_connection(asyncio.Protocol, host, port)
+        transport, _ = await connect_to_host(
+            host, lambda ip: asyncio.get_running_loop().create_connection(asyncio.Protocol, ip, port)
+        )
     except (OSError, ValueError):
         return False
     transport.close()

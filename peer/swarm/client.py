@@ -20,6 +20,7 @@ from typing import Final, cast
 from msgspec import Struct
 
 from cluster.api.network.addresses import host_and_port
+from cluster.api.network.resolver import connect_to_host
 from peer.strategy.bandwidth import RateLimiter, take_all
 from peer.strategy.events import Failure
 from peer.swarm.address_order import answering_first
@@ -262,15 +263,7 @@ class PeerClient:
             found_at = now
         for address in addresses:
             try:
-                host, port = host_and_port(address, is_encrypted=self._tls is not None)
-                async with asyncio.timeout(CONNECT_SECONDS):
-                    _, connection = await asyncio.get_running_loop().create_connection(
-                        lambda: PieceConnection(self._idle[endpoint.peer_id]),
-                        host,
-                        port,
-                        ssl=self._tls() if self._tls else None,
-                        server_hostname=endpoint.peer_id if self._tls else None,
-                    )
+                connection = await self._dial(endpoint.peer_id, address)
             except (OSError, ValueError) as error:
                 failures.append(f"{address}: {describe_connection_failure(error)}")
                 continue
@@ -278,6 +271,22 @@ class PeerClient:
             self._last_address[endpoint.peer_id] = address, found_at
             return connection
         raise FetchError(Failure.DISCONNECTED, "; ".join(failures) or "its address is not known")
+
+    async def _dial(self, peer_id: str, address: str) -> PieceConnection:
+        """Connect to a peer at one address. Raises OSError and ValueError."""
+        host, port = host_and_port(address, is_encrypted=self._tls is not None)
+        async with asyncio.timeout(CONNECT_SECONDS):
+            _, connection = await connect_to_host(
+                host,
+                lambda ip: asyncio.get_running_loop().create_connection(
+                    lambda: PieceConnection(self._idle[peer_id]),
+                    ip,
+                    port,
+                    ssl=self._tls() if self._tls else None,
+                    server_hostname=peer_id if self._tls else None,
+                ),
+            )
+        return connection
 
     async def close(self) -> None:
         for idle in self._idle.values():

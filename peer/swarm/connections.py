@@ -25,6 +25,7 @@ import aiohttp
 from aiohttp import web
 
 from cluster.api.network.addresses import host_and_port
+from cluster.api.network.resolver import peer_connector
 from cluster.api.tasks import TaskSet, cancel_and_wait
 from cluster.api.tokens import Claims
 from peer.bitfield import BitfieldError, PieceSet, from_wire, to_wire, without
@@ -109,7 +110,7 @@ class SwarmConnections:
 
     async def start(self) -> None:
         self._http = aiohttp.ClientSession(
-            connector=aiohttp.TCPConnector(limit=0, force_close=True),
+            connector=peer_connector(),
             cookie_jar=aiohttp.DummyCookieJar(),
             timeout=aiohttp.ClientTimeout(total=None, connect=CONNECT_SECONDS, sock_connect=CONNECT_SECONDS),
             trust_env=False,

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from cluster.api.network.addresses import host_and_port
+from cluster.api.network.addresses import HELLO_PATH, host_and_port
 from peer.swarm.client import Endpoint, FetchError, PeerClient, Request
 from testkit.peers.devices import Devices
 from testkit.waiting import until
@@ -116,3 +116,25 @@ async def test_a_forged_url_is_never_requested(
     await until(lambda: swarm.connect_failures)
     assert victim.requests == []
     await (await devices.add("ben")).get("boats/hull.bin", tmp_path / "there")
+
+
+async def test_a_peer_is_reached_by_its_host_name(devices: Devices, tmp_path: Path) -> None:
+    source = tmp_path / "hull.bin"
+    source.write_bytes(bytes(1000))
+    ada, ben = await devices.add("ada"), await devices.add("ben")
+    await ada.share(source, "boats")
+    await ben.get("boats/hull.bin", tmp_path / "there")
+    engine = ben.internals.engine
+    (swarm,) = engine.swarms
+    endpoint = Endpoint(ada.peer_id, (f"http://localhost:{ada.address.rpartition(':')[2]}",))
+
+    client = PeerClient()
+    request = Request(HELLO_PATH, "", lambda answer: memoryview(bytearray(answer.length)))
+    assert (await client.request(endpoint, request)).status == 200
+    await client.close()
+
+    await until(lambda: ada.peer_id in swarm.connections)
+    engine.connections.drop_peer(swarm, ada.peer_id)
+    await until(lambda: not swarm.connections)
+    engine.connections.open(swarm, "boats", endpoint)
+    await until(lambda: ada.peer_id in swarm.connections)

@@ -1,0 +1,77 @@
+"""Resolves the host names in peers' addresses, in threads that no other work needs.
+
+Any member can advertise names whose name server never responds. Each lookup then blocks a thread for many
+seconds, and cannot be cancelled. asyncio and aiohttp resolve names in the default thread pool, so such names
+would stall all file access of the daemon, and its connections to the trackers.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections.abc import Awaitable, Callable
+from concurrent.futures import ThreadPoolExecutor
+from ipaddress import ip_address
+from typing import Final, TypeVar
+
+import aiohttp
+from aiohttp.abc import AbstractResolver, ResolveResult
+
+T = TypeVar("T")
+
+_THREADS: Final = ThreadPoolExecutor(32, "peer-resolver")
+
+
+async def connect_to_host(host: str, connect: Callable[[str], Awaitable[T]]) -> T:
+    """Call `connect` with each IP address of a peer's host, and return the first result. Raises OSError."""
+    *others, last = await _resolve(host)
+    for address in others:
+        try:
+            return await connect(address)
+        except OSError:
+            continue
+    return await connect(last)
+
+
+def peer_connector() -> aiohttp.TCPConnector:
+    """Return a connector for peers' addresses, which does not reuse or limit its connections."""
+    # With its cache, aiohttp never cancels a lookup, so the queue of lookups would grow without limit.
+    return aiohttp.TCPConnector(limit=0, force_close=True, resolver=_Resolver(), use_dns_cache=False)
+
+
+class _Resolver(AbstractResolver):
+    async def resolve(
+        self, host: str, port: int = 0, family: socket.AddressFamily = socket.AF_UNSPEC
+    ) -> list[ResolveResult]:
+        return [
+            ResolveResult(
+                hostname=host,
+                host=address,
+                port=port,
+                family=socket.AF_INET6 if ":" in address else socket.AF_INET,
+                proto=socket.IPPROTO_TCP,
+                flags=socket.AI_NUMERICHOST | socket.AI_NUMERICSERV,
+            )
+            for address in await _resolve(host)
+        ]
+
+    async def close(self) -> None:
+        """Do nothing, because all resolvers share the threads."""
+
+
+async def _resolve(host: str) -> list[str]:
+    """Return the IP addresses of a host. An IP address is returned without waiting for a thread."""
+    try:
+        ip_address(host)
+    except ValueError:
+        return await asyncio.get_running_loop().run_in_executor(_THREADS, _look_up, host)
+    return [host]
+
+
+def _look_up(host: str) -> list[str]:
+    """Return the IP addresses of a host name, of which there is at least one. Blocks, and raises OSError."""
+    # Unlike the first field of a socket address, `getnameinfo` includes the zone of a link-local address.
+    return [
+        socket.getnameinfo(address, socket.NI_NUMERICHOST | socket.NI_NUMERICSERV)[0]
+        for *_, address in socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
+    ]

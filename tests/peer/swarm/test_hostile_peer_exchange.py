@@ -1,0 +1,81 @@
+"""A member who advertises fake peers can neither stall the daemon nor fill its memory."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+import threading
+from collections.abc import AsyncIterator, Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from peer.swarm.messages import PEX_PEERS_MAX, PexFrame, PexPeer, encode
+from testkit.peers.devices import Device, Devices
+from testkit.trackers.in_memory import peer_id
+from testkit.waiting import until
+
+# Sends a full `pex` frame. The argument returns the addresses of each fake peer, given its number.
+Advertise = Callable[[Callable[[int], list[str]]], None]
+DEFAULT_THREADS = min(32, (os.cpu_count() or 1) + 4)
+
+
+@pytest.fixture
+async def victim(
+    monkeypatch: pytest.MonkeyPatch, devices: Devices, tmp_path: Path
+) -> AsyncIterator[tuple[Device, Advertise]]:
+    """A device that downloads from a member who withholds the only piece until the test has ended."""
+    source = tmp_path / "bait.bin"
+    source.write_bytes(os.urandom(1000))
+    mal, ben = await devices.add("mal"), await devices.add("ben")
+    await mal.share(source, "boats")
+    uploads = mal.internals.engine.server.uploads
+    send_honestly, is_over = uploads.send, asyncio.Event()
+
+    async def send(request, claims, swarm, body, headers):  # type: ignore[no-untyped-def]
+        if "Trimaran-Piece" in headers:
+            await is_over.wait()
+        return await send_honestly(request, claims, swarm, body, headers)
+
+    def advertise(addresses_of: Callable[[int], list[str]]) -> None:
+        peers = [PexPeer(peer_id(f"fake{n}"), addresses_of(n), True) for n in range(PEX_PEERS_MAX)]
+        swarm.connections[ben.peer_id].send(encode(PexFrame(peers)))
+
+    monkeypatch.setattr(uploads, "send", send)
+    (swarm,) = mal.internals.engine.swarms
+    getting = asyncio.create_task(ben.get("boats/bait.bin", tmp_path / "there"))
+    await until(lambda: ben.peer_id in swarm.connections)
+    yield ben, advertise
+    is_over.set()
+    await getting
+
+
+async def test_host_names_that_never_resolve_do_not_stall_the_daemon(
+    monkeypatch: pytest.MonkeyPatch, devices: Devices, victim: tuple[Device, Advertise], tmp_path: Path
+) -> None:
+    ben, advertise = victim
+    source = tmp_path / "hull.bin"
+    source.write_bytes(os.urandom(100_000))
+    await (await devices.add("ada")).share(source, "boats")
+    blocked: list[str] = []
+    is_over, getaddrinfo = threading.Event(), socket.getaddrinfo
+
+    def look_up(host: Any, *arguments: Any, **options: Any) -> Any:
+        if not str(host).endswith(".silent.example"):
+            return getaddrinfo(host, *arguments, **options)
+        blocked.append(host)
+        is_over.wait()
+        raise socket.gaierror(socket.EAI_AGAIN, "the name server does not respond")
+
+    monkeypatch.setattr(socket, "getaddrinfo", look_up)
+    try:
+        advertise(lambda number: [f"http://{name}{number}.silent.example" for name in "abcdefgh"])
+        await until(lambda: len(blocked) >= DEFAULT_THREADS)
+        getting = asyncio.create_task(ben.get("boats/hull.bin", tmp_path / "other"))
+        await until(getting.done, what="another download")
+    finally:
+        is_over.set()
+    await getting
+    assert (tmp_path / "other/hull.bin").read_bytes() == source.read_bytes()
