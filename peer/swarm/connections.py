@@ -156,20 +156,23 @@ class SwarmConnections:
     async def _open(self, swarm: Swarm, group: str, endpoint: Endpoint) -> None:
         """Try the addresses of a peer one after the other."""
         reached = False
-        failures = swarm.connect_failures
-        failures.pop(endpoint.peer_id, None)
+        swarm.connect_failures.pop(endpoint.peer_id, None)
         for address in await answering_first(endpoint.addresses, is_encrypted=self._tls is not None):
             try:
                 async with asyncio.timeout(CONNECT_SECONDS + HELLO_SECONDS):
                     connection = await self._connect(swarm, group, endpoint.peer_id, address)
             except (PeerRejectedError, aiohttp.WSServerHandshakeError) as error:
                 reached = True
-                failures[endpoint.peer_id] = f"{address}: {describe_connection_failure(error)}"
+                swarm.record_connect_failure(
+                    endpoint.peer_id, f"{address}: {describe_connection_failure(error)}"
+                )
                 continue
             except (OSError, aiohttp.ClientError, TimeoutError, ValueError) as error:
-                failures[endpoint.peer_id] = f"{address}: {describe_connection_failure(error)}"
+                swarm.record_connect_failure(
+                    endpoint.peer_id, f"{address}: {describe_connection_failure(error)}"
+                )
                 continue
-            failures.pop(endpoint.peer_id, None)
+            swarm.connect_failures.pop(endpoint.peer_id, None)
             self._readers.start(self._read(swarm, connection))
             return
         if endpoint.peer_id not in swarm.connections:

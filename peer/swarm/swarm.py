@@ -27,6 +27,7 @@ from peer.strategy.seed_picker import SeedPicker
 from peer.swarm.connection import SwarmConnection
 
 CONNECTIONS_PER_SWARM_MAX: Final = 256
+CONNECT_FAILURES_MAX: Final = 16  # Peer exchange can name any number of fake peers.
 
 SwarmKey: TypeAlias = tuple[GroupKey, str]  # The group and the manifest id.
 
@@ -86,6 +87,12 @@ class Swarm:
     def report_connected(self, connection: SwarmConnection) -> None:
         for driver in self.drivers:
             driver.on_connected(connection.peer_id, connection.addresses, connection.have, connection.user)
+
+    def record_connect_failure(self, peer_id: str, reason: str) -> None:
+        """Record why a connection to a peer failed. Only the latest failures are kept."""
+        self.connect_failures[peer_id] = reason
+        if len(self.connect_failures) > CONNECT_FAILURES_MAX:
+            del self.connect_failures[next(iter(self.connect_failures))]
 
     def has(self, index: int) -> bool:
         return bool(self.have >> index & 1)

@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from peer.download.driver import DownloadDriver
 from peer.swarm.messages import PEX_PEERS_MAX, PexFrame, PexPeer, encode
 from testkit.peers.devices import Device, Devices
 from testkit.trackers.in_memory import peer_id
@@ -79,3 +80,14 @@ async def test_host_names_that_never_resolve_do_not_stall_the_daemon(
         is_over.set()
     await getting
     assert (tmp_path / "other/hull.bin").read_bytes() == source.read_bytes()
+
+
+async def test_only_the_latest_connection_failures_are_kept(victim: tuple[Device, Advertise]) -> None:
+    ben, advertise = victim
+    (swarm,) = ben.internals.engine.swarms
+    (driver,) = swarm.drivers
+    assert isinstance(driver, DownloadDriver)
+    advertise(lambda number: ["not an address"])
+    sources = driver.scheduler.peers.sources
+    await until(lambda: sum(source.connect_failures > 0 for source in sources.values()) >= PEX_PEERS_MAX)
+    assert 0 < len(swarm.connect_failures) < PEX_PEERS_MAX
