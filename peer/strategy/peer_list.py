@@ -120,7 +120,7 @@ class PeerList:
             return
         if not event.unverified:
             self._unverified.release(event.peer_id)
-        elif event.peer_id not in self.sources:
+        elif self._needs_unverified_slot(event.peer_id):
             evicted = self._unverified.take(event.peer_id, event.named_by)
             if evicted is not None:
                 self.peer_left(ev.PeerLeft(evicted), now)
@@ -356,6 +356,16 @@ class PeerList:
             self.connection_count -= 1
             self._picker.remove_copies(source.have)
             source.have = 0
+
+    def _needs_unverified_slot(self, peer_id: str) -> bool:
+        """Return whether only PEX vouches for a peer, and the peer has no slot.
+
+        An evicted peer stays in `sources` while it is being dialed, so its presence there proves nothing.
+        """
+        source = self.sources.get(peer_id)
+        return source is None or not (
+            source.is_listed or source.is_connected or source.addresses or peer_id in self._unverified
+        )
 
     def _get_or_add(self, peer_id: str) -> SourcePeer:
         source = self.sources.get(peer_id)

@@ -478,6 +478,19 @@ def test_fake_pex_peers_use_bounded_memory_and_do_not_hide_real_peers() -> None:
         now = max(download.wake_at, now + 0.1)
 
 
+def test_a_fake_pex_peer_that_is_evicted_while_it_is_dialed_stays_unverified() -> None:
+    download = scheduler(1)
+    for number in range(3):
+        dialed = ev.PeerJoined(f"dialed{number}", ("x",), True, unverified=True)
+        download.feed(dialed, 0.0)
+        assert dialed.peer_id in [connect.peer_id for connect in of(ev.Connect, download.actions(0.0))]
+        for filler in range(UNVERIFIED_PEERS_MAX):
+            download.feed(ev.PeerJoined(f"filler{number}-{filler}", (), True, unverified=True), 0.0)
+        download.feed(dialed, 0.0)
+        download.feed(ev.Disconnected(dialed.peer_id, reached=False), 0.0)
+    assert len(download.peers.sources) == UNVERIFIED_PEERS_MAX
+
+
 def test_fake_pex_peers_of_one_user_do_not_evict_those_of_other_users() -> None:
     download = scheduler(1)
     download.feed(ev.PeerJoined("early", ("x",), True, unverified=True, named_by="ana"), 0.0)
