@@ -64,7 +64,15 @@ class PeerExchange:
     def _pex_frame(self, swarm: Swarm, connections: Sequence[SwarmConnection]) -> bytes:
         chosen = self._rng.sample(connections, min(len(connections), PEX_PEERS_MAX))
         peers = [
-            PexPeer(connection.peer_id, list(connection.addresses), connection.have == swarm.all_pieces)
+            PexPeer(connection.peer_id, _ascii_addresses(connection), connection.have == swarm.all_pieces)
             for connection in chosen
         ]
         return encode(PexFrame(peers))
+
+
+def _ascii_addresses(connection: SwarmConnection) -> list[str]:
+    """Return the addresses of a peer that are ASCII, as all valid ones are.
+
+    Their limit counts characters, so wider ones could make a frame too large, and its receiver would disconnect.
+    """
+    return [address for address in connection.addresses if address.isascii()]

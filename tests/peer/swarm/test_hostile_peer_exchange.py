@@ -4,16 +4,24 @@ from __future__ import annotations
 
 import asyncio
 import os
+import random
 import socket
 import threading
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
+from cluster.api.tokens import Claims
 from peer.download.driver import DownloadDriver
-from peer.swarm.messages import PEX_PEERS_MAX, PexFrame, PexPeer, encode
+from peer.home.records import GroupKey
+from peer.swarm.connection import SwarmConnection
+from peer.swarm.messages import PEX_PEERS_MAX, Hello, PexFrame, PexPeer, encode, frame_bytes_max
+from peer.swarm.peer_exchange import PeerExchange
+from peer.swarm.swarm import Swarm
+from state_machine import limits
 from testkit.peers.devices import Device, Devices
 from testkit.trackers.in_memory import peer_id
 from testkit.waiting import until
@@ -91,3 +99,24 @@ async def test_only_the_latest_connection_failures_are_kept(victim: tuple[Device
     sources = driver.scheduler.peers.sources
     await until(lambda: sum(source.connect_failures > 0 for source in sources.values()) >= PEX_PEERS_MAX)
     assert 0 < len(swarm.connect_failures) < PEX_PEERS_MAX
+
+
+async def test_oversized_addresses_do_not_make_a_pex_frame_invalid() -> None:
+    """A peer closes the connection on a frame that is too large, so it would lose an honest seeder."""
+    swarm = Swarm(peer_id("ada"), GroupKey("boats", 1), "0" * 64, 1)
+    sockets = []
+    for number in range(PEX_PEERS_MAX + 1):
+        addresses = ["\N{SAILBOAT}" * limits.ADDRESS_CHARS_MAX] * limits.ADDRESSES_PER_PEER_MAX
+        hello = Hello(peer_id(f"mal{number}"), "", addresses, b"")
+        claims = Claims(
+            user="mal", peer_id=hello.peer_id, group="boats", epoch=1, issued_at_ms=0, expires_at_ms=1
+        )
+        sockets.append(AsyncMock())
+        swarm.connections[hello.peer_id] = SwarmConnection(sockets[-1], claims, hello, 0, is_outgoing=False)
+    exchange = PeerExchange(lambda _, call, *arguments: call(*arguments), random.Random(7))
+    exchange.schedule_peer_list(swarm, swarm.connections[hello.peer_id])
+    await until(lambda: sockets[-1].send_bytes.called)
+    for connection in swarm.connections.values():
+        connection.close()
+    (frame,) = sockets[-1].send_bytes.call_args.args
+    assert len(frame) < frame_bytes_max(swarm.pieces)
