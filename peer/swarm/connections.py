@@ -24,6 +24,7 @@ from typing import Final
 import aiohttp
 from aiohttp import web
 
+from cluster.api.network.acceptor import ConnectionSlots
 from cluster.api.network.addresses import host_and_port
 from cluster.api.network.resolver import peer_connector
 from cluster.api.tasks import TaskSet, cancel_and_wait
@@ -64,6 +65,7 @@ STOP_SECONDS: Final = 0.3  # How long shutdown waits for connections to close.
 PING_SECONDS: Final = 20.0  # aiohttp closes the connection if the pong takes half this long.
 MAINTENANCE_SECONDS: Final = 10.0
 SEEDER_CONNECTIONS_MAX: Final = 64  # The limit on seeder-to-seeder connections, across all swarms.
+OUTGOING_CONNECTIONS_MAX: Final = 512  # Across all swarms. The piece server limits incoming connections.
 
 
 class PeerRejectedError(Exception):
@@ -103,6 +105,8 @@ class SwarmConnections:
         # Only swarms with open connections, so that maintenance skips idle swarms.
         self._active_swarms: dict[Swarm, None] = {}
         self._readers = TaskSet()  # The read loops of outgoing connections.
+        # Connections outlive their download, so a member could otherwise keep one open for each of their files.
+        self._outgoing: ConnectionSlots[SwarmConnection] = ConnectionSlots(OUTGOING_CONNECTIONS_MAX)
         # Pairs of swarm and delay in seconds.
         self._scheduled_announcements: set[tuple[Swarm, float]] = set()
         self._http: aiohttp.ClientSession | None = None
@@ -173,6 +177,8 @@ class SwarmConnections:
                 )
                 continue
             swarm.connect_failures.pop(endpoint.peer_id, None)
+            if (evicted := self._outgoing.take(connection, connection.user)) is not None:
+                evicted.close()
             self._readers.start(self._read(swarm, connection))
             return
         if endpoint.peer_id not in swarm.connections:
@@ -309,6 +315,7 @@ class SwarmConnections:
             log.warning("peer %s of user %s sent too many messages, and is banned", peer_id, connection.user)
         finally:
             connection.close()
+            self._outgoing.release(connection)
             if swarm.connections.get(peer_id) is connection:
                 del swarm.connections[peer_id]
                 if not swarm.connections:
