@@ -13,12 +13,12 @@ from __future__ import annotations
 
 import asyncio
 import ssl
-from collections import defaultdict
 from collections.abc import Callable, Sequence
 from typing import Final, cast
 
 from msgspec import Struct
 
+from cluster.api.network.abort import abort
 from cluster.api.network.addresses import host_and_port
 from cluster.api.network.resolver import connect_to_host
 from peer.strategy.bandwidth import RateLimiter, take_all
@@ -29,6 +29,9 @@ from peer.swarm.connection_errors import describe_connection_failure
 CONNECT_SECONDS: Final = 5.0
 SILENCE_SECONDS_MAX: Final = 15.0  # A busy peer responds with 429 sooner than this.
 REMEMBERED_SECONDS: Final = 60.0  # After this long, all addresses are probed again for a better one.
+# These limits apply to all peers together, because a member can register ever new peers.
+IDLE_CONNECTIONS_MAX: Final = 256
+REMEMBERED_PEERS_MAX: Final = 1024
 HEAD_BYTES_MAX: Final = 16 << 10
 ERROR_BODY_BYTES_MAX: Final = 8 << 10
 READ_SECONDS: Final = 0.25  # Under a rate limit, one read covers at most this much time.
@@ -100,10 +103,11 @@ class PieceConnection(asyncio.BufferedProtocol):
 
     transport: asyncio.Transport
 
-    def __init__(self, idle: list[PieceConnection]) -> None:
+    def __init__(self, peer_id: str, idle: list[PieceConnection]) -> None:
+        self.peer_id = peer_id
         self.address = ""  # The URL that was dialed.
         self._loop = asyncio.get_running_loop()
-        self._idle = idle  # The peer's pool of idle connections. This connection adds and removes itself.
+        self._idle = idle  # The pool of idle connections. This connection adds and removes itself.
         self._head = memoryview(bytearray(HEAD_BYTES_MAX))
         self._unfilled = self._head  # The unfilled part of the current buffer.
         self._request: Request | None = None  # Set until the response is complete.
@@ -130,7 +134,10 @@ class PieceConnection(asyncio.BufferedProtocol):
             self._silence_timer.cancel()
         response, self._response = self._response, None
         assert response is not None
-        self._idle.append(self)
+        if not self.transport.is_closing():
+            self._idle.append(self)
+        if len(self._idle) > IDLE_CONNECTIONS_MAX:
+            abort(self._idle.pop(0).transport)
         return response
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -240,16 +247,22 @@ class PeerClient:
         self._tls = tls
         # Maps a peer id to its working address and when that was found.
         self._last_address: dict[str, tuple[str, float]] = {}
-        self._idle: defaultdict[str, list[PieceConnection]] = defaultdict(list)  # By peer id.
+        self._idle: list[PieceConnection] = []  # The least recently used connection is first.
 
     async def request(self, endpoint: Endpoint, request: Request) -> Response:
         """Send a request to a peer, and return its response. Raises FetchError."""
-        idle = self._idle[endpoint.peer_id]
-        # If the peer changed address, each of its old connections would hang until the timeout.
-        while idle and idle[-1].address not in endpoint.addresses:
-            idle.pop().transport.abort()
-        connection = idle.pop() if idle else await self._connect(endpoint)
+        connection = self._take_idle(endpoint) or await self._connect(endpoint)
         return await connection.request(request)
+
+    def _take_idle(self, endpoint: Endpoint) -> PieceConnection | None:
+        """Remove the most recently used connection to a peer from the pool, and return it."""
+        for connection in [idle for idle in reversed(self._idle) if idle.peer_id == endpoint.peer_id]:
+            self._idle.remove(connection)
+            if connection.address in endpoint.addresses:
+                return connection
+            # The peer changed address, so each of its old connections would hang until the timeout.
+            abort(connection.transport)
+        return None
 
     async def _connect(self, endpoint: Endpoint) -> PieceConnection:
         """Connect to the first address that reaches the right peer, starting with the last working address."""
@@ -269,6 +282,8 @@ class PeerClient:
                 continue
             connection.address = address
             self._last_address[endpoint.peer_id] = address, found_at
+            if len(self._last_address) > REMEMBERED_PEERS_MAX:
+                del self._last_address[next(iter(self._last_address))]
             return connection
         raise FetchError(Failure.DISCONNECTED, "; ".join(failures) or "its address is not known")
 
@@ -279,7 +294,7 @@ class PeerClient:
             _, connection = await connect_to_host(
                 host,
                 lambda ip: asyncio.get_running_loop().create_connection(
-                    lambda: PieceConnection(self._idle[peer_id]),
+                    lambda: PieceConnection(peer_id, self._idle),
                     ip,
                     port,
                     ssl=self._tls() if self._tls else None,
@@ -289,6 +304,5 @@ class PeerClient:
         return connection
 
     async def close(self) -> None:
-        for idle in self._idle.values():
-            for connection in list(idle):
-                connection.transport.abort()
+        for connection in list(self._idle):
+            abort(connection.transport)

@@ -29,6 +29,7 @@ class Peer:
             BODY,
         )
         self.opened = 0
+        self.closed = 0
         self.ended = asyncio.Event()
 
     async def talk(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -37,6 +38,7 @@ class Peer:
             while True:
                 await reader.readuntil(b"\r\n\r\n")
                 writer.write(self.answer)
+        self.closed += 1
         self.ended.set()
         writer.close()
 
@@ -166,3 +168,16 @@ async def test_the_last_address_may_take_longer_than_the_head_start(monkeypatch:
     monkeypatch.setattr("peer.swarm.address_order.LAST_PROBE_SECONDS", 60)
     ordered = await answering_first(["private", "closed", "relay"], is_encrypted=False)
     assert ordered == ["relay", "private", "closed"]
+
+
+async def test_the_oldest_idle_connections_are_closed(
+    peer: tuple[Peer, PeerClient, Endpoint], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A member can register ever new peers that never close a connection."""
+    monkeypatch.setattr("peer.swarm.client.IDLE_CONNECTIONS_MAX", 3)
+    server, client, endpoint = peer
+    for number in range(10):
+        for target in (endpoint, Endpoint(f"fake{number}", endpoint.addresses)):
+            await client.request(target, request_into(bytearray(len(BODY))))
+    assert server.opened == 11, "the connection that is in regular use stays open"
+    await until(lambda: server.closed == 8)
