@@ -12,10 +12,13 @@ import socket
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from ipaddress import ip_address
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 
 import aiohttp
 from aiohttp.abc import AbstractResolver, ResolveResult
+from aiohttp.connector import Connection
+
+from cluster.api.network.abort import abort
 
 T = TypeVar("T")
 
@@ -36,7 +39,19 @@ async def connect_to_host(host: str, connect: Callable[[str], Awaitable[T]]) -> 
 def peer_connector() -> aiohttp.TCPConnector:
     """Return a connector for peers' addresses, which does not reuse or limit its connections."""
     # With its cache, aiohttp never cancels a lookup, so the queue of lookups would grow without limit.
-    return aiohttp.TCPConnector(limit=0, force_close=True, resolver=_Resolver(), use_dns_cache=False)
+    return _Connector(limit=0, force_close=True, resolver=_Resolver(), use_dns_cache=False)
+
+
+class _Connector(aiohttp.TCPConnector):
+    async def connect(self, *arguments: Any, **options: Any) -> Connection:
+        """Return a connection that is aborted after use.
+
+        A peer could otherwise hold each file descriptor for 30 seconds, by ignoring the TLS shutdown.
+        """
+        connection = await super().connect(*arguments, **options)
+        if (transport := connection.transport) is not None:
+            connection.add_callback(lambda: abort(transport))
+        return connection
 
 
 class _Resolver(AbstractResolver):
