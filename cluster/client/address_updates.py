@@ -90,7 +90,7 @@ async def fetch_node_status(
     urls: Iterable[str], ca: Path, node_keys: Collection[str]
 ) -> StatusResponse | None:
     """Query all URLs, and return the status from a node whose key fingerprint is in `node_keys`, or None."""
-    connector = aiohttp.TCPConnector(ssl=await asyncio.to_thread(TrustedCa, ca, None, node_keys))
+    connector = peer_connector(await asyncio.to_thread(TrustedCa, ca, None, node_keys))
     async with aiohttp.ClientSession(connector=connector) as http:
         attempts = [
             Exchange(http).send(

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
+import ssl
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from ipaddress import ip_address
@@ -36,10 +37,10 @@ async def connect_to_host(host: str, connect: Callable[[str], Awaitable[T]]) -> 
     return await connect(last)
 
 
-def peer_connector() -> aiohttp.TCPConnector:
+def peer_connector(tls: ssl.SSLContext | bool = True) -> aiohttp.TCPConnector:
     """Return a connector for peers' addresses, which does not reuse or limit its connections."""
     # With its cache, aiohttp never cancels a lookup, so the queue of lookups would grow without limit.
-    return _Connector(limit=0, force_close=True, resolver=_Resolver(), use_dns_cache=False)
+    return _Connector(ssl=tls, limit=0, force_close=True, resolver=_Resolver(), use_dns_cache=False)
 
 
 class _Connector(aiohttp.TCPConnector):

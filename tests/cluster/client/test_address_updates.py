@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
+import socket
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 from aiohttp import web
 
 from cluster.api import certificates
-from cluster.client.address_updates import call_daemon
+from cluster.client.address_updates import call_daemon, fetch_node_status
 from peer.send_links.keys import SendLinkKeys
 
 
@@ -41,3 +45,20 @@ async def test_only_a_valid_list_is_returned(tmp_path: Path, body: bytes, expect
         assert await call_daemon(certificates.peer_client_context(*files), peer_id, [address]) == expected
     finally:
         await runner.cleanup()
+
+
+async def test_a_peers_host_names_are_not_resolved_in_the_default_thread_pool(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Names whose name server never responds would block that pool, and with it the daemon."""
+    (tmp_path / "ca").write_text(SendLinkKeys(bytes(16)).authority.pem)
+    asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(1, "default"))
+    threads: list[str] = []
+
+    def look_up(*arguments: object, **options: object) -> None:
+        threads.append(threading.current_thread().name)
+        raise socket.gaierror(socket.EAI_AGAIN, "the name server does not respond")
+
+    monkeypatch.setattr(socket, "getaddrinfo", look_up)
+    assert await fetch_node_status(["https://silent.example"], tmp_path / "ca", ["key"]) is None
+    assert threads and not any(name.startswith("default") for name in threads)
