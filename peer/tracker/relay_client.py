@@ -17,10 +17,12 @@ import asyncio
 import logging
 import random
 import socket
-from typing import Final
+from collections.abc import Sequence
+from typing import Any, Final, TypeAlias
 from urllib.parse import urlsplit
 
 from cluster.api import types as t
+from cluster.api.network.acceptor import ConnectionSlots, client_network
 from cluster.api.network.addresses import host_and_port
 from cluster.api.network.backoff import backoff_seconds
 from cluster.api.tasks import TaskSet, cancel_and_wait
@@ -33,11 +35,15 @@ from peer.tracker.trackers import Trackers
 log = logging.getLogger("trimaran.peer.trackers")
 
 CONNECT_SECONDS: Final = 5.0
+CONNECTING_MAX: Final = 128  # Anyone can cause a ticket, without authenticating.
 RETRY_SECONDS: Final = 0.5
 RETRY_SECONDS_MAX: Final = 60.0
 # These errors clear when the user joins a group or a tracker comes back, so they get a shorter backoff.
 TRANSIENT_CODES: Final = ("denied", "cluster-unavailable")
 TRANSIENT_RETRY_SECONDS_MAX: Final = 5.0
+
+# The result of `getaddrinfo`.
+_Addresses: TypeAlias = Sequence[tuple[socket.AddressFamily, socket.SocketKind, int, str, Any]]
 
 
 class RelayClient:
@@ -50,6 +56,7 @@ class RelayClient:
         self._events = events
         self._relay_task: asyncio.Task[None] | None = None
         self._connect_tasks = TaskSet()
+        self._connect_slots: ConnectionSlots[asyncio.Task[None]] = ConnectionSlots(CONNECTING_MAX)
         self._retry_seconds_max = RETRY_SECONDS_MAX
         self.error: str | None = None  # Why the last relay attempt failed, with a hint.
 
@@ -90,6 +97,7 @@ class RelayClient:
     async def _use_tracker(self, tracker: str) -> bool:
         """Relay through one tracker until it fails. Return whether the relay was established at all."""
         is_used = False
+        addresses: _Addresses = ()
         try:
             async for message in self._client.relay_peer(tracker, self._peer_id):
                 if message.address:
@@ -99,7 +107,9 @@ class RelayClient:
                     dialled = [] if is_loopback(urlsplit(tracker).hostname or "") else [tracker]
                     self._announcer.set_relayed_addresses(list(dict.fromkeys([*dialled, message.address])))
                 if message.ticket:
-                    self._connect_tasks.start(self._connect_back(tracker, message))
+                    # The name is resolved only once, so that a flood of tickets takes no threads.
+                    addresses = addresses or await _resolve(tracker)
+                    self._start_connecting(addresses, message)
         except TrackerError as error:
             self.error = f"{error.message} {error.hint}".strip()
             self._retry_seconds_max = (
@@ -108,15 +118,43 @@ class RelayClient:
             log.info("relay unavailable: %s", error.message)
         return is_used
 
-    async def _connect_back(self, tracker: str, message: t.RelayMessage) -> None:
+    def _start_connecting(self, addresses: _Addresses, message: t.RelayMessage) -> None:
+        """Start to claim an inbound connection. At the limit, the network with the most attempts loses one."""
+        task = self._connect_tasks.start(self._connect_back(addresses, message))
+        task.add_done_callback(self._connect_slots.release)
+        if (evicted := self._connect_slots.take(task, client_network(message.caller))) is not None:
+            evicted.cancel()
+
+    async def _connect_back(self, addresses: _Addresses, message: t.RelayMessage) -> None:
         """Connect to the tracker to claim an inbound connection, and hand the socket to the piece server."""
-        try:
-            host, port = host_and_port(tracker)
-            opened = await asyncio.to_thread(socket.create_connection, (host, port), CONNECT_SECONDS)
-            # Does not block, because the ticket fits into a new socket's buffer.
-            opened.sendall(message.ticket.encode())
-        except (OSError, ValueError) as error:
-            log.info("a connection from the relay %s failed: %s", tracker, error)
+        for family, *_, address in addresses:
+            try:
+                opened = await _present_ticket(family, address, message.ticket)
+            except OSError as error:
+                log.info("a connection from the relay at %s failed: %r", address[0], error)
+                continue
+            self._events.relayed(opened, message.caller)
             return
+
+
+async def _resolve(tracker: str) -> _Addresses:
+    """Return the socket addresses of a tracker, or none if its name cannot be resolved."""
+    try:
+        return await asyncio.get_running_loop().getaddrinfo(*host_and_port(tracker), type=socket.SOCK_STREAM)
+    except (OSError, ValueError) as error:
+        log.info("a connection from the relay %s failed: %s", tracker, error)
+        return ()
+
+
+async def _present_ticket(family: socket.AddressFamily, address: Any, ticket: str) -> socket.socket:
+    """Connect to the relay, send the ticket, and return the non-blocking socket. Raises OSError."""
+    loop, opened = asyncio.get_running_loop(), socket.socket(family)
+    try:
         opened.setblocking(False)
-        self._events.relayed(opened, message.caller)
+        async with asyncio.timeout(CONNECT_SECONDS):
+            await loop.sock_connect(opened, address)
+            await loop.sock_sendall(opened, ticket.encode())
+    except BaseException:
+        opened.close()
+        raise
+    return opened
