@@ -58,7 +58,7 @@ from peer.swarm.authorization import Authorizer
 from peer.swarm.client import PeerClient
 from peer.swarm.cluster_clock import ClusterClock
 from peer.swarm.connections import SwarmConnections
-from peer.swarm.swarm import Swarms
+from peer.swarm.swarm import Swarm, Swarms
 from peer.sync.copies import WorkingCopies
 from peer.sync.exec_hooks.hooks import Hooks
 from peer.sync.folders import Folders
@@ -122,6 +122,7 @@ class Engine:
             token=lambda group: self.agent.credentials.token(group),
             addresses=lambda: self.agent.announcer.addresses,
             tls=tls,
+            publisher=self._publisher,
         )
         self._tasks = TaskSet()
         self._locks: WeakValueDictionary[object, asyncio.Lock] = WeakValueDictionary()
@@ -304,6 +305,11 @@ class Engine:
 
     def is_in_replica(self, path: Path) -> bool:
         return self.replicas.contains(path)
+
+    def _publisher(self, swarm: Swarm) -> str:
+        """Return who published the newest version of a swarm's share, or "" if that is unknown."""
+        heads = map(self.agent.views.get(swarm.group).by_name, swarm.known_names)
+        return next((head.shared_by for head in heads if head is not None), "")
 
     def _content_in_use(self) -> tuple[set[str], set[bytes]]:
         """Return the manifest ids and the file hashes that the cleaner must keep."""

@@ -20,6 +20,7 @@ import ssl
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Final
+from weakref import WeakValueDictionary
 
 import aiohttp
 from aiohttp import web
@@ -66,6 +67,9 @@ PING_SECONDS: Final = 20.0  # aiohttp closes the connection if the pong takes ha
 MAINTENANCE_SECONDS: Final = 10.0
 SEEDER_CONNECTIONS_MAX: Final = 64  # The limit on seeder-to-seeder connections, across all swarms.
 OUTGOING_CONNECTIONS_MAX: Final = 512  # Across all swarms. The piece server limits incoming connections.
+# The most concurrent connection attempts for the shares of one member. Each can hold several sockets, and the
+# member can stall many downloads and advertise addresses that never respond.
+ATTEMPTS_PER_PUBLISHER_MAX: Final = 64
 
 
 class PeerRejectedError(Exception):
@@ -76,7 +80,8 @@ class SwarmConnections:
     """All control connections of this peer.
 
     `token(group)` returns this peer's current token, or None. `addresses()` returns the addresses to
-    advertise. `tls()` returns the client's TLS context.
+    advertise. `tls()` returns the client's TLS context. `publisher(swarm)` returns the user who published the
+    swarm's share.
     """
 
     def __init__(
@@ -88,6 +93,7 @@ class SwarmConnections:
         token: Callable[[str], str | None],
         addresses: Callable[[], Iterable[str]],
         tls: Callable[[], ssl.SSLContext] | None,
+        publisher: Callable[[Swarm], str],
     ) -> None:
         self._peer_id = peer_id
         self._swarms = swarms
@@ -96,6 +102,9 @@ class SwarmConnections:
         self._token = token
         self._addresses = addresses
         self._tls = tls
+        self._publisher = publisher
+        # A publisher's semaphore exists only while an attempt holds it or waits for it.
+        self._attempts: WeakValueDictionary[str, asyncio.Semaphore] = WeakValueDictionary()
         self._peer_exchange = PeerExchange(
             lambda *call: asyncio.get_running_loop().call_later(*call),
             random.Random(),  # noqa: S311 - only samples peers
@@ -153,9 +162,20 @@ class SwarmConnections:
         if (connection := swarm.connections.get(endpoint.peer_id)) is not None:
             swarm.report_connected(connection)
             return
-        task = asyncio.create_task(self._open(swarm, group, endpoint))
+        task = asyncio.create_task(self._open_in_turn(swarm, group, endpoint))
         self._opening[key] = task
         task.add_done_callback(lambda _: self._opening.pop(key, None))
+
+    async def _open_in_turn(self, swarm: Swarm, group: str, endpoint: Endpoint) -> None:
+        """Connect once the shares of the swarm's publisher may have another attempt."""
+        attempts = self._attempts.setdefault(
+            self._publisher(swarm), asyncio.Semaphore(ATTEMPTS_PER_PUBLISHER_MAX)
+        )
+        must_wait = attempts.locked()
+        async with attempts:
+            # Attempts for downloads that have ended meanwhile are dropped, so that the queue cannot build up.
+            if swarm.drivers or not must_wait:
+                await self._open(swarm, group, endpoint)
 
     async def _open(self, swarm: Swarm, group: str, endpoint: Endpoint) -> None:
         """Try the addresses of a peer one after the other."""

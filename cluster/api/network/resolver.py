@@ -23,6 +23,7 @@ from cluster.api.network.abort import abort
 
 T = TypeVar("T")
 
+ADDRESSES_PER_FAMILY_MAX: Final = 4  # aiohttp keeps a socket open for each address that does not respond.
 _THREADS: Final = ThreadPoolExecutor(32, "peer-resolver")
 
 
@@ -86,8 +87,12 @@ async def _resolve(host: str) -> list[str]:
 
 def _look_up(host: str) -> list[str]:
     """Return the IP addresses of a host name, of which there is at least one. Blocks, and raises OSError."""
+    by_family: dict[int, list[Any]] = {}
+    for family, *_, address in socket.getaddrinfo(host, None, type=socket.SOCK_STREAM):
+        by_family.setdefault(family, []).append(address)
     # Unlike the first field of a socket address, `getnameinfo` includes the zone of a link-local address.
     return [
         socket.getnameinfo(address, socket.NI_NUMERICHOST | socket.NI_NUMERICSERV)[0]
-        for *_, address in socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
+        for addresses in by_family.values()
+        for address in addresses[:ADDRESSES_PER_FAMILY_MAX]
     ]

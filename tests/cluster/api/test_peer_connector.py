@@ -9,9 +9,10 @@ from contextlib import suppress
 from pathlib import Path
 
 import aiohttp
+import pytest
 
 from cluster.api import certificates
-from cluster.api.network.resolver import peer_connector
+from cluster.api.network.resolver import connect_to_host, peer_connector
 from peer.send_links.keys import SendLinkKeys
 
 
@@ -39,3 +40,22 @@ async def test_a_connection_ends_even_if_the_peer_ignores_the_tls_shutdown(tmp_p
             async with http.get(url, ssl=tls, server_hostname=peer_id) as response:
                 assert response.status == 404
             await serving
+
+
+async def test_only_a_few_addresses_of_each_family_are_tried(monkeypatch: pytest.MonkeyPatch) -> None:
+    """aiohttp keeps a socket open for each address that does not respond."""
+    hosts = [*(f"2001:db8::{n}" for n in range(1, 50)), *(f"192.0.2.{n}" for n in range(1, 50))]
+    answers = [
+        (socket.AF_INET6 if ":" in host else socket.AF_INET, socket.SOCK_STREAM, 0, "", (host, 0))
+        for host in hosts
+    ]
+    monkeypatch.setattr(socket, "getaddrinfo", lambda *arguments, **options: answers)
+    tried: list[str] = []
+
+    async def refuse(address: str) -> None:
+        tried.append(address)
+        raise ConnectionRefusedError
+
+    with pytest.raises(ConnectionRefusedError):
+        await connect_to_host("many.example", refuse)
+    assert tried == hosts[:4] + hosts[49:53]

@@ -120,3 +120,30 @@ async def test_oversized_addresses_do_not_make_a_pex_frame_invalid() -> None:
         connection.close()
     (frame,) = sockets[-1].send_bytes.call_args.args
     assert len(frame) < frame_bytes_max(swarm.pieces)
+
+
+async def test_the_shares_of_one_member_cause_a_limited_number_of_connection_attempts(
+    monkeypatch: pytest.MonkeyPatch, devices: Devices, victim: tuple[Device, Advertise], tmp_path: Path
+) -> None:
+    """Each attempt holds file descriptors, and a member can stall many downloads at once."""
+    monkeypatch.setattr("peer.swarm.connections.ATTEMPTS_PER_PUBLISHER_MAX", 3)
+    monkeypatch.setattr("peer.swarm.connections.HELLO_SECONDS", 600)
+    ben, advertise = victim
+    source = tmp_path / "hull.bin"
+    source.write_bytes(os.urandom(1000))
+    ada = await devices.add("ada")
+    await ada.share(source, "boats")
+    attempts: list[asyncio.StreamWriter] = []
+    async with await asyncio.start_server(lambda _, writer: attempts.append(writer), "127.0.0.1") as silent:
+        try:
+            advertise(lambda number: [f"http://127.0.0.1:{silent.sockets[0].getsockname()[1]}"])
+            await until(lambda: len(attempts) >= 3)
+            await ben.get("boats/hull.bin", tmp_path / "other")
+            await until(
+                lambda: any(ada.peer_id in swarm.connections for swarm in ben.internals.engine.swarms)
+            )
+            assert len(attempts) == 3
+        finally:
+            silent.close()
+            for writer in attempts:
+                writer.close()
