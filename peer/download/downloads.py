@@ -33,6 +33,8 @@ class Downloads:
         self._context = context
         self._queue = DownloadQueue(context.settings.downloads_max, context.timings)
         self._stagings: dict[Path, Staging] = {}
+        # The open staging folders that no download is using, each with the author of its last version.
+        self._idle_stagings: dict[Path, str] = {}
         self.manifest_quota = ManifestQuota(context)
         self.active: set[Download] = set()  # Including those that are queued.
         # Serializes the free space checks in worker threads, so that each sees what the others have claimed.
@@ -54,7 +56,7 @@ class Downloads:
         """Queue a download, and wait until it may start. The staging folder stays on disk afterwards.
 
         With `keeps_staging_open`, the caller must call `close_staging`. Until then, the next download into
-        the same folder continues without hashing the staged files again.
+        the same folder continues without hashing the staged files again, unless `_keep_staging` has closed it.
 
         `account` and `quota_bytes` are passed to `Download`. `has_failed` means that an earlier attempt
         failed, which lowers the priority. `on_queued` receives the download before it waits, so that the
@@ -72,6 +74,21 @@ class Downloads:
             context.store.pinned_lists.pop(id(download), None)
             if not keeps_staging_open:
                 await self.close_staging(staging_path)
+            elif staging_path not in self._idle_stagings:
+                await self._keep_staging(staging_path, version.shared_by)
+
+    async def _keep_staging(self, path: Path, author: str) -> None:
+        """Leave a staging folder open for the next download, and close the author's previous idle one.
+
+        An open folder holds a file descriptor and a version's list of files. An author can interrupt any number of
+        downloads, and keep their successors waiting.
+        """
+        if path not in self._stagings:
+            return
+        previous = next((idle for idle, owner in self._idle_stagings.items() if owner == author), None)
+        self._idle_stagings[path] = author
+        if previous is not None:
+            await self.close_staging(previous)
 
     async def open_staging(self, path: Path, group: GroupKey) -> Staging:
         """Open a staging folder, creating it if necessary. Raises `OSError`."""
@@ -80,6 +97,7 @@ class Downloads:
             self._stagings[path] = Staging(path, group, self._context.store)
             self._context.store.add_staging(path, group)
 
+        self._idle_stagings.pop(path, None)
         if path not in self._stagings:
             await finish_in_thread(create)
         return self._stagings[path]
@@ -89,6 +107,7 @@ class Downloads:
 
         A failed flush is only logged, because the files are hashed again when the folder is reopened.
         """
+        self._idle_stagings.pop(path, None)
         staging = self._stagings.pop(path, None)
         if staging is None:
             return

@@ -14,6 +14,7 @@ import pytest
 
 from peer.chunks import ChunkList, blake3_digest
 from peer.manifest import MIB, FileEntry, LinkEntry, Manifest, Root
+from peer.storage.staging import Staging
 from testkit.files import arrives, disk_space, write
 from testkit.peers.devices import Devices
 from testkit.peers.fake_seeder import FakeSeeder, fake_seeder
@@ -340,3 +341,45 @@ async def test_the_preallocated_space_of_a_stopped_download_counts_toward_the_qu
     assert staged_files() == 1
     if role == "replica":
         assert (await ben.replicas.local())[0].used_bytes >= 2 * MIB
+
+
+async def test_interrupted_downloads_do_not_keep_their_staging_folders_open_while_they_wait(
+    devices: Devices, mal: FakeSeeder, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """An open staging folder holds a file descriptor, and the list of files of the interrupted version."""
+    opened: set[Staging] = set()
+    create, close = Staging.__init__, Staging.close
+
+    def noted_create(staging: Staging, *arguments: Any) -> None:
+        create(staging, *arguments)
+        opened.add(staging)
+
+    def noted_close(staging: Staging) -> None:
+        close(staging)
+        opened.remove(staging)
+
+    monkeypatch.setattr(Staging, "__init__", noted_create)
+    monkeypatch.setattr(Staging, "close", noted_close)
+    monkeypatch.setattr("peer.download.download.LARGE_MANIFEST_BYTES", 0)
+    ben, names = await devices.add("ben"), ["first", "second", "third", "fourth"]
+    await ben.sync.add("boats", tmp_path / "crew", mode="receive-only")
+    downloads = ben.internals.engine.downloads.active
+
+    async def publish_bait(name: str) -> None:
+        await mal.publish(name, Manifest.of("file", [FileEntry("", 1, os.urandom(32))]))
+
+    def begun() -> list[str]:
+        return [download.version.name for download in downloads if download.has_begun]
+
+    def count_waiting() -> int:
+        return sum("comes first" in download.progress().message for download in downloads)
+
+    for name in names:
+        await publish_bait(name)
+    # Each replacement passes the turn to the next share, and waits at the end of the line.
+    for _ in names:
+        await until(lambda: begun() and count_waiting() == len(names) - 1)
+        (name,) = begun()
+        assert len(opened) <= 2
+        await publish_bait(name)
+        await until(lambda name=name: name not in begun())  # type: ignore[misc]
