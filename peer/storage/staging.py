@@ -143,7 +143,7 @@ class Staging:
         # in the manifest. Other files with the same content are not downloaded.
         self._needed: dict[bytes, int] = {}
         # Maps a file hash to one flag per chunk: 1 if the chunk is missing. It covers all of `_needed`, and
-        # until `reuse` also the files of an earlier `want`.
+        # until `reuse` also the staged files of an earlier `want`.
         self._missing: dict[bytes, bytearray] = {}
         self._unsynced: set[str] = set()  # The names of the staged files that the next `sync` flushes.
         self._sync_error: OSError | None = None
@@ -173,6 +173,8 @@ class Staging:
         for name in stale:
             remove_tree(self.path / name)
         present, self.missing_bytes = self._staged_names(), 0
+        # Versions that never reach `reuse` would otherwise add up in memory.
+        self._missing = {key: flags for key, flags in self._missing.items() if key.hex() in present}
         for entry in self._needed_entries():
             chunks = self._chunks(entry)
             staged_path = self._path_of(entry.file_hash)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import os
 import random
+import tracemalloc
 from pathlib import Path
 
 import pytest
@@ -12,6 +13,7 @@ import pytest
 from peer.bitfield import mask_indices
 from peer.chunks import chunk_bytes_max
 from peer.home.records import GroupKey
+from peer.manifest import FileEntry, Manifest
 from peer.storage.plan import Policy
 from peer.storage.staging import CorruptChunkError, Staging
 from testkit.peers.manifests import Shared, read_content
@@ -31,6 +33,25 @@ def test_piece_with_a_corrupt_chunk_is_not_written(ben: Receiver) -> None:
     with pytest.raises(CorruptChunkError):
         staging.receive(0, [(0, memoryview(b"rightwrong too"))])
     assert (read_content(ben.staging_path), staging.missing_bytes) == ({}, 14)
+
+
+def test_versions_that_are_wanted_but_never_fetched_do_not_add_up_in_memory(ben: Receiver) -> None:
+    staging = begin(ben, Shared({"a": b"aa"}))
+    manifests = [
+        Manifest.of("folder", [FileEntry(str(number), 1, os.urandom(32)) for number in range(2000)])
+        for _ in range(10)
+    ]
+    only_staging = [tracemalloc.Filter(inclusive=True, filename_pattern="*/storage/staging.py")]
+    used_bytes = []
+    tracemalloc.start()
+    try:
+        for manifest in manifests:
+            staging.want(manifest, range(2000), lambda count: None)
+            traces = tracemalloc.take_snapshot().filter_traces(only_staging).traces
+            used_bytes.append(sum(trace.size for trace in traces))
+    finally:
+        tracemalloc.stop()
+    assert used_bytes[-1] < 2 * used_bytes[0]
 
 
 def test_a_piece_may_come_in_parts_and_twice(ben: Receiver) -> None:
