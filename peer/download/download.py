@@ -189,7 +189,7 @@ class Download:
         await context.offers.wait_for_withdrawals(self.group)
         if self.account:
             await context.downloads.manifest_quota.store(
-                self.group, self.account, manifest, version.shared_by, self._quota_bytes
+                self.group, self.account, manifest, version, self._quota_bytes
             )
         self.manifest = manifest
         await context.offers.offer(self.group, version, manifest)

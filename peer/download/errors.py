@@ -70,6 +70,13 @@ def manifest_quota_exceeded(publisher: str, quota_bytes: int) -> TrimaranError:
     )
 
 
+def too_many_pieces(publisher: str) -> TrimaranError:
+    return NoSpaceError(
+        f"the versions that {publisher} has published are too large in total; remove some of them, or download this one with `get`",
+        code="over-quota",
+    )
+
+
 def over_quota(trash_bytes: int) -> TrimaranError:
     trash = (
         f"; {format_size(trash_bytes)} of it is in the trash, see: {command_line('trash list')}"

@@ -4,6 +4,9 @@ A share with almost no content can have a manifest of many megabytes, so a quota
 manifests. Each publisher in a group has a separate allowance, so one member cannot use up another's. A
 manifest is charged until it is deleted from the home, even if its download has failed. A page that several
 versions share is charged once.
+
+A tiny manifest can also have a million pieces, and each share that lists it takes bitfields in memory and in the
+home. So the total piece count of a publisher's held versions is limited too.
 """
 
 from __future__ import annotations
@@ -13,6 +16,7 @@ import math
 import time
 from typing import Final
 
+from cluster.api import types as t
 from peer.download import errors
 from peer.home.records import GroupKey
 from peer.manifest import Manifest
@@ -23,6 +27,7 @@ from peer.storage.index import disk_bytes
 # A publisher's allowance equals the folder's quota, but is never less than this.
 QUOTA_BYTES_MIN: Final = 8 << 20
 QUOTA_BYTES_DEFAULT: Final = 2 << 30  # The allowance if the folder has no quota.
+PIECES_MAX: Final = 1 << 28  # One bit for each takes 32 MiB. A swarm has several bitfields.
 RECLAIM_SECONDS: Final = 30.0  # Reclaiming reads all records, so a publisher can trigger it only this often.
 
 
@@ -34,18 +39,23 @@ class ManifestQuota:
         self._reclaimed_at: dict[str, float] = {}  # The monotonic time of the last reclaim, by account.
 
     async def store(
-        self, group: GroupKey, purpose: str, manifest: Manifest, publisher: str, quota_bytes: int
+        self, group: GroupKey, purpose: str, manifest: Manifest, version: t.FileView, quota_bytes: int
     ) -> None:
-        """Save a manifest in the home, and charge it to its publisher.
+        """Save the manifest of a version in the home, and charge it to its publisher.
 
         `purpose` is "sync" or "replica". `quota_bytes` is the folder's quota, or 0 if it has none, in which
         case the allowance is `QUOTA_BYTES_DEFAULT`. Raises `NoSpaceError` with the code `over-quota` if the
         manifest does not fit, and `OSError` if the disk is full.
         """
+        offers, publisher = self._context.offers, version.shared_by
         # A replica stores the whole history, which must not count against a synced folder of the same group.
         account = f"{group}/{purpose}/{publisher}"
         quota_bytes = max(quota_bytes or QUOTA_BYTES_DEFAULT, QUOTA_BYTES_MIN)
         async with self._context.lock(("manifest quota", account)):
+            if offers.pieces_after_offer(group, version) > PIECES_MAX:
+                await self._reclaim(group, purpose, account)
+                if offers.pieces_after_offer(group, version) > PIECES_MAX:
+                    raise errors.too_many_pieces(publisher)
             if await asyncio.to_thread(self._store_if_it_fits, account, manifest, quota_bytes):
                 return
             await self._reclaim(group, purpose, account)

@@ -15,6 +15,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
+from collections import Counter
 from collections.abc import AsyncIterator, Callable, Collection, Container, Iterable, Iterator, Sequence
 from contextlib import asynccontextmanager
 from typing import Final
@@ -66,6 +67,9 @@ class Offers:
         self._held: dict[GroupKey, dict[int, dict[str, OfferedManifest]]] = {}
         # The same rows by swarm. A swarm has several rows if several shares have the same manifest.
         self._by_swarm: dict[SwarmKey, list[OfferedManifest]] = {}
+        # The total piece count of the rows, by group and publisher. A row stays charged to its first publisher.
+        self._pieces: Counter[tuple[GroupKey, str]] = Counter()
+        self._publishers: dict[OfferedManifest, str] = {}
         self._rejections: dict[ShareKey, str] = {}  # Why the trackers have dropped an announcement.
         self._fetching: set[SwarmKey] = set()  # The swarms whose pieces a running download controls.
         self._lacking: set[SwarmKey] = set()  # The swarms for which `recheck_pieces` ran recently.
@@ -107,6 +111,12 @@ class Offers:
         """Return whether this peer offers every file of a version."""
         swarm = self._context.swarms.get(key)
         return swarm is not None and bool(swarm.names) and swarm.is_whole
+
+    def pieces_after_offer(self, group: GroupKey, version: t.FileView) -> int:
+        """Return the total piece count that `offer` would bring the publisher to, or 0 if it would add no row."""
+        if version.manifest_id in self._held.get(group, {}).get(version.file_id, ()):
+            return 0
+        return self._pieces[group, version.shared_by] + version.pieces
 
     def rejection_reason(self, key: ShareKey) -> str:
         """Return why the trackers have dropped the announcement of a version, or "" if they have not."""
@@ -396,6 +406,8 @@ class Offers:
         """Add a row in memory, and start watching its share. The caller saves the row."""
         self._held.setdefault(held.group, {}).setdefault(held.share_id, {})[held.manifest_id] = held
         self._by_swarm.setdefault(held.swarm_key, []).append(held)
+        self._publishers[held] = held.newest.shared_by
+        self._pieces[held.group, held.newest.shared_by] += held.pieces
         self._views.track(held.group, held.share_id)
         self._context.agent.join_group(held.group.name)
 
@@ -409,6 +421,7 @@ class Offers:
             self._by_swarm[held.swarm_key].remove(held)
             if not self._by_swarm[held.swarm_key]:
                 del self._by_swarm[held.swarm_key]
+            self._pieces[held.group, self._publishers.pop(held)] -= held.pieces
             self._rejections.pop(self._share_key(held), None)
             self._sync_swarm(held.swarm_key)
 
@@ -465,8 +478,8 @@ class Offers:
     async def _measure(self, held: OfferedManifest, *, must_save: bool = False) -> None:
         """Look up this device's pieces of a version, and offer them. Raises OSError if the disk is full.
 
-        The result applies to all rows with this manifest in the group. Only changed rows are saved, unless
-        `must_save` is set.
+        The result applies to all rows with this manifest in the group. Only changed rows are saved, and with
+        `must_save` also `held`.
         """
         store, pieces = self._context.store, held.pieces
 
@@ -481,7 +494,9 @@ class Offers:
                 have, is_whole = await asyncio.to_thread(look_up)
             measured = to_wire(have, pieces), is_whole
             rows = self._by_swarm.get(held.swarm_key, [])
-            changed = [row for row in rows if must_save or (row.have, row.is_whole) != measured]
+            changed = [
+                row for row in rows if (must_save and row is held) or (row.have, row.is_whole) != measured
+            ]
             for row in changed:
                 row.have, row.is_whole = measured
             self._sync_swarm(held.swarm_key)

@@ -12,8 +12,9 @@ from typing import Any
 
 import pytest
 
-from peer.chunks import ChunkList, blake3_digest
+from peer.chunks import FILE_BYTES_MAX, ChunkList, blake3_digest
 from peer.manifest import MIB, FileEntry, LinkEntry, Manifest, Root
+from peer.sharing.held import load_offered
 from peer.storage.staging import Staging
 from testkit.files import arrives, disk_space, write
 from testkit.peers.devices import Devices
@@ -383,3 +384,22 @@ async def test_interrupted_downloads_do_not_keep_their_staging_folders_open_whil
         assert len(opened) <= 2
         await publish_bait(name)
         await until(lambda name=name: name not in begun())  # type: ignore[misc]
+
+
+async def test_the_bitfields_of_one_publishers_versions_are_limited(
+    devices: Devices, mal: FakeSeeder, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A manifest of 200 bytes can have a million pieces, whose bitfield takes 128 KiB in memory and in the home."""
+    monkeypatch.setattr("peer.download.manifest_quota.PIECES_MAX", 2 << 20)
+    ana, ben = await devices.add("ana"), await devices.add("ben")
+    files = [FileEntry(str(number), FILE_BYTES_MAX, os.urandom(32)) for number in range(4)]
+    manifest = Manifest.of("folder", files)
+    await ben.sync.add("boats", tmp_path / "crew", mode="receive-only")
+    for number in range(5):
+        await mal.publish(f"bait{number}", manifest)
+        await ben.until_sync(lambda report, count=number + 1: len(report.skipped) == count)  # type: ignore[misc]
+    engine = ben.internals.engine
+    rows = load_offered(engine.database, engine.records_owner)
+    assert sum(len(row.have) for row in rows) <= 2 * (128 << 10)
+    await ana.share(write(tmp_path, plan="honest") / "plan")
+    await arrives(tmp_path / "crew/plan", "honest")
