@@ -19,6 +19,7 @@ from trimaran.errors import (
     ConflictError,
     DeniedError,
     IntegrityError,
+    NoSpaceError,
     NotFoundError,
     TrimaranError,
     UnfinishedError,
@@ -96,6 +97,14 @@ def not_all_written(copy: WorkingCopy) -> TrimaranError:
         details=tuple(
             f"{copy.folder / path}: {issue.message}" for path, issue in sorted(copy.issues.items())[:50]
         ),
+    )
+
+
+def too_many_skipped_paths(count: int) -> TrimaranError:
+    return NoSpaceError(
+        f"{format_count(count, 'path')} would be skipped, which exceeds the limit for this group's shares together; "
+        "leave them out with --exclude",
+        code="over-quota",
     )
 
 

@@ -17,6 +17,7 @@ import errno
 import logging
 import os
 import posixpath
+import sys
 import time
 from collections import Counter
 from collections.abc import Iterator, Mapping
@@ -92,6 +93,11 @@ log = logging.getLogger("trimaran.peer.sync")
 
 # The maximum number of fully downloaded plans in one step, if the local files keep changing.
 PLANS_MAX: Final = 4
+# Skipped paths take no space in the folder, so no quota covers them, but they stay in memory and in the home.
+GROUP_ISSUES_BYTES_MAX: Final = 64 << 20
+# A share may always have this much, so that one member cannot block the shares that skip only a few paths.
+SHARE_ISSUES_BYTES_MIN: Final = 4 << 10
+_ISSUE_OVERHEAD_BYTES: Final = 100  # The `PathIssue` object and its dictionary entry.
 # The errors which suggest that a disk was unmounted or disconnected.
 _DISK_AWAY: Final = (errno.ENOENT, errno.ENOTDIR, errno.EIO, errno.ESTALE, errno.ENOTCONN, errno.ENODEV)
 _NAME_CLASH: Final = PathIssue("name-clash", "this disk cannot tell its name from another one")
@@ -419,6 +425,7 @@ class _Updating:
             if private_paths := self._blocked_private_paths(plan) | self._capturing_links(plan):
                 plan = plan_with(blocked=blocked | private_paths)
         self._check_permission(manifest, plan, wanted, rows)
+        self._require_room_for_issues(plan)
 
         outside = [path for path in rows.keys() - wanted.keys() if not selector.selects(path)]
         if self._is_partial_get:
@@ -600,6 +607,18 @@ class _Updating:
         if request is not None and rows and not self._result.unsafe_paths:
             new_paths = (step.path.partition("/")[2] for step in plan.puts)
             self._result.unsafe_paths = list(islice(iter_unsafe_paths("", new_paths), NAMED_MAX))
+
+    def _require_room_for_issues(self, plan: Plan) -> None:
+        """Reject an automatic update if the group's working copies would have too many skipped paths. Blocks."""
+        if self.folder is None or (needed_bytes := _issues_bytes(plan.issues)) <= SHARE_ISSUES_BYTES_MIN:
+            return
+        used_bytes = sum(
+            _issues_bytes(other.issues)
+            for other in list(self.context.copies.records.values())
+            if other.issues and other.group == self._copy.group and other is not self._copy
+        )
+        if used_bytes + needed_bytes > GROUP_ISSUES_BYTES_MAX:
+            raise errors.too_many_skipped_paths(len(plan.issues))
 
     def _is_foreign(self, manifest: Manifest, plan: Plan, rows: Mapping[str, Row]) -> bool:
         """Whether the target is the user's own, and only has the share's name.
@@ -818,6 +837,14 @@ def _exposing_links(
         is_exposing = not is_selected or covering_path(target.partition("/")[2], unsafe) is not None
         if is_exposing and not allowed.match(path.partition("/")[2]):
             yield path
+
+
+def _issues_bytes(issues: Mapping[str, PathIssue]) -> int:
+    """Estimate the memory that the skipped paths of a working copy take."""
+    return sum(
+        sys.getsizeof(path) + sys.getsizeof(issue.message) + _ISSUE_OVERHEAD_BYTES
+        for path, issue in issues.items()
+    )
 
 
 def _has_false_size(item: TargetEntry, row: Row | None) -> bool:

@@ -403,3 +403,20 @@ async def test_the_bitfields_of_one_publishers_versions_are_limited(
     assert sum(len(row.have) for row in rows) <= 2 * (128 << 10)
     await ana.share(write(tmp_path, plan="honest") / "plan")
     await arrives(tmp_path / "crew/plan", "honest")
+
+
+async def test_the_skipped_paths_of_a_groups_shares_are_limited(
+    devices: Devices, mal: FakeSeeder, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A skipped path takes no space in the folder, but stays in memory and in the home for each share that lists it."""
+    monkeypatch.setattr("peer.sync.steps.update.GROUP_ISSUES_BYTES_MAX", MIB)
+    ana, ben = await devices.add("ana"), await devices.add("ben")
+    files = [FileEntry(f"{number}.lnk", 0, blake3_digest(b"")) for number in range(1000)]
+    await ben.sync.add("boats", tmp_path / "crew", mode="receive-only")
+    for number in range(5):
+        await mal.publish(f"bait{number}", Manifest.of("folder", files))
+        await ben.until_sync(lambda report, count=number + 1: len(report.skipped) == count)  # type: ignore[misc]
+    # Each skipped path takes more than 300 bytes.
+    assert 0 < sum(len(copy.issues) for copy in ben.internals.engine.database.copies()) < MIB // 300
+    await ana.share(write(tmp_path / "plans", {"hull": "honest", "setup.lnk": ""}))
+    await arrives(tmp_path / "crew/plans/hull", "honest")
