@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import ssl
 from collections.abc import Sequence
+from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -32,6 +33,9 @@ from peer.settings import PeerSettings
 from peer.swarm.connection import SwarmConnection
 from peer.tracker.saved_permissions import clear_saved_permissions
 from peer.tracker.trackers import Trackers
+
+# The most peers whose progress is remembered. A holder of the link can create any number of them.
+RECEIVERS_MAX: Final = 1024
 
 
 class Receiver(Struct, frozen=True, kw_only=True):
@@ -87,7 +91,9 @@ class LinkSession(LocalSession):
         return engine
 
     def _record_piece(self, peer_id: str, index: int) -> None:
-        self._sent[peer_id] = self._sent.get(peer_id, 0) | 1 << index
+        self._sent[peer_id] = self._sent.pop(peer_id, 0) | 1 << index
+        if len(self._sent) > RECEIVERS_MAX:
+            del self._sent[next(iter(self._sent))]
 
     async def close(self) -> None:
         await super().close()
@@ -116,12 +122,12 @@ class LinkSession(LocalSession):
         )
 
     def receivers(self) -> list[Receiver]:
-        """Return every peer that was connected during this or an earlier call of this method."""
+        """Return the connected peers, and those that have left since the previous call of this method."""
         assert self.engine is not None
         for swarm in self.engine.swarms:
             for connection in swarm.connections.values():
                 self._connections[connection.peer_id] = connection, swarm.pieces
-        return [
+        receivers = [
             Receiver(
                 peer_id=connection.peer_id,
                 address=next(iter(connection.addresses), ""),
@@ -130,3 +136,7 @@ class LinkSession(LocalSession):
             )
             for connection, pieces in self._connections.values()
         ]
+        for receiver in receivers:
+            if not receiver.is_here:
+                del self._connections[receiver.peer_id]
+        return receivers

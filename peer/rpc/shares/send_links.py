@@ -43,7 +43,7 @@ from peer.send_links.homes import (
 )
 from peer.send_links.link import SendLink, parse_send_link
 from peer.send_links.trackers import GROUP
-from peer.session.send_link import LinkSession
+from peer.session.send_link import RECEIVERS_MAX, LinkSession
 from peer.settings import PeerSettings
 from peer.storage.unsafe_paths import reject_unsafe_target
 from peer.sync.status.reports import transfer_row
@@ -226,8 +226,10 @@ async def _report_receivers(
                 )
         for receiver in session.receivers():
             who = receiver.address.removeprefix("https://") or receiver.peer_id[:12]
-            before = fractions.get(who)
+            before = fractions.pop(who, None)
             fractions[who] = receiver.share
+            if len(fractions) > RECEIVERS_MAX:
+                del fractions[next(iter(fractions))]
             if receiver.share == 1 and before != 1:
                 on_note(f"{who} finished downloading.")
             elif before is None:
