@@ -89,9 +89,9 @@ def folder_missing(copy: WorkingCopy) -> TrimaranError:
     return UnfinishedError(f"{copy.folder} is missing, or its disk is unmounted.", code="directory-missing")
 
 
-def not_all_written(copy: WorkingCopy) -> TrimaranError:
+def not_all_written(copy: WorkingCopy, count: int) -> TrimaranError:
     return ConflictError(
-        f"{format_count(len(copy.issues), 'path')} of {label(copy)} could not be written. All others are in {copy.path}.",
+        f"{format_count(count, 'path')} of {label(copy)} could not be written. All others are in {copy.path}.",
         code="not-all-written",
         hint="Clear these paths and download it again, or choose a folder on another disk with -o.",
         details=tuple(

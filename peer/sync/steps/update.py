@@ -425,7 +425,8 @@ class _Updating:
             if private_paths := self._blocked_private_paths(plan) | self._capturing_links(plan):
                 plan = plan_with(blocked=blocked | private_paths)
         self._check_permission(manifest, plan, wanted, rows)
-        self._require_room_for_issues(plan)
+        if not self._has_room_for(plan.issues):
+            raise errors.too_many_skipped_paths(len(plan.issues))
 
         outside = [path for path in rows.keys() - wanted.keys() if not selector.selects(path)]
         if self._is_partial_get:
@@ -608,17 +609,16 @@ class _Updating:
             new_paths = (step.path.partition("/")[2] for step in plan.puts)
             self._result.unsafe_paths = list(islice(iter_unsafe_paths("", new_paths), NAMED_MAX))
 
-    def _require_room_for_issues(self, plan: Plan) -> None:
-        """Reject an automatic update if the group's working copies would have too many skipped paths. Blocks."""
-        if self.folder is None or (needed_bytes := _issues_bytes(plan.issues)) <= SHARE_ISSUES_BYTES_MIN:
-            return
+    def _has_room_for(self, issues: Mapping[str, PathIssue]) -> bool:
+        """Return whether these skipped paths fit into the group's limit, which applies to automatic updates. Blocks."""
+        if self.folder is None or (needed_bytes := _issues_bytes(issues)) <= SHARE_ISSUES_BYTES_MIN:
+            return True
         used_bytes = sum(
             _issues_bytes(other.issues)
             for other in list(self.context.copies.records.values())
             if other.issues and other.group == self._copy.group and other is not self._copy
         )
-        if used_bytes + needed_bytes > GROUP_ISSUES_BYTES_MAX:
-            raise errors.too_many_skipped_paths(len(plan.issues))
+        return used_bytes + needed_bytes <= GROUP_ISSUES_BYTES_MAX
 
     def _is_foreign(self, manifest: Manifest, plan: Plan, rows: Mapping[str, Row]) -> bool:
         """Whether the target is the user's own, and only has the share's name.
@@ -756,6 +756,10 @@ class _Updating:
                 work.plan, is_trusted, is_atomic=work.checked_by is not None, before_switch=record_switch
             )
             copy.base, copy.issues = self.version, outcome.issues
+            if not self._has_room_for(outcome.issues):
+                # One path that the disk has rejected is enough to keep the update incomplete, so that it is retried.
+                rejected = (item for item in outcome.issues.items() if item[0] not in work.plan.issues)
+                copy.issues = work.plan.issues | dict(islice(rejected, 1))
             context.store.index.apply_row_changes(copy, outcome.rows, saves_copy=True)
             return outcome
 
@@ -768,17 +772,16 @@ class _Updating:
         await context.offers.offer(copy.group, self.version, manifest)
         is_finished = has_all and (not outcome.is_outdated or complete_plans == PLANS_MAX)
         if is_finished:
-            await self._finish(
-                work, [*outcome.rows, *outcome.conflict_copies, *live.local.observation.modified]
-            )
+            await self._finish(work, outcome)
         return is_finished
 
-    async def _finish(self, work: _Work, changed_paths: list[str]) -> None:
+    async def _finish(self, work: _Work, outcome: Outcome) -> None:
         """Record how complete the working copy is, delete the staging folder, and wake the waiting commands.
 
-        `changed_paths` are scanned again. Raises `TrimaranError` if some paths could not be written.
+        The changed paths are scanned again. Raises `TrimaranError` if some paths could not be written.
         """
         context, live, copy, request = self.context, self.live, self._copy, self.request
+        changed_paths = [*outcome.rows, *outcome.conflict_copies, *live.local.observation.modified]
         has_failed = any(issue.code not in _LASTING_ISSUES for issue in copy.issues.values())
         is_whole = work.takes_all or self._was_whole
         # In a synced folder, a partial `get` leaves the rest to the next automatic update.
@@ -793,7 +796,7 @@ class _Updating:
             copy.request = None
         await discard_download(context, live)
         if has_failed:
-            raise errors.not_all_written(copy)
+            raise errors.not_all_written(copy, len(outcome.issues))
         if request is not None:
             live.finish_request(self._result)
         else:

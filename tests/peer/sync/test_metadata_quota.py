@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import secrets
 import struct
@@ -420,3 +421,28 @@ async def test_the_skipped_paths_of_a_groups_shares_are_limited(
     assert 0 < sum(len(copy.issues) for copy in ben.internals.engine.database.copies()) < MIB // 300
     await ana.share(write(tmp_path / "plans", {"hull": "honest", "setup.lnk": ""}))
     await arrives(tmp_path / "crew/plans/hull", "honest")
+
+
+async def test_paths_that_the_disk_rejects_count_towards_the_limit_on_skipped_paths(
+    devices: Devices, mal: FakeSeeder, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """APFS rejects names with unassigned code points, and NTFS and exFAT those with characters such as "?"."""
+    mkdir = os.mkdir
+
+    def strict_mkdir(path: Any, *arguments: Any, **options: Any) -> None:
+        if "?" in str(path):
+            raise OSError(errno.EILSEQ, os.strerror(errno.EILSEQ))
+        mkdir(path, *arguments, **options)
+
+    monkeypatch.setattr(os, "mkdir", strict_mkdir)
+    monkeypatch.setattr("peer.sync.steps.update.GROUP_ISSUES_BYTES_MAX", MIB // 2)
+    ben = await devices.add("ben")
+    await ben.sync.add("boats", tmp_path / "crew", mode="receive-only")
+    for number in range(5):
+        await mal.publish(f"bait{number}", Manifest.of("folder", [], [f"{name}?" for name in range(1000)]))
+        await ben.until_sync(lambda report, count=number + 1: len(report.skipped) == count)  # type: ignore[misc]
+    # Each skipped path takes more than 200 bytes.
+    assert 0 < sum(len(copy.issues) for copy in ben.internals.engine.database.copies()) < MIB // 2 // 200
+    await ben.until_sync(
+        lambda report: ["1000 paths" in skipped.reason for skipped in report.skipped] == [True] * 5
+    )
