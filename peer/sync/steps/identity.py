@@ -62,6 +62,9 @@ async def record(context: SyncContext, live: LiveCopy, situation: Situation, ste
         await asyncio.to_thread(save_exclusions, context.database, copy, step.name)
     if step.is_removed and copy.staging:
         context.store.stagings.pop(str(staging_path(copy)), None)  # Withdrawn content must not be reused.
+    if step.is_removed and copy.issues:
+        # They must not use up the group's limit. If the share is restored, the next update finds them again.
+        copy.is_complete, copy.issues = False, {}
     if head is not None and has_version(copy, head):
         copy.base = head
     elif head is not None and copy.base is not None:

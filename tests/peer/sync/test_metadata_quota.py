@@ -18,7 +18,7 @@ from peer.manifest import MIB, FileEntry, LinkEntry, Manifest, Root
 from peer.sharing.held import load_offered
 from peer.storage.staging import Staging
 from testkit.files import arrives, disk_space, write
-from testkit.peers.devices import Devices
+from testkit.peers.devices import Devices, fast
 from testkit.peers.fake_seeder import FakeSeeder, fake_seeder
 from testkit.waiting import eventually, until
 from trimaran.reports import SyncState
@@ -420,6 +420,23 @@ async def test_the_skipped_paths_of_a_groups_shares_are_limited(
     # Each skipped path takes more than 300 bytes.
     assert 0 < sum(len(copy.issues) for copy in ben.internals.engine.database.copies()) < MIB // 300
     await ana.share(write(tmp_path / "plans", {"hull": "honest", "setup.lnk": ""}))
+    await arrives(tmp_path / "crew/plans/hull", "honest")
+
+
+async def test_removing_a_share_frees_its_part_of_the_limit_on_skipped_paths(
+    devices: Devices, mal: FakeSeeder, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("peer.sync.steps.update.GROUP_ISSUES_BYTES_MAX", MIB // 2)
+    ana, ben = await devices.add("ana"), await devices.add("ben", timings=fast(rescan_seconds=0.5))
+    links = {f"{number}.lnk": "" for number in range(1000)}
+    await ben.sync.add("boats", tmp_path / "crew", mode="receive-only")
+    await mal.publish(
+        "bait", Manifest.of("folder", [FileEntry(name, 0, blake3_digest(b"")) for name in links])
+    )
+    await ben.until_sync(lambda report: "unsafe-path" in [skipped.code for skipped in report.skipped])
+    await ana.share(write(tmp_path / "plans", {"hull": "honest", **links}))
+    await ben.until_sync(lambda report: "over-quota" in [skipped.code for skipped in report.skipped])
+    await mal.trackers.remove_file("boats", "bait")
     await arrives(tmp_path / "crew/plans/hull", "honest")
 
 
