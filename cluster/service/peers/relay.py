@@ -42,6 +42,8 @@ GREETING_SECONDS: Final = 3.0  # The timeout for the ClientHello or ticket on a 
 CONNECT_BACK_SECONDS: Final = 10.0  # The timeout for the target peer to connect back.
 IDLE_SECONDS: Final = 120.0  # Peers close their idle connections sooner than this.
 DAY_SECONDS: Final = 86_400
+# Per control request. A ticket stays queued after its circuit has ended, so the connection limits do not cover it.
+UNSENT_TICKETS_MAX: Final = 256
 _CHUNK_BYTES: Final = 128 << 10
 # How far a user may run ahead of the rate limit. Shorter sleeps would be too inaccurate.
 _BURST_SECONDS: Final = 0.05
@@ -215,10 +217,11 @@ class Relay:
     def _open_circuit(self, caller: socket.socket, address: str, peer_id: str) -> None:
         """Start a circuit from `caller` to a waiting peer.
 
-        At a connection limit, the network or user with the most circuits loses one.
+        At a connection limit, the network or user with the most circuits loses one. The caller is
+        disconnected if the peer has fallen behind in reading its tickets.
         """
         peer = self._peers.get(peer_id)
-        if peer is None or not self.is_eligible(peer):
+        if peer is None or not self.is_eligible(peer) or peer.messages.qsize() >= UNSENT_TICKETS_MAX:
             caller.close()
             return
         user = self._users[peer.user]

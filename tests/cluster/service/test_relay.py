@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from cluster.service.peers.relay import Relay, WaitingPeer
+from cluster.service.peers.relay import UNSENT_TICKETS_MAX, Relay, WaitingPeer
 from cluster.service.problems import ProblemError
 from cluster.service.settings import ServiceSettings
 from testkit.trackers.in_memory import peer_id
@@ -125,6 +125,20 @@ async def test_the_oldest_connection_is_evicted_at_the_limit(tmp_path: Path) -> 
             for other in others:
                 with pytest.raises(BlockingIOError):
                     other.recv(1)
+
+
+async def test_tickets_do_not_pile_up_for_a_peer_that_does_not_read_them(tmp_path: Path) -> None:
+    async with running(tmp_path, relay_user_connections_max=2) as (relay, connect):
+        with relay.register_target(ADAS, "ada", lambda: True) as peer:
+            first = greeting(ADAS)
+            for _ in range(2 * UNSENT_TICKETS_MAX):
+                (await connect(first)).close()
+            assert peer.messages.qsize() <= UNSENT_TICKETS_MAX
+
+            while not peer.messages.empty():
+                peer.messages.get_nowait()
+            await connect(first)
+            assert await received(await connect(await ticket(peer))) == first
 
 
 async def test_a_user_over_the_daily_quota_is_rejected(tmp_path: Path) -> None:
