@@ -54,6 +54,7 @@ IDLE_SECONDS_MAX: Final = 90.0  # The keep-alive timeout.
 MANIFESTS_MAX: Final = 32
 MANIFESTS_PER_USER_MAX: Final = 8
 MANIFESTS_PER_KEY_MAX: Final = 24  # One access key is used by a whole fleet.
+MANIFESTS_PER_GROUP_MAX: Final = 64  # The holder of a send link can act as any number of users.
 HEAD_START_BYTES_MIN: Final = 32 << 10  # A smaller manifest or chunk list is always sent at once.
 
 T = TypeVar("T")
@@ -119,8 +120,9 @@ class PieceServer:
         self._waiting: dict[int, asyncio.Future[None]] = {}
         # The requests that hold or await a slot, by ticket.
         self._slot_requests: dict[int, web.BaseRequest] = {}
-        # The number of manifests and chunk lists being sent, by user.
+        # The number of manifests and chunk lists being sent, by user and by group.
         self._manifests_sent: Counter[str] = Counter()
+        self._manifests_sent_in_group: Counter[str] = Counter()
         # The keys are the method, the swarm resource, and whether the path ends in a piece index.
         self.routes: dict[tuple[str, str, bool], _Route] = {
             ("GET", "manifest", False): self._send_manifest,
@@ -404,15 +406,21 @@ class PieceServer:
         user = claims.user
         sending = self._manifests_sent[user]
         user_limit = MANIFESTS_PER_KEY_MAX if is_key_user(user) else MANIFESTS_PER_USER_MAX
-        # Every user may always have one upload, so that a few slow readers cannot lock the others out.
-        if sending >= user_limit or (sending and self._manifests_sent.total() >= MANIFESTS_MAX):
+        # The total does not limit a user's first upload, so that a few slow readers cannot lock the others out.
+        if (
+            sending >= user_limit
+            or (sending and self._manifests_sent.total() >= MANIFESTS_MAX)
+            or self._manifests_sent_in_group[claims.group] >= MANIFESTS_PER_GROUP_MAX
+        ):
             raise _HttpError(429, "busy", "Too many manifests are being sent.", 1.0)
         self._manifests_sent[user] += 1
+        self._manifests_sent_in_group[claims.group] += 1
         try:
             yield
         finally:
             self._manifests_sent[user] -= 1
             self._manifests_sent += Counter()  # Adding an empty `Counter` drops the zero counts.
+            self._manifests_sent_in_group -= Counter([claims.group])
 
     @asynccontextmanager
     async def _slot(self, request: web.BaseRequest, claims: Claims) -> AsyncIterator[None]:
