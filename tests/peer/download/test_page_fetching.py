@@ -126,6 +126,15 @@ async def test_a_repeated_page_is_rejected_before_it_is_fetched(
     assert mal.sent_pages == 0
 
 
+async def download_automatically(devices: Devices, ben: Device, folder: Path, role: str) -> None:
+    """Make Ben's device download the group into a synced folder or a replica."""
+    if role == "sync":
+        await ben.sync.add("boats", folder, mode="receive-only")
+    else:
+        await devices.promote("ben")
+        await ben.replicas.add("boats", folder)
+
+
 @pytest.mark.parametrize("role", ["sync", "replica"])
 async def test_scattered_duplicates_do_not_cost_a_page_decode_each(
     devices: Devices, mal: FakeSeeder, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, role: str
@@ -140,11 +149,7 @@ async def test_scattered_duplicates_do_not_cost_a_page_decode_each(
     await mal.publish("data", Manifest.of("folder", files), lists)
     monkeypatch.setattr("peer.manifest.decompress", decodes := Mock(wraps=decompress))
     with disk_space(total_bytes=1 << 40, free_bytes=1 << 40):
-        if role == "sync":
-            await ben.sync.add("boats", crew, mode="receive-only")
-        else:
-            await devices.promote("ben")
-            await ben.replicas.add("boats", crew)
+        await download_automatically(devices, ben, crew, role)
         await until(lambda: any(crew.glob(".trimaran-*/*")))
     assert decodes.call_count < len(lists)
 
@@ -165,10 +170,6 @@ async def test_a_download_does_not_decode_its_pages_in_the_event_loop(
 
     monkeypatch.setattr("peer.manifest.decompress", record_thread)
     with disk_space(total_bytes=1 << 40, free_bytes=1 << 40):
-        if role == "sync":
-            await ben.sync.add("boats", crew, mode="receive-only")
-        else:
-            await devices.promote("ben")
-            await ben.replicas.add("boats", crew)
+        await download_automatically(devices, ben, crew, role)
         await until(lambda: any(download.has_begun for download in ben.internals.engine.downloads.active))
     assert threads.count(threading.current_thread()) < len(manifest.pages) // 10
