@@ -58,7 +58,7 @@ CERTIFICATE_SECONDS: Final = 3600.0  # How often the TLS certificate is reloaded
 # An address from the documentation range (RFC 5737). The route to it selects the interface that faces the
 # internet, because the clients of a link need not be on the trackers' network.
 _INTERNET_URL: Final = "https://192.0.2.1"
-# Loads manifests and lists their folders. Strangers cause this work, so it stays out of the pools that groups need.
+# Loads manifests and lists their folders. Unauthenticated clients cause this work, so it stays out of the pools that groups need.
 _THREADS: Final = ThreadPoolExecutor(2, "public-links")
 
 

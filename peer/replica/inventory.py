@@ -330,13 +330,13 @@ class Inventory:
             if record.plain.name and not share.missing_files(manifest):
                 record.plain.manifest_id = ""
                 record.plain = plain_files.materialize(
-                    self.objects, share, manifest, max(self._clocks()), self._has_room
+                    self.objects, share, manifest, max(self._clocks()), self._has_space
                 )
                 share.save()
 
         await self.on_disk(show)
 
-    def _has_room(self, needed_bytes: int) -> bool:
+    def _has_space(self, needed_bytes: int) -> bool:
         """Whether more plain files fit on the disk and into the quota, evicting trash if necessary. Blocks.
 
         A download checks this too, but a revert or a withdrawal shows another version without a download.

@@ -44,17 +44,17 @@ def _overhead_of(tree: Mapping[str, TargetEntry]) -> int:
 
 
 def materialize(
-    objects: ObjectStore, share: StoredShare, manifest: Manifest, now: float, has_room: Callable[[int], bool]
+    objects: ObjectStore, share: StoredShare, manifest: Manifest, now: float, has_space: Callable[[int], bool]
 ) -> PlainFiles:
     """Make the entry `share.record.plain.name` equal to a whole version, and return its new state.
 
-    If `has_room` rejects the number of additional bytes, the entry is removed instead. Raises OSError.
+    If `has_space` rejects the number of additional bytes, the entry is removed instead. Raises OSError.
     """
     name = share.record.plain.name
     unsafe = {f"{name}/{path}" for path in iter_unsafe_paths("", manifest.paths())}
     tree = target_entries(manifest, name, Selector(Selection()))
     size_bytes = _overhead_of(tree)
-    if size_bytes > share.record.plain.size_bytes and not has_room(
+    if size_bytes > share.record.plain.size_bytes and not has_space(
         size_bytes - share.record.plain.size_bytes
     ):
         remove_outdated(objects, share, {}, now)

@@ -107,7 +107,7 @@ def reject_group_folder(group: str, folder: Path) -> None:
 def reject_unsafe_target(target: Path) -> None:
     """Raise TrimaranError if a download has an unsafe name, unless its folder contains nothing else. Blocks.
 
-    This is for send links and torrents. A stranger chooses their name, and the link need not show it, so a
+    This is for send links and torrents. An untrusted sender chooses their name, and the link need not show it, so a
     download into the user's home directory could otherwise create `.zshenv` or `.ssh`. There, `bin` is unsafe
     too, because login scripts put it first on the search path.
     """

@@ -55,7 +55,7 @@ def test_a_replica_is_written_as_before(tmp_path: Path) -> None:
             downloaded = tmp_path / "downloaded"
             downloaded.write_bytes(SMALL_FILES[entry.path])
             objects.add(share, {entry.file_hash: downloaded})
-        record.plain = materialize(objects, share, MANIFEST, now=0.0, has_room=lambda _: True)
+        record.plain = materialize(objects, share, MANIFEST, now=0.0, has_space=lambda _: True)
     share.save()
     assert_matches_golden("replica.txt", archive(folder))
 

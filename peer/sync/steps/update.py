@@ -112,7 +112,7 @@ _CAPTURING_LINK: Final = PathIssue(
 )
 _TOP_LEVEL_IGNORES: Final = Patterns([fold_case(pattern) for pattern in TOP_LEVEL_IGNORES])
 # These paths are skipped on purpose. Any other issue leaves the update incomplete, so that it is retried.
-_LASTING_ISSUES: Final = frozenset({"unsafe-path", "unsafe-link", "keeps-changing"})
+_PERSISTENT_ISSUES: Final = frozenset({"unsafe-path", "unsafe-link", "keeps-changing"})
 
 
 @dataclass
@@ -425,7 +425,7 @@ class _Updating:
             if private_paths := self._blocked_private_paths(plan) | self._capturing_links(plan):
                 plan = plan_with(blocked=blocked | private_paths)
         self._check_permission(manifest, plan, wanted, rows)
-        if not self._has_room_for(plan.issues):
+        if not self._fits_issue_limit(plan.issues):
             raise errors.too_many_skipped_paths(len(plan.issues))
 
         outside = [path for path in rows.keys() - wanted.keys() if not selector.selects(path)]
@@ -609,7 +609,7 @@ class _Updating:
             new_paths = (step.path.partition("/")[2] for step in plan.puts)
             self._result.unsafe_paths = list(islice(iter_unsafe_paths("", new_paths), NAMED_MAX))
 
-    def _has_room_for(self, issues: Mapping[str, PathIssue]) -> bool:
+    def _fits_issue_limit(self, issues: Mapping[str, PathIssue]) -> bool:
         """Return whether these skipped paths fit into the group's limit, which applies to automatic updates. Blocks."""
         if self.folder is None or (needed_bytes := _issues_bytes(issues)) <= SHARE_ISSUES_BYTES_MIN:
             return True
@@ -756,7 +756,7 @@ class _Updating:
                 work.plan, is_trusted, is_atomic=work.checked_by is not None, before_switch=record_switch
             )
             copy.base, copy.issues = self.version, outcome.issues
-            if not self._has_room_for(outcome.issues):
+            if not self._fits_issue_limit(outcome.issues):
                 # One path that the disk has rejected is enough to keep the update incomplete, so that it is retried.
                 rejected = (item for item in outcome.issues.items() if item[0] not in work.plan.issues)
                 copy.issues = work.plan.issues | dict(islice(rejected, 1))
@@ -782,7 +782,7 @@ class _Updating:
         """
         context, live, copy, request = self.context, self.live, self._copy, self.request
         changed_paths = [*outcome.rows, *outcome.conflict_copies, *live.local.observation.modified]
-        has_failed = any(issue.code not in _LASTING_ISSUES for issue in copy.issues.values())
+        has_failed = any(issue.code not in _PERSISTENT_ISSUES for issue in copy.issues.values())
         is_whole = work.takes_all or self._was_whole
         # In a synced folder, a partial `get` leaves the rest to the next automatic update.
         is_partial = self._is_partial_get and not is_whole and context.copies.synced_folder(copy) is not None
