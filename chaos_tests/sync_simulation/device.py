@@ -336,7 +336,7 @@ class Device:
             yield
             puts = [step for step in plan.puts if step.new and self._stage(step.new)]
             has_all = len(puts) == len(plan.puts)
-            if not has_all and not any(step.new and step.new.entry for step in puts):
+            if not has_all and not any(step.new and step.new.is_file for step in puts):
                 raise StepError("no-peers")
             copy.is_complete = False
             updates: dict[str, Row | None] = dict.fromkeys(plan.deleted_rows)
@@ -361,7 +361,7 @@ class Device:
 
     def _stage(self, new: TargetEntry) -> bool:
         """Download a file into the staging folder. Return whether it is there."""
-        if new.entry is None:
+        if not new.is_file:
             return True
         self._require_space()
         if self.world.is_unlucky() or not any(peer.has_content(new.content) for peer in self.peers()):
@@ -380,13 +380,13 @@ class Device:
         """Execute a plan like `Updater`. Fills in the row updates, and the paths that have changed since planning."""
         disk = self.disk
         journal: dict[str, Row | None] = {step.path: None for step in (*drops, *puts) if step.old}
-        journal |= {step.path: _entry_of(step.new).as_row() for step in puts if step.new and step.new.entry}
+        journal |= {step.path: _entry_of(step.new).as_row() for step in puts if step.new and step.new.is_file}
         if journal:
             self._save()
             self.journal = journal
         for step in plan.keeps:
             assert step.new is not None
-            if step.path in disk and step.new.entry and self._takes_bit(step.path, step.new):
+            if step.path in disk and step.new.is_file and self._takes_bit(step.path, step.new):
                 disk[step.path] = disk[step.path]._replace(
                     executable=step.new.executable and disk[step.path] != DIRECTORY
                 )
@@ -582,7 +582,7 @@ class Device:
             is_equal = tree.keys() == files.keys() and all(
                 has_same_content(files[path], tree[path]) for path in tree
             )
-            if is_equal and any(item.entry for item in tree.values()) and not version.is_busy:
+            if is_equal and any(item.is_file for item in tree.values()) and not version.is_busy:
                 self._hold(version)
                 self._commit(files, base=version, is_complete=True)
                 self.scan()
@@ -633,4 +633,4 @@ class Device:
 
 def _entry_of(item: TargetEntry | None) -> Entry:
     assert item is not None
-    return Entry(item.content, item.executable, item.entry.mtime_ns) if item.entry else DIRECTORY
+    return Entry(item.content, item.executable, item.mtime_ns) if item.is_file else DIRECTORY

@@ -389,7 +389,7 @@ class World:
         assert step.new is not None
         self.counts["conflicts"] += 1
         self.log(device, "makes", free_path)
-        ours, theirs = device.disk[step.path].stamp, step.new.entry.mtime_ns if step.new.entry else 0
+        ours, theirs = device.disk[step.path].stamp, step.new.mtime_ns
         is_sequential = (
             ours and theirs and (ours in self._ancestors[theirs] or theirs in self._ancestors[ours])
         )
@@ -480,7 +480,7 @@ class World:
             found = {
                 path: (item.content, item.executable)
                 for path, item in tree.items()
-                if item.entry and path.startswith(f"{directory}/")
+                if item.is_file and path.startswith(f"{directory}/")
             }
             if found != expected and not self._is_base_uncertain:
                 raise ViolationError("undone change", f"{directory} has {found} instead of {expected}")

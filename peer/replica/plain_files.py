@@ -40,7 +40,7 @@ def overhead_bytes(manifest: Manifest) -> int:
 
 def _overhead_of(tree: Mapping[str, TargetEntry]) -> int:
     """Count a block for each directory and symbolic link, and for each additional name of an object."""
-    return BLOCK_BYTES * (len(tree) - len({item.content for item in tree.values() if item.entry}))
+    return BLOCK_BYTES * (len(tree) - len({item.content for item in tree.values() if item.is_file}))
 
 
 def materialize(

@@ -60,19 +60,21 @@ class Policy(StrEnum):
 
 
 class TargetEntry(Struct, frozen=True, gc=False):
-    """A file, link or folder of the target version. For a file, `number` is its index in the manifest."""
+    """A file, link or folder of the target version. The fields after `content` apply only to files."""
 
     content: bytes
-    entry: FileEntry | None = None
-    number: int = -1
+    size_bytes: int = 0
+    executable: bool = False
+    mtime_ns: int = 0
+    number: int = -1  # The index in `Manifest.files`, if the entry comes from a manifest.
+
+    @classmethod
+    def from_file(cls, file: FileEntry, number: int) -> TargetEntry:
+        return cls(file.file_hash, file.size_bytes, file.executable, file.mtime_ns, number)
 
     @property
-    def size_bytes(self) -> int:
-        return self.entry.size_bytes if self.entry else 0
-
-    @property
-    def executable(self) -> bool:
-        return self.entry is not None and self.entry.executable
+    def is_file(self) -> bool:
+        return is_file(self.content)
 
 
 def has_same_content(one: Row | TargetEntry | None, other: Row | TargetEntry | None) -> bool:
@@ -136,13 +138,13 @@ class Plan(Struct):
     @property
     def new_bytes(self) -> int:
         """The estimated disk usage of everything that the plan creates."""
-        files = (step.new for step in self.puts if step.new and step.new.entry)
+        files = (step.new for step in self.puts if step.new and step.new.is_file)
         return sum(disk_bytes(file.size_bytes) for file in files) + self.structure_bytes
 
     @property
     def structure_bytes(self) -> int:
         """The estimated disk usage of the new links and directories, including the wrapper directories in the trash."""
-        blocks = sum(1 for step in self.puts if step.new and not step.new.entry)
+        blocks = sum(1 for step in self.puts if step.new and not step.new.is_file)
         for step in (*self.drops, *self.puts):
             is_trashed = step.old is not None and step.old.content != FOLDER and not step.is_conflict
             if is_trashed and any(entry and link_target(entry.content) for entry in (step.old, step.new)):
@@ -188,11 +190,11 @@ def target_entries(
     could then reach any path that the user has not included.
     """
     if manifest.kind == "file":
-        return {top: TargetEntry(manifest.files[0].file_hash, manifest.files[0], 0)}
+        return {top: TargetEntry.from_file(manifest.files[0], 0)}
     folder, wanted = TargetEntry(FOLDER), {}
     for entry, number in _entries_around(manifest, top, subtrees):
         if isinstance(entry, FileEntry):
-            wanted[f"{top}/{entry.path}"] = TargetEntry(entry.file_hash, entry, number)
+            wanted[f"{top}/{entry.path}"] = TargetEntry.from_file(entry, number)
         elif isinstance(entry, LinkEntry):
             wanted[f"{top}/{entry.path}"] = TargetEntry(link_content(entry.target))
         else:

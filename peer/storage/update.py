@@ -37,7 +37,6 @@ from msgspec.structs import replace
 
 from cluster.api.durable_files import sync_open_folder
 from peer.home.records import PathIssue, WorkingCopy
-from peer.manifest import FileEntry
 from peer.paths import conflict_copy_path, conflict_label, covering_path, fold_case, with_ancestors
 from peer.patterns import DEFAULT_IGNORES, Patterns
 from peer.storage.atomic import (
@@ -346,9 +345,9 @@ class Updater:
                 self._report(step, "this disk cannot store links")
                 self._unstorable_links += 1
                 return False
-        elif new.entry is not None and staging.has(new.content):
+        elif new.is_file and staging.has(new.content):
             name = self._claim_staged_file(new.content.hex(), name, staging)
-            self._set_metadata(DirEntryRef(staging.folder, name), step.path, new.entry)
+            self._set_metadata(DirEntryRef(staging.folder, name), step.path, new)
             staging.mark_unsynced(name)
         else:
             return False
@@ -356,7 +355,7 @@ class Updater:
         self._staged[step.path] = name, Row(new.content, signature, new.executable)
         return True
 
-    def _set_metadata(self, staged: DirEntryRef, path: str, entry: FileEntry) -> None:
+    def _set_metadata(self, staged: DirEntryRef, path: str, entry: TargetEntry) -> None:
         """Set the mode, group and mtime of a staged file. It inherits the mode and group of the file that it replaces."""
         mode, mtime_ns = (0o777 if entry.executable else 0o666) & ~self._umask, entry.mtime_ns
         if old := _regular_file_status(f"{self._parent}/{path}"):
@@ -408,7 +407,7 @@ class Updater:
     def _keep(self, step: Step, tree: Tree, is_trusted: Callable[[bytes], bool]) -> None:
         assert step.new is not None and step.old is not None
         new, before = step.new, self._rows.get(step.path)
-        if new.entry is not None and self._sets_executable_bit(step.path, executable=new.executable):
+        if new.is_file and self._sets_executable_bit(step.path, executable=new.executable):
             _set_executable(tree.at(step.path), executable=new.executable)
         # A local file that merely has the right hash stays private, because a member could guess a hash.
         scope = ContentScope.GROUP if not new.size_bytes or is_trusted(new.content) else ContentScope.LOCAL

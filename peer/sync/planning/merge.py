@@ -56,7 +56,8 @@ def apply_changes(
     }
     tree = dict(head)
     updates = _remove_entries(tree, rows, accepted)
-    for path, change in sorted(accepted.items()):
+    for path in sorted(accepted):
+        change = accepted[path]
         if change is None or not _can_add(tree, path, change):
             continue
         for parent in with_ancestors([_parent(path)]):
@@ -64,7 +65,7 @@ def apply_changes(
             if not _is_folder(rows.get(parent)):
                 updates[parent] = FOLDER_ROW
         if not has_same_content(change, tree.get(path)):
-            tree[path] = _entry_of(path, change)
+            tree[path] = _entry_of(change)
         updates[path] = change
     return tree, updates
 
@@ -115,13 +116,10 @@ def _can_add(tree: Tree, path: str, change: Row) -> bool:
     return not relative or not any(path_errors([relative], ()))
 
 
-def _entry_of(path: str, row: Row) -> TargetEntry:
+def _entry_of(row: Row) -> TargetEntry:
     if not is_file(row.content):
         return TargetEntry(row.content)
-    size_bytes, mtime_ns = row.signature.size_bytes, row.signature.mtime_ns
-    return TargetEntry(
-        row.content, FileEntry(path.partition("/")[2], size_bytes, row.content, row.executable, mtime_ns)
-    )
+    return TargetEntry(row.content, row.signature.size_bytes, row.executable, row.signature.mtime_ns)
 
 
 def _is_folder(entry: Row | TargetEntry | None) -> bool:
@@ -154,8 +152,8 @@ def _manifest_entries(tree: Tree) -> Iterator[Entry]:
     parents = set(map(_parent, tree))
     for path, item in tree.items():
         relative = path.partition("/")[2]
-        if item.entry is not None:
-            yield item.entry
+        if item.is_file:
+            yield FileEntry(relative, item.size_bytes, item.content, item.executable, item.mtime_ns)
         elif (target := link_target(item.content)) is not None:
             yield LinkEntry(relative, target)
         elif relative and path not in parents:

@@ -437,7 +437,7 @@ class _Updating:
                 target_entries(manifest, copy.top, Selector(Selection()), subtrees)
             )
         trusted = self._trusted_content(plan, rows)
-        needed = [step.new.number for step in plan.puts if step.new and step.new.entry]
+        needed = [step.new.number for step in plan.puts if step.new and step.new.is_file]
         # Any member can guess a hash, so a file that merely has the right one is served only after a
         # download.
         adopts_as_is = self.policy is Policy.ADD or (self.folder is not None and bool(self.folder.name))
@@ -852,7 +852,7 @@ def _issues_bytes(issues: Mapping[str, PathIssue]) -> int:
 
 def _has_false_size(item: TargetEntry, row: Row | None) -> bool:
     """Whether an entry has a row's hash but another size. It would pass for present, but nobody could download it."""
-    if row is None or item.entry is None or row.content != item.content:
+    if row is None or not item.is_file or row.content != item.content:
         return False
     return row.status is FileStatus.UNCHANGED and row.signature.size_bytes != item.size_bytes
 
