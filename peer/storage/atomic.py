@@ -35,6 +35,7 @@ PROCESS_UMASK: Final = os.umask(0o077)
 os.umask(PROCESS_UMASK)
 
 _libc = ctypes.CDLL(None, use_errno=True)
+HAS_SYNCFS: Final = hasattr(_libc, "syncfs")
 
 
 class DirEntryRef(NamedTuple):
@@ -209,7 +210,7 @@ def sync_file_system(descriptor: int) -> bool:
     """Flush the whole file system of an open file with syncfs(2). Return False if unsupported. Raises
     OSError.
     """
-    if not hasattr(_libc, "syncfs"):
+    if not HAS_SYNCFS:
         return False
     if _libc.syncfs(descriptor):
         code = ctypes.get_errno()

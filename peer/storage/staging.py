@@ -27,7 +27,7 @@ from peer.bitfield import PieceSet, mask_from_indices
 from peer.chunks import SMALL_BYTES_MAX, Chunk, ChunkList, blake3_digest, is_hole
 from peer.home.records import GroupKey
 from peer.manifest import FileEntry, Manifest
-from peer.storage.atomic import remove_tree, reserve, sync_file_system
+from peer.storage.atomic import HAS_SYNCFS, remove_tree, reserve, sync_file_system
 from peer.storage.index import BLOCK_BYTES, ContentLocation
 from peer.storage.store import Store, existing_locations, open_regular_file
 from peer.storage.threads import OnRead
@@ -444,7 +444,9 @@ class Staging:
     def mark_unsynced(self, name: str) -> None:
         """Include a staged file in the next `sync`."""
         with self._lock:
-            self._unsynced.add(name)
+            # With more names than this, `sync` flushes the whole file system and does not need them.
+            if len(self._unsynced) <= SYNC_EACH_MAX or not HAS_SYNCFS:
+                self._unsynced.add(name)
 
     def sync(self) -> None:
         """Make all writes so far durable.

@@ -28,7 +28,7 @@ import time
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from contextlib import ExitStack, suppress
 from functools import partial
-from itertools import count
+from itertools import chain, count
 from pathlib import Path
 from typing import Final, TypeAlias
 
@@ -37,7 +37,14 @@ from msgspec.structs import replace
 
 from cluster.api.durable_files import sync_open_folder
 from peer.home.records import PathIssue, WorkingCopy
-from peer.paths import conflict_copy_path, conflict_label, covering_path, fold_case, with_ancestors
+from peer.paths import (
+    conflict_copy_path,
+    conflict_label,
+    conflict_original_path,
+    covering_path,
+    fold_case,
+    with_ancestors,
+)
 from peer.patterns import DEFAULT_IGNORES, Patterns
 from peer.storage.atomic import (
     PROCESS_UMASK,
@@ -211,13 +218,15 @@ class Updater:
         self._policy = policy
         self._umask = PROCESS_UMASK if umask is None else umask
         self._outcome = Outcome()
-        # Maps a target path to its name in the staging folder and its new row.
-        self._staged: dict[str, tuple[str, Row]] = {}
+        self._staged: dict[
+            str, Row
+        ] = {}  # The new rows of the entries in the staging folder, by target path.
+        # The names of the staged links and duplicates, by target path. Every other file is named by its hash.
+        self._staged_names: dict[str, str] = {}
         self._trashed: dict[str, TrashRow] = {}  # Keyed by original path.
         self._changed_folders: set[str] = set()
         self._remaining_folders: dict[str, str] = {}  # Dropped but not empty, by case-folded path.
         self._unstorable_links = 0
-        self._claimed: set[str] = set()  # Staged files that are already assigned to a target path.
 
     def apply_plan(
         self,
@@ -236,7 +245,7 @@ class Updater:
         outcome = self._outcome
         outcome.issues |= plan.issues
         outcome.rows |= dict.fromkeys(plan.deleted_rows)
-        puts = [step for step in plan.puts if self._stage(step)]
+        puts = self._stage_all(plan.puts)
         # Postpone all removals while files are missing, because a removed file may be the old name of a
         # missing file.
         drops = plan.drops if len(puts) + self._unstorable_links == len(plan.puts) else []
@@ -247,12 +256,11 @@ class Updater:
             make_trash(self._copy.folder)
         if self._staging is not None:
             self._staging.sync()
-        pending = {step.path: _TOMBSTONE for step in (*drops, *puts) if step.old is not None}
-        pending |= {path: row for path, (_, row) in self._staged.items()}
-        if pending:
-            self._store.index.write_journal(self._copy, pending, self._trashed.values())
+        cleared = {step.path: _TOMBSTONE for step in (*drops, *puts) if step.old is not None}
+        if cleared or self._staged:
+            self._store.index.write_journal(self._copy, cleared | self._staged, self._trashed.values())
         # A conflict copy must not take a name that the version uses, even if that file has not arrived yet.
-        taken = self._rows.keys() | {step.path for step in plan.puts}
+        taken = set(filter(conflict_original_path, chain(self._rows, (step.path for step in plan.puts))))
         set_aside = partial(
             _set_aside, label=plan.conflict_label or conflict_label("", self._now), taken=taken
         )
@@ -322,19 +330,26 @@ class Updater:
 
     # --- Preparation, before the journal is written ---
 
-    def _stage(self, step: Step) -> bool:
+    def _stage_all(self, puts: Iterable[Step]) -> list[Step]:
+        """Prepare the new entries in the staging folder, and return the steps that are ready."""
+        claimed: set[bytes] = set()
+        return [step for step in puts if self._stage(step, claimed)]
+
+    def _stage(self, step: Step, claimed: set[bytes]) -> bool:
         """Prepare a new file or link in the staging folder, with its mode and mtime. Return whether it is
         ready.
+
+        `claimed` collects the hashes of the staged files that have a target path. Further paths with the same
+        content each get a duplicate.
         """
         assert step.new is not None
         new, staging = step.new, self._staging
         if new.content == FOLDER:
             return True
         assert staging is not None
-        name = f"put-{len(self._staged)}"
         if (target := link_target(new.content)) is not None:
             # At a smaller depth, a relative link could point out of the staging folder.
-            name = f"links/{step.path}"
+            name = self._staged_names[step.path] = f"links/{step.path}"
             try:
                 with Tree(staging.folder) as tree:
                     at = tree.at(name, folder_mode=0o700)
@@ -346,13 +361,17 @@ class Updater:
                 self._unstorable_links += 1
                 return False
         elif new.is_file and staging.has(new.content):
-            name = self._claim_staged_file(new.content.hex(), name, staging)
+            name = new.content.hex()
+            if new.content in claimed:
+                name = self._staged_names[step.path] = f"put-{len(self._staged)}"
+                _duplicate(staging.folder, new.content.hex(), name)
+            claimed.add(new.content)
             self._set_metadata(DirEntryRef(staging.folder, name), step.path, new)
             staging.mark_unsynced(name)
         else:
             return False
         signature = Signature.from_stat(DirEntryRef(staging.folder, name).status())
-        self._staged[step.path] = name, Row(new.content, signature, new.executable)
+        self._staged[step.path] = Row(new.content, signature, new.executable)
         return True
 
     def _set_metadata(self, staged: DirEntryRef, path: str, entry: TargetEntry) -> None:
@@ -380,16 +399,6 @@ class Updater:
             row = self._rows.get(path)
             return row is None or not is_file(row.content) or row.executable != executable
         return self._policy is not Policy.ADD
-
-    def _claim_staged_file(self, staged: str, duplicate: str, staging: Staging) -> str:
-        """Return a staged file for one target path. Further paths with the same content each get a duplicate."""
-        if staged not in self._claimed:
-            self._claimed.add(staged)
-            return staged
-        opener = partial(os.open, mode=0o600, dir_fd=staging.folder)
-        with open(staged, "rb", opener=opener) as source, open(duplicate, "xb", opener=opener) as target:
-            shutil.copyfileobj(source, target)
-        return duplicate
 
     def _trash_row(self, step: Step, old: DiskEntry) -> TrashRow:
         # The new entry passes through the same trash location (see `_swap`), so a new link needs its depth too.
@@ -445,10 +454,10 @@ class Updater:
             self._outcome.conflict_copies.append(set_aside(at, at.folder, step.path))
             # If the put fails now, a row without its file would look like a deletion by the user.
             self._outcome.rows[step.path] = None
-        old, staged = self._trashed.get(step.path), self._staged.get(step.path)
+        old, new_row = self._trashed.get(step.path), self._staged.pop(step.path, None)
         if old is not None and not _is_as_planned(at, old):
             raise FileExistsError
-        if staged is None:  # The new entry is a folder.
+        if new_row is None:  # The new entry is a folder.
             if old is not None:
                 rename_in_use(at, DirEntryRef(trash, old.stored))
                 self._outcome.trashed.append(old)
@@ -467,7 +476,7 @@ class Updater:
             self._outcome.rows[step.path] = FOLDER_ROW
             return
         assert self._staging is not None
-        staged_name, new_row = staged
+        staged_name = self._staged_names.get(step.path) or new_row.content.hex()
         new = DirEntryRef(self._staging.folder, staged_name)
         if old is None:
             rename_new(new, at)
@@ -543,6 +552,13 @@ class Updater:
         for folder in self._changed_folders:
             with suppress(FileNotFoundError, NotADirectoryError), Tree(tree.root) as fresh:
                 sync_open_folder(fresh.at(f"{folder}/.".lstrip("/")).folder)
+
+
+def _duplicate(folder: int, name: str, new_name: str) -> None:
+    """Copy a file within an open directory. Raises OSError."""
+    opener = partial(os.open, mode=0o600, dir_fd=folder)
+    with open(name, "rb", opener=opener) as source, open(new_name, "xb", opener=opener) as target:
+        shutil.copyfileobj(source, target)
 
 
 def _discard_assembled_tree(copy: WorkingCopy, store: Store, now: float) -> None:
