@@ -397,8 +397,8 @@ async def hash_whole_copy(
     if hasher.changed:
         raise errors.source_changed(copy.folder / hasher.changed[0])
     found.files.clear()  # A large share needs this memory for its manifest.
-    rows = hasher.rows | dict.fromkeys(found.folders, FOLDER_ROW)
-    return await asyncio.to_thread(merge.apply_changes, {}, {}, rows)
+    hasher.rows |= dict.fromkeys(found.folders, FOLDER_ROW)
+    return await asyncio.to_thread(merge.apply_changes, {}, {}, hasher.rows)
 
 
 async def _hash_changes(context: SyncContext, live: LiveCopy) -> dict[str, Row | None]:

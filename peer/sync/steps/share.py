@@ -51,6 +51,10 @@ async def share(context: SyncContext, live: LiveCopy, situation: Situation, step
     copy, request = live.copy, step.request
     try:
         result = await _share(context, live, request)
+        if context.copies.synced_folder(copy) is not None or live.local.observation.modified:
+            await context.scanner.scan(live)
+        await _forget_moved_sources(context, live)
+        await context.offers.flush()
     except TrimaranError as error:
         if not request.is_queued:
             raise
@@ -166,12 +170,7 @@ async def _share(context: SyncContext, live: LiveCopy, request: ShareRequest) ->
             saved_at=saved_at,
         )
 
-    result = await finish_even_if_cancelled(record())
-    if context.copies.synced_folder(copy) is not None or live.local.observation.modified:
-        await context.scanner.scan(live)
-    await _forget_moved_sources(context, live)
-    await context.offers.flush()
-    return result
+    return await finish_even_if_cancelled(record())
 
 
 async def _check_against_head(
