@@ -14,7 +14,7 @@ from __future__ import annotations
 import os
 import stat
 import time
-from collections.abc import Collection, Container, Mapping
+from collections.abc import Callable, Collection, Container, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -62,6 +62,18 @@ class _AllPaths:
 
 
 ALL_PATHS: Final = _AllPaths()
+
+
+@dataclass(frozen=True)
+class _PathsWhere:
+    """A view of the paths whose rows satisfy a condition. Unlike a set, it takes no memory for each path."""
+
+    rows: Mapping[str, Row]
+    condition: Callable[[Row], bool]
+
+    def __contains__(self, path: object) -> bool:
+        row = self.rows.get(str(path))
+        return row is not None and self.condition(row)
 
 
 class Observation(Struct):
@@ -203,12 +215,8 @@ class Comparison:
         options = scan_options(self.store, saved_options_of(self.database, copy), folder)
         # Known files skip the ignore patterns and most checks for secrets. Every edit is checked, because a member
         # could send a harmless file with a secret's name, and could even make this device publish it once.
-        known = {
-            path
-            for path, row in rows.items()
-            if is_file(row.content) and row.status is FileStatus.UNCHANGED and row.scope is ContentScope.GROUP
-        }
-        unchanged = {path for path, row in rows.items() if row is _UNCHANGED_ROW}
+        known = _PathsWhere(rows, _is_intact_group_file)
+        unchanged = _PathsWhere(rows, lambda row: row is _UNCHANGED_ROW)
         try:
             scanned = scan(
                 Path(copy.path),
@@ -317,6 +325,10 @@ def is_behind_link(copy: WorkingCopy, path: str) -> bool:
     """Whether a path, or a directory between it and the working copy's root, is a symlink."""
     parent = copy.path.rpartition("/")[0]
     return any(os.path.islink(f"{parent}/{part}") for part in with_ancestors([path]) if "/" in part)  # noqa: PTH114 - faster
+
+
+def _is_intact_group_file(row: Row) -> bool:
+    return is_file(row.content) and row.status is FileStatus.UNCHANGED and row.scope is ContentScope.GROUP
 
 
 def _check_single_file(scanned: Scan, options: ScanOptions) -> None:
