@@ -782,6 +782,7 @@ class _Updating:
         """
         context, live, copy, request = self.context, self.live, self._copy, self.request
         changed_paths = [*outcome.rows, *outcome.conflict_copies, *live.local.observation.modified]
+        outcome.rows.clear()  # The rows have been saved, and the scan of a large share needs this memory.
         has_failed = any(issue.code not in _PERSISTENT_ISSUES for issue in copy.issues.values())
         is_whole = work.takes_all or self._was_whole
         # In a synced folder, a partial `get` leaves the rest to the next automatic update.
