@@ -46,6 +46,7 @@ from msgspec.structs import asdict
 
 from cluster.api import problems as kinds
 from cluster.api.decoding import DECODE_ERRORS
+from cluster.api.network.time_slices import TimeSlices
 from cluster.api.routes import BY_NAME, ROUTES
 from cluster.api.tokens import SessionClaims
 from cluster.api.types import Announce, ApiResponse, Watch
@@ -64,7 +65,6 @@ from cluster.http.endpoints import (  # noqa: F401 - importing a module register
     watch,
 )
 from cluster.http.handlers import HANDLERS, Handler, execute_command
-from cluster.http.time_slices import TimeSlices
 from cluster.service.access import authorize, check_access_key
 from cluster.service.auth.sessions import MaybeStaleError
 from cluster.service.problems import ProblemError, command_rejected

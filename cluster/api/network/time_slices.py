@@ -1,7 +1,7 @@
 """Fair CPU scheduling for request handlers: round-robin time slices on top of the asyncio event loop.
 
 asyncio runs every ready task before it polls sockets and timers again. A thousand cheap requests from one
-caller could therefore delay Raft's heartbeats and all other callers for seconds. The dispatcher runs handlers
+caller could therefore delay Raft's heartbeats and all other callers for seconds. Trackers and peers run handlers
 through `TimeSlices`, which measures how long each caller's handlers run. Once a caller has used up its slice,
 its handlers wait for a later iteration of the loop.
 

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 from aiohttp import web
 
+from cluster.api.network.time_slices import SLICE_SECONDS, TimeSlices
 from cluster.http import dispatcher
-from cluster.http.time_slices import SLICE_SECONDS, TimeSlices
 from cluster.service.auth.sessions import Sessions
 from testkit.trackers.in_memory import running
 from testkit.waiting import until
