@@ -33,6 +33,7 @@ from cluster.api import certificates
 from cluster.api.certificate_authority import utc_now
 from cluster.api.certificates import CertificateError
 from cluster.api.durable_files import write_durably
+from cluster.api.network import event_loop
 from cluster.api.network.descriptors import raise_descriptor_limit
 from cluster.api.tasks import cancel_and_wait
 from cluster.consensus import AddressTakenError, Consensus, ConsensusStartError, MembershipError, NodeInfo
@@ -85,7 +86,7 @@ def run_node(
     use_small_tls_buffers()
     raise_descriptor_limit(DESCRIPTORS)
     with lock_folder(config.folder), raised_gc_thresholds():
-        asyncio.run(_run(config, ready, stop_with_stdin=stop_with_stdin))
+        event_loop.run(_run(config, ready, stop_with_stdin=stop_with_stdin))
 
 
 async def _run(config: NodeConfig, ready: Callable[[RunningNode], None], *, stop_with_stdin: bool) -> None:

@@ -20,6 +20,7 @@ from typing import NoReturn
 
 import msgspec
 
+from cluster.api.network import event_loop
 from peer.daemon.control_server import failure_message
 from peer.daemon.lifecycle import running_daemon
 from peer.daemon.log import log_to_home
@@ -34,7 +35,7 @@ def main() -> NoReturn:
     if os.fork() == 0:  # The parent exits at once, so that the daemon is not a child of the user's program.
         log_to_home(options.home_folder)
         with suppress(asyncio.CancelledError):
-            asyncio.run(_run(options))
+            event_loop.run(_run(options))
     os._exit(0)
 
 

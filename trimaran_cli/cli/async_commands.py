@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Coroutine
 from pathlib import Path
 from typing import Any
 
+from cluster.api.network import event_loop
 from peer.daemon.log import log_to_home
 
 
@@ -16,4 +16,4 @@ def run_async(command: Coroutine[Any, Any, object], home: Path) -> object:
     Warnings and errors are logged in `home`, the directory with this device's settings and state.
     """
     log_to_home(home)
-    return asyncio.run(command)
+    return event_loop.run(command)

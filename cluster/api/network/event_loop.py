@@ -1,0 +1,105 @@
+"""The event loop of trackers and daemons, which shares the time for reading sockets fairly among remote networks.
+
+asyncio reads every ready socket before it runs timers again, and a read includes decryption and parsing. Input such
+as one-byte TLS records costs milliseconds for each read, so a few hundred connections could delay Raft's heartbeats
+and all other clients for seconds. Scheduling in the loop covers every protocol, on incoming and outgoing connections.
+
+Each network gets one time slice in each iteration. Its connections take turns by start-time fair queueing (Goyal,
+Vin and Cheng, 1996), so a quiet connection overtakes a flood from the same address, such as that of a relay. A socket
+that gets no turn stays readable, and is reported again in the next iteration.
+
+This module depends on `_process_events`, `_transports` and `Handle._run`, which asyncio does not document.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable, Coroutine, Mapping
+from dataclasses import dataclass
+from selectors import EVENT_READ, EVENT_WRITE, SelectorKey
+from typing import Any, TypeVar
+from weakref import WeakKeyDictionary, WeakValueDictionary
+
+from cluster.api.network.acceptor import client_network
+from cluster.api.network.time_slices import SLICE_SECONDS
+
+T = TypeVar("T")
+
+
+def run(main: Coroutine[Any, Any, T]) -> T:
+    """Run a coroutine as `asyncio.run` does, but in a `FairEventLoop`."""
+    with asyncio.Runner(loop_factory=FairEventLoop) as runner:
+        return runner.run(main)
+
+
+@dataclass(eq=False)
+class _Network:
+    virtual_time: float = 0.0  # The start tag of the latest read, in seconds.
+
+
+@dataclass
+class _Connection:
+    network: _Network
+    finish_tag: float  # The start tag of the connection's latest read, plus its duration.
+
+
+class FairEventLoop(asyncio.SelectorEventLoop):
+    """An event loop that postpones the reads of a network that has used up its time slice.
+
+    `clock` measures the reads. CPU time excludes the waits for the GIL, which the remote side has not caused.
+    """
+
+    _transports: Mapping[int, asyncio.BaseTransport]  # By file descriptor. The base class maintains it.
+
+    def __init__(self, clock: Callable[[], float] = time.thread_time) -> None:
+        super().__init__()
+        self._read_clock = clock
+        self._networks: WeakValueDictionary[str, _Network] = WeakValueDictionary()
+        self._connections: WeakKeyDictionary[asyncio.BaseTransport, _Connection] = WeakKeyDictionary()
+
+    def _process_events(self, events: list[tuple[SelectorKey, int]]) -> None:
+        """Schedule the reads of transports by network, and leave all other events to the base class."""
+        reads: dict[_Network, list[tuple[_Connection, asyncio.Handle]]] = {}
+        other_events = []
+        for key, mask in events:
+            reader, _writer = key.data
+            transport = self._transports.get(key.fd)
+            # The descriptor of a closed transport may belong to another socket by now.
+            if mask & EVENT_READ and transport is not None and not transport.is_closing():
+                connection = self._connection_of(transport)
+                reads.setdefault(connection.network, []).append((connection, reader))
+                if mask & EVENT_WRITE:
+                    other_events.append((key, EVENT_WRITE))
+            else:
+                other_events.append((key, mask))
+        for network, ready in reads.items():
+            self.call_soon(self._read_for_one_slice, network, ready)
+        super()._process_events(other_events)  # type: ignore[misc]
+
+    def _connection_of(self, transport: asyncio.BaseTransport) -> _Connection:
+        connection = self._connections.get(transport)
+        if connection is None:
+            address = transport.get_extra_info("peername")
+            # Unix sockets and unconnected UDP sockets have no remote IP address.
+            name = client_network(address[0]) if isinstance(address, tuple) else ""
+            network = self._networks.setdefault(name, _Network())
+            # A new connection starts a slice behind, so that reconnecting does not gain a flood any turns.
+            connection = _Connection(network, finish_tag=network.virtual_time + SLICE_SECONDS)
+            self._connections[transport] = connection
+        return connection
+
+    def _read_for_one_slice(self, network: _Network, ready: list[tuple[_Connection, asyncio.Handle]]) -> None:
+        now = self._read_clock()
+        slice_ends_at = now + SLICE_SECONDS
+        for connection, reader in sorted(ready, key=lambda item: item[0].finish_tag):
+            if reader.cancelled():  # An earlier callback has paused or closed the transport.
+                continue
+            started_at = now
+            reader._run()
+            now = self._read_clock()
+            network.virtual_time = max(network.virtual_time, connection.finish_tag)
+            # The charge is capped, so that applying one large Raft entry does not delay the next heartbeat.
+            connection.finish_tag = network.virtual_time + min(now - started_at, SLICE_SECONDS)
+            if now >= slice_ends_at:
+                break
