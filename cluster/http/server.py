@@ -32,6 +32,7 @@ from cluster.api.network.acceptor import (
     accept_with_tls,
     client_network,
 )
+from cluster.api.network.http_connection import BoundedConnection
 from cluster.api.network.server_log import server_log
 from cluster.api.tokens import SessionClaims
 from cluster.http.dispatcher import Dispatcher
@@ -139,6 +140,10 @@ class _Server(web.Server):
         self._sessions: dict[web.RequestHandler, SessionClaims] = {}
         # When each connection without a request was opened, in monotonic seconds, oldest first.
         self._awaiting_request: dict[web.RequestHandler, float] = {}
+
+    def __call__(self) -> web.RequestHandler:
+        """Create the handler of a new connection. asyncio calls this."""
+        return BoundedConnection(self)
 
     async def _handle(self, http_request: web.BaseRequest) -> web.StreamResponse:
         connection = http_request.protocol

@@ -24,7 +24,9 @@ from aiohttp import web
 from cluster.api.certificates import remote_peer_id
 from cluster.api.network.abort import abort
 from cluster.api.network.acceptor import Acceptor, ConnectionSlots, accept_with_tls, client_network
+from cluster.api.network.http_connection import BoundedConnection
 from cluster.api.network.server_log import server_log
+from cluster.api.network.time_slices import TimeSlices
 
 log = logging.getLogger("trimaran.peer.listener")
 
@@ -40,7 +42,7 @@ DESCRIPTORS: Final = 4 * CONNECTIONS_MAX
 
 
 class LimitedServer(web.Server):
-    """An aiohttp server with connection limits.
+    """An aiohttp server with connection limits, whose handlers run in the time slices of their user or network.
 
     Call `mark_authenticated` for each request with a valid token, or its connection is closed after
     `UNAUTHENTICATED_SECONDS_MAX`. Use only from the event loop.
@@ -50,7 +52,10 @@ class LimitedServer(web.Server):
         self, handler: Any, *, tls: ssl.SSLContext | None, slots_max: int = CONNECTIONS_MAX, **options: Any
     ) -> None:
         # aiohttp would otherwise decompress a body of any size, even for a rejected request.
-        super().__init__(handler, auto_decompress=False, logger=server_log(log.name), **options)
+        super().__init__(self._handle, auto_decompress=False, logger=server_log(log.name), **options)
+        self._handler = handler
+        self._time_slices = TimeSlices()
+        self._networks: dict[web.RequestHandler, str] = {}
         self.tls = tls  # May be replaced with another context, which applies to new connections.
         slots = min(slots_max, connections_max())
         self._handshakes = Acceptor(self._handshake, pending_max=slots // 8, log=log)
@@ -66,7 +71,13 @@ class LimitedServer(web.Server):
 
     def __call__(self) -> web.RequestHandler:
         """Create the handler of a new connection. asyncio calls this."""
-        return _Connection(self, loop=self._loop, **self._kwargs)
+        return _Connection(self)
+
+    async def _handle(self, request: web.BaseRequest) -> web.StreamResponse:
+        connection = request.protocol
+        # User names cannot contain "/", so a network never collides with a user.
+        owner = self._users.owner_of(connection) or f"/{self.remote_network(connection)}"
+        return await self._time_slices.run(owner, self._handler(request))
 
     async def listen(self, host: str, port: int) -> tuple[str, int]:
         """Start accepting connections, and return the bound host and port. Raises `OSError`."""
@@ -113,7 +124,8 @@ class LimitedServer(web.Server):
             self._peer_ids[handler] = remote_peer_id(transport.get_extra_info("ssl_object")) or ""
         address, *_ = transport.get_extra_info("peername") or ("",)
         address = self._relayed.get(handler, address)
-        _close(self._unauthenticated.take(handler, client_network(str(address))))
+        self._networks[handler] = client_network(str(address))
+        _close(self._unauthenticated.take(handler, self._networks[handler]))
         self._deadlines[handler] = asyncio.get_running_loop().call_later(
             UNAUTHENTICATED_SECONDS_MAX, _close, handler
         )
@@ -122,6 +134,7 @@ class LimitedServer(web.Server):
         super().connection_lost(handler, exc)
         self._end_deadline(handler)
         self._peer_ids.pop(handler, None)
+        self._networks.pop(handler, None)
         self._relayed.pop(handler, None)
         self._unauthenticated.release(handler)
         self._users.release(handler)
@@ -129,6 +142,10 @@ class LimitedServer(web.Server):
     def remote_peer_id(self, connection: web.RequestHandler) -> str | None:
         """Return the remote peer's id, "" if it has no peer certificate, or None without TLS."""
         return self._peer_ids.get(connection, "") if self.tls is not None else None
+
+    def remote_network(self, connection: web.RequestHandler) -> str:
+        """Return the `client_network` of the remote peer, even behind a relay, or "" if the connection is lost."""
+        return self._networks.get(connection, "")
 
     def mark_authenticated(self, connection: web.RequestHandler, user: str, *, is_link: bool = False) -> None:
         """Move a connection to the authenticated pool, or refresh its age there.
@@ -144,7 +161,7 @@ class LimitedServer(web.Server):
             deadline.cancel()
 
 
-class _Connection(web.RequestHandler):
+class _Connection(BoundedConnection):
     async def finish_response(
         self, request: web.BaseRequest, resp: web.StreamResponse, start_time: float | None
     ) -> tuple[web.StreamResponse, bool]:

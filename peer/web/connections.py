@@ -13,6 +13,7 @@ from aiohttp import web
 
 from cluster.api.network.abort import abort
 from cluster.api.network.acceptor import Acceptor, ConnectionSlots, accept_with_tls
+from cluster.api.network.http_connection import BoundedConnection
 
 log = logging.getLogger("trimaran.peer.web")
 
@@ -77,6 +78,6 @@ class LimitedSite(web.BaseSite):
     async def _receive(self, opened: socket.socket, address: str) -> None:
         server = self._runner.server
         assert server is not None
-        connection = server()
+        connection = BoundedConnection(server)
         await accept_with_tls(lambda: connection, opened, tls=None, seconds=0.0)
         self._connections.add(connection)

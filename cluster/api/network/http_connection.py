@@ -1,0 +1,67 @@
+"""The server side of an HTTP connection, with a bound on the memory for requests that are not being handled yet.
+
+aiohttp limits the length and number of headers, and the number of pipelined requests, but their product is over
+100 MB for each connection. All HTTP servers of trackers and peers therefore use `BoundedConnection`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+from aiohttp import EMPTY_PAYLOAD, StreamReader, web
+from aiohttp.http import RawRequestMessage
+
+from cluster.api.network.abort import abort
+
+# The limit for the parsed requests in the queue, and separately for the head that is still arriving.
+PENDING_BYTES_MAX: Final = 64 << 10
+BODY_BUFFER_BYTES: Final = 64 << 10  # aiohttp pauses the connection when twice as much of a body is unread.
+_HEADER_OVERHEAD_BYTES: Final = 128  # An estimate for the objects that hold one header.
+
+
+class BoundedConnection(web.RequestHandler):
+    """A connection of `server` that is aborted if its pending requests exceed `PENDING_BYTES_MAX`.
+
+    Small requests can still be pipelined, as BitTorrent clients do for web seeds. No route accepts a chunked body,
+    whose framing is expensive. Everything after the read with such a request, or with a malformed one, is
+    discarded, so that the client still gets the error response.
+    """
+
+    def __init__(self, server: web.Server) -> None:
+        loop = asyncio.get_running_loop()
+        super().__init__(server, loop=loop, read_bufsize=BODY_BUFFER_BYTES, **server._kwargs)
+        self._body: StreamReader = EMPTY_PAYLOAD  # The body of the latest request.
+        self._incomplete_bytes = 0  # Received since the end of that body.
+        self._discards_input = False
+
+    def data_received(self, data: bytes) -> None:
+        if self._discards_input:
+            return
+        is_websocket = self._payload_parser is not None
+        if self._body.is_eof() and not is_websocket:
+            self._incomplete_bytes += len(data)
+        queued_before = len(self._messages)
+        super().data_received(data)
+        if len(self._messages) > queued_before:
+            message, self._body = self._messages[-1]
+            self._incomplete_bytes = 0
+            if isinstance(message, RawRequestMessage):
+                self._discards_input = message.chunked and not self._body.is_eof()
+            else:
+                self._discards_input = True
+        if max(self._incomplete_bytes, self._queued_bytes()) > PENDING_BYTES_MAX and self.transport:
+            self._discards_input = True
+            abort(self.transport)
+
+    def _queued_bytes(self) -> int:
+        """Return the size of the queued requests. Flow control limits the first one's body, which is not counted."""
+        total = 0
+        for position, (message, body) in enumerate(self._messages):
+            if isinstance(message, RawRequestMessage):
+                total += len(message.path)
+                for name, value in message.raw_headers:
+                    total += len(name) + len(value) + _HEADER_OVERHEAD_BYTES
+                if position:
+                    total += body.total_bytes
+        return total
