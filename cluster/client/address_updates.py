@@ -23,7 +23,7 @@ import msgspec
 
 from cluster.api.decoding import DECODE_ERRORS
 from cluster.api.network.addresses import host_and_port
-from cluster.api.network.resolver import peer_connector
+from cluster.api.network.resolver import peer_session
 from cluster.api.types import Status, StatusResponse
 from cluster.client.http_exchange import Exchange, Succeeded, encode_request, exact_timeout
 from cluster.client.trusted_ca import TrustedCa
@@ -54,7 +54,7 @@ async def call_daemon(
     with suppress(TimeoutError):
         async with (
             asyncio.timeout(PEER_SECONDS_MAX),
-            aiohttp.ClientSession(connector=peer_connector(), timeout=timeout, auto_decompress=False) as http,
+            peer_session(timeout=timeout) as http,
         ):
             for address in addresses:
                 with suppress(aiohttp.ClientError, OSError, ValueError):
@@ -90,8 +90,8 @@ async def fetch_node_status(
     urls: Iterable[str], ca: Path, node_keys: Collection[str]
 ) -> StatusResponse | None:
     """Query all URLs, and return the status from a node whose key fingerprint is in `node_keys`, or None."""
-    connector = peer_connector(await asyncio.to_thread(TrustedCa, ca, None, node_keys))
-    async with aiohttp.ClientSession(connector=connector) as http:
+    tls = await asyncio.to_thread(TrustedCa, ca, None, node_keys)
+    async with peer_session(tls) as http:
         attempts = [
             Exchange(http).send(
                 url,

@@ -79,6 +79,7 @@ class SwarmConnection:
                 yield message.data
             elif message.type is not aiohttp.WSMsgType.PONG:
                 return
+            await asyncio.sleep(0)  # Buffered frames arrive without suspending, so no time slice could end.
 
     def _count_message(self) -> None:
         now = asyncio.get_running_loop().time()

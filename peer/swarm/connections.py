@@ -27,7 +27,8 @@ from aiohttp import web
 
 from cluster.api.network.acceptor import ConnectionSlots
 from cluster.api.network.addresses import host_and_port
-from cluster.api.network.resolver import peer_connector
+from cluster.api.network.resolver import peer_session
+from cluster.api.network.time_slices import TimeSlices
 from cluster.api.tasks import TaskSet, cancel_and_wait
 from cluster.api.tokens import Claims
 from peer.bitfield import BitfieldError, PieceSet, from_wire, to_wire, without
@@ -114,6 +115,7 @@ class SwarmConnections:
         # Only swarms with open connections, so that maintenance skips idle swarms.
         self._active_swarms: dict[Swarm, None] = {}
         self._readers = TaskSet()  # The read loops of outgoing connections.
+        self._time_slices = TimeSlices()  # For `_readers`. The piece server schedules incoming connections.
         # Connections outlive their download, so a member could otherwise keep one open for each of their files.
         self._outgoing: ConnectionSlots[SwarmConnection] = ConnectionSlots(OUTGOING_CONNECTIONS_MAX)
         # Pairs of swarm and delay in seconds.
@@ -122,12 +124,8 @@ class SwarmConnections:
         self._maintenance: asyncio.Task[None] | None = None
 
     async def start(self) -> None:
-        self._http = aiohttp.ClientSession(
-            connector=peer_connector(),
-            cookie_jar=aiohttp.DummyCookieJar(),
+        self._http = peer_session(
             timeout=aiohttp.ClientTimeout(total=None, connect=CONNECT_SECONDS, sock_connect=CONNECT_SECONDS),
-            trust_env=False,
-            auto_decompress=False,
             middlewares=(_reject_redirects,),
         )
         self._maintenance = asyncio.create_task(self._maintain())
@@ -199,7 +197,7 @@ class SwarmConnections:
             swarm.connect_failures.pop(endpoint.peer_id, None)
             if (evicted := self._outgoing.take(connection, connection.user)) is not None:
                 evicted.close()
-            self._readers.start(self._read(swarm, connection))
+            self._readers.start(self._read_outgoing(swarm, connection))
             return
         if endpoint.peer_id not in swarm.connections:
             swarm.feed(ev.Disconnected(endpoint.peer_id, reached))
@@ -251,6 +249,7 @@ class SwarmConnections:
         finally:
             swarm.accepting.pop(peer_id, None)
         if connection is not None:
+            connection.user = claims.user  # For a send link, this is not the name in the peer's own token.
             self._peer_exchange.schedule_peer_list(swarm, connection)
             await self._read(swarm, connection)
         return socket
@@ -321,6 +320,9 @@ class SwarmConnections:
         swarm.seed_picker.peer_connected(connection.peer_id, connection.have)
 
     # --- Receiving ---
+
+    async def _read_outgoing(self, swarm: Swarm, connection: SwarmConnection) -> None:
+        await self._time_slices.run(connection.user, self._read(swarm, connection))
 
     async def _read(self, swarm: Swarm, connection: SwarmConnection) -> None:
         """Handle the frames of a connection until it ends. A frame that breaks the protocol ends it."""

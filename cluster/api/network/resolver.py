@@ -38,10 +38,23 @@ async def connect_to_host(host: str, connect: Callable[[str], Awaitable[T]]) -> 
     return await connect(last)
 
 
-def peer_connector(tls: ssl.SSLContext | bool = True) -> aiohttp.TCPConnector:
-    """Return a connector for peers' addresses, which does not reuse or limit its connections."""
+def peer_session(tls: ssl.SSLContext | bool = True, **options: Any) -> aiohttp.ClientSession:
+    """Return an HTTP client for peers' addresses, which does not reuse or limit its connections.
+
+    The buffers are small, because a hostile peer can fill those of hundreds of connections. `options` are passed
+    to `aiohttp.ClientSession`.
+    """
     # With its cache, aiohttp never cancels a lookup, so the queue of lookups would grow without limit.
-    return _Connector(ssl=tls, limit=0, force_close=True, resolver=_Resolver(), use_dns_cache=False)
+    connector = _Connector(ssl=tls, limit=0, force_close=True, resolver=_Resolver(), use_dns_cache=False)
+    return aiohttp.ClientSession(
+        connector=connector,
+        cookie_jar=aiohttp.DummyCookieJar(),
+        auto_decompress=False,
+        max_headers=32,
+        max_field_size=1024,
+        read_bufsize=64 << 10,
+        **options,
+    )
 
 
 class _Connector(aiohttp.TCPConnector):

@@ -12,7 +12,7 @@ import aiohttp
 import pytest
 
 from cluster.api import certificates
-from cluster.api.network.resolver import connect_to_host, peer_connector
+from cluster.api.network.resolver import connect_to_host, peer_session
 from peer.send_links.keys import SendLinkKeys
 
 
@@ -36,7 +36,7 @@ async def test_a_connection_ends_even_if_the_peer_ignores_the_tls_shutdown(tmp_p
     with socket.create_server(("127.0.0.1", 0)) as listener:
         serving = asyncio.create_task(asyncio.to_thread(respond_and_wait_for_the_end, listener))
         url, tls = f"https://127.0.0.1:{listener.getsockname()[1]}", certificates.peer_client_context(*files)
-        async with aiohttp.ClientSession(connector=peer_connector()) as http:
+        async with peer_session() as http:
             async with http.get(url, ssl=tls, server_hostname=peer_id) as response:
                 assert response.status == 404
             await serving
@@ -59,3 +59,14 @@ async def test_only_a_few_addresses_of_each_family_are_tried(monkeypatch: pytest
     with pytest.raises(ConnectionRefusedError):
         await connect_to_host("many.example", refuse)
     assert tried == hosts[:4] + hosts[49:53]
+
+
+async def test_a_response_with_large_headers_is_rejected() -> None:
+    async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await reader.readuntil(b"\r\n\r\n")
+        writer.write(b"HTTP/1.1 204 No Content\r\n" + (b"X: " + b"a" * 1000 + b"\r\n") * 100 + b"\r\n")
+        writer.close()
+
+    async with await asyncio.start_server(respond, "127.0.0.1", 0) as server, peer_session() as http:
+        with pytest.raises(aiohttp.ClientResponseError):
+            await http.get(f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}")

@@ -215,3 +215,16 @@ async def test_one_user_cannot_hold_all_connections_of_a_swarm(
             await connect("mal", "mal3", sends_hello=False)
         assert rejected.value.status == 409
         assert peer_id("ben") in swarm.connections
+
+
+async def test_other_work_runs_between_buffered_frames() -> None:
+    async with connected() as (connection, remote):
+        for _ in range(10):
+            await remote.send_bytes(b"frame")
+        frames = connection.received_frames()
+        await anext(frames)
+        for _ in range(9):
+            has_run = asyncio.Event()
+            asyncio.get_running_loop().call_soon(has_run.set)
+            await anext(frames)
+            assert has_run.is_set()
