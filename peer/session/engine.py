@@ -58,6 +58,7 @@ from peer.swarm.authorization import Authorizer
 from peer.swarm.client import PeerClient
 from peer.swarm.cluster_clock import ClusterClock
 from peer.swarm.connections import SwarmConnections
+from peer.swarm.response_budget import ResponseBudget
 from peer.swarm.swarm import Swarm, Swarms
 from peer.sync.copies import WorkingCopies
 from peer.sync.exec_hooks.hooks import Hooks
@@ -111,6 +112,7 @@ class Engine:
         threads = self.cores + 2  # Some threads are always waiting for the disk.
         self.piece_threads = ThreadPoolExecutor(threads, thread_name_prefix="pieces")
         self.file_threads = ThreadPoolExecutor(threads, thread_name_prefix="files")
+        self.response_budget = ResponseBudget()
         self.download_limiter = RateLimiter()
         tls = None if identity.insecure else identity.client_context
         self.peer_client = PeerClient(tls=tls)

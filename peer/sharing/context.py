@@ -16,6 +16,7 @@ from peer.storage.trash import Trash
 from peer.swarm.authorization import Authorizer
 from peer.swarm.client import PeerClient
 from peer.swarm.connections import SwarmConnections
+from peer.swarm.response_budget import ResponseBudget
 from peer.swarm.swarm import Swarms
 from peer.tracker.agent import TrackerAgent
 from peer.tracker.trackers import Trackers
@@ -45,6 +46,7 @@ class SharingContext(Protocol):
     agent: TrackerAgent
     authorizer: Authorizer
     peer_client: PeerClient
+    response_budget: ResponseBudget
     swarms: Swarms
     connections: SwarmConnections
     server: PieceServer

@@ -13,7 +13,7 @@ import time
 import traceback
 from collections.abc import Callable, Coroutine, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from typing import Annotated, Any, Final, NamedTuple, TypeVar
 
 import msgspec
@@ -28,7 +28,7 @@ from peer.home.records import GroupKey
 from peer.manifest import PAGE_BYTES_MAX, FileEntry, Manifest, ManifestMismatchError, Page, Root, check_limits
 from peer.sharing.context import SharingContext
 from peer.strategy import head_start
-from peer.strategy.events import WaitReason
+from peer.strategy.events import Failure, WaitReason
 from peer.swarm.client import Endpoint, FetchError, Request, Response
 from peer.swarm.connection_errors import describe_rejection
 from peer.swarm.messages import LISTS_MAX, PAGES_MAX, ListsBody, PagesBody, swarm_path
@@ -252,10 +252,17 @@ class Fetcher:
 
         async def ask(peer: t.SwarmPeer) -> T | None:
             """Request the resource from one peer. On failure, record the reason and return None."""
+            with ExitStack() as reservation:
+                return await fetch_and_decode(peer, reservation)
+
+        async def fetch_and_decode(peer: t.SwarmPeer, reservation: ExitStack) -> T | None:
             nonlocal patience_seconds
 
             def buffer(answer: Response) -> memoryview:
-                return memoryview(bytearray(min(answer.length, bytes_max)))
+                if answer.length > bytes_max:
+                    raise FetchError(Failure.MALFORMED, "the response is too large")
+                reservation.enter_context(context.response_budget.reserve(peer.user, answer.length))
+                return memoryview(bytearray(answer.length))
 
             token = context.agent.credentials.token(asked.group.name)
             request = Request(swarm_path(asked.manifest_id, resource), token or "", buffer, body)

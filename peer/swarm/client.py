@@ -129,6 +129,8 @@ class PieceConnection(asyncio.BufferedProtocol):
             await self._complete
         except BaseException:
             self.transport.abort()
+            # The exception's traceback would keep the body's buffer until the garbage collector runs.
+            self._request, self._response, self._unfilled = None, None, self._head
             raise
         finally:
             self._silence_timer.cancel()

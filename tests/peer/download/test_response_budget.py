@@ -1,0 +1,64 @@
+"""A member cannot make a peer allocate memory without limit by declaring long responses."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import tracemalloc
+from pathlib import Path
+
+import msgspec
+import pytest
+from aiohttp import web
+
+from cluster.api.tasks import cancel_and_wait
+from peer.chunks import blake3_digest
+from peer.compression import compress
+from peer.manifest import FORMAT, PAGE_BYTES_MAX
+from peer.swarm.messages import PAGES_MAX
+from peer.swarm.response_budget import USER_BYTES_MAX
+from testkit.files import write
+from testkit.peers.devices import Devices
+from testkit.peers.fake_seeder import FakeSeeder, fake_seeder
+from testkit.peers.manifests import Forged, Shared
+from testkit.waiting import until
+
+SHARES = 7
+
+
+async def test_responses_that_never_arrive_take_bounded_memory(
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    respond_honestly, started = FakeSeeder.answer, set()
+
+    async def withhold_pages(seeder: FakeSeeder, request: web.Request) -> web.StreamResponse:
+        if request.match_info["resource"] != "pages":
+            return await respond_honestly(seeder, request)
+        response = web.StreamResponse(headers={"Content-Length": str(PAGES_MAX * PAGE_BYTES_MAX)})
+        await response.prepare(request)
+        await response.write(b"x")
+        started.add(request.match_info["manifest_id"])
+        await asyncio.Event().wait()
+        return response
+
+    monkeypatch.setattr(FakeSeeder, "answer", withhold_pages)
+    ana, ben = await devices.add("ana"), await devices.add("ben")
+    await ana.share(write(tmp_path, notes="honest") / "notes")
+    async with fake_seeder(devices, "mal") as mal:
+        for number in range(SHARES):
+            page_hashes = [os.urandom(32) for _ in range(PAGES_MAX)]
+            root = msgspec.msgpack.encode([FORMAT, "folder", page_hashes, [[], [], []], []])
+            forged = Forged(blake3_digest(root).hex(), compress(root), [])
+            await mal.publish(f"bait{number}", Shared({"a": b"x"}).manifest, sent=forged)
+        tracemalloc.start()
+        gets = [
+            asyncio.create_task(ben.get(f"boats/bait{number}", tmp_path / "out")) for number in range(SHARES)
+        ]
+        try:
+            await until(lambda: len(started) == SHARES)
+            await ben.get("boats/notes", tmp_path / "out")
+            _, peak_bytes = tracemalloc.get_traced_memory()
+        finally:
+            tracemalloc.stop()
+            await cancel_and_wait(*gets)
+    assert peak_bytes < 1.5 * USER_BYTES_MAX
