@@ -72,6 +72,7 @@ class PeerSettings(Struct, frozen=True, kw_only=True):
     trackers: tuple[str, ...]  # URLs
     ca: Path | None = None  # The certificate of the cluster's CA.
     insecure: bool = False  # Use plain HTTP, without certificates.
+    is_send_link: bool = False  # The home is the temporary one of a send link, whose peers have no accounts.
     listen: str = ANY_ADDRESS
     # The URLs at which other peers reach this peer. If empty, the local addresses that route to the trackers are
     # used.

@@ -126,5 +126,5 @@ class PeerSearch:
 
 
 def token_user_name(peer_id: str) -> str:
-    """Return the user name for a peer's tokens. Each peer is a separate user, so that upload slots are shared fairly."""
+    """Return the user name for a peer's tokens. Each peer is a separate user."""
     return peer_id[:12]

@@ -166,6 +166,7 @@ class Engine:
             manifest_file=home.manifest_file,
             on_lack=self.offers.recheck_pieces,
             connect=self.connections.accept,
+            limits_by_network=settings.is_send_link,
         )
         self.public_links = PublicLinks(self, settings.public_links)
         self.public_link_server = PublicLinkServer(self, self.public_links, self.server.uploads)

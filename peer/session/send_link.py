@@ -65,7 +65,7 @@ class LinkSession(LocalSession):
         write_durably(ca, keys.authority.pem.encode())
         # The home may have had another secret. Its certificate chain and signing key must not stay trusted.
         home.certificate_file.unlink(missing_ok=True)
-        super().__init__(replace(settings, ca=ca), home, events)
+        super().__init__(replace(settings, ca=ca, is_send_link=True), home, events)
         clear_saved_permissions(self.database)
         # The engine requires a login. This one exists only in memory, and its session is never sent.
         self.identity.sign_in = SignIn(token_user_name(self.identity.peer_id), session="")

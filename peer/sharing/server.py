@@ -54,7 +54,7 @@ IDLE_SECONDS_MAX: Final = 90.0  # The keep-alive timeout.
 MANIFESTS_MAX: Final = 32
 MANIFESTS_PER_USER_MAX: Final = 8
 MANIFESTS_PER_KEY_MAX: Final = 24  # One access key is used by a whole fleet.
-MANIFESTS_PER_GROUP_MAX: Final = 64  # The holder of a send link can act as any number of users.
+MANIFESTS_PER_GROUP_MAX: Final = 64  # The holder of a send link may have many addresses.
 HEAD_START_BYTES_MIN: Final = 32 << 10  # A smaller manifest or chunk list is always sent at once.
 
 T = TypeVar("T")
@@ -82,6 +82,9 @@ class PieceServer:
     `on_lack` is called when the store is missing a chunk of a version that should be complete. `connect`
     upgrades a request to a swarm connection. One user's requests take at most `threads_per_user` threads of
     `executor`.
+
+    With `limits_by_network`, all peers of one network count as one user. The holders of a send link sign their own
+    tokens, and could otherwise evade every limit by inventing users.
     """
 
     def __init__(
@@ -97,6 +100,7 @@ class PieceServer:
         manifest_file: Callable[[str], Path],
         on_lack: Callable[[Swarm], None],
         connect: Callable[[web.BaseRequest, Swarm, Claims], Awaitable[web.StreamResponse]],
+        limits_by_network: bool = False,
     ) -> None:
         self.slots = UploadSlots()
         self.uploads = Uploads(seconds_left=authorizer.seconds_left, slots=self.slots)
@@ -114,6 +118,7 @@ class PieceServer:
         self._manifest_file = manifest_file
         self._on_lack = on_lack
         self._connect = connect
+        self._limits_by_network = limits_by_network
         self._loop = asyncio.get_running_loop()
         self._tickets = itertools.count(1)
         # The requests that are waiting for a slot, by ticket.
@@ -209,6 +214,8 @@ class PieceServer:
             claims = self._authorizer.check(token, peer_id)
         except AccessRejectedError as denied:
             raise _HttpError(denied.status, denied.code, denied.message) from denied
+        if self._limits_by_network:
+            claims = msgspec.structs.replace(claims, user=self._http.remote_network(request.protocol))
         self._http.mark_authenticated(
             request.protocol, claims.user, is_link=request.raw_path.endswith("/link")
         )

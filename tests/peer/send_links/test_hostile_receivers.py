@@ -81,10 +81,10 @@ async def test_the_sender_releases_the_connections_of_peers_that_have_left(
         await cancel_and_wait(sending)
 
 
-async def test_new_peer_ids_do_not_evade_the_limit_on_chunk_list_responses(
-    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("peer.sharing.server.MANIFESTS_PER_GROUP_MAX", 2)
+async def hold_chunk_lists(
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, addresses: list[str]
+) -> list[int]:
+    """Request chunk lists as a new peer from each address, keep all responses open, and return their statuses."""
     ana, path = await devices.add("ana"), tmp_path / "offer"
     path.write_bytes(random.Random(0).randbytes(1 << 20))
     results: list[SendResult] = []
@@ -100,11 +100,30 @@ async def test_new_peer_ids_do_not_evade_the_limit_on_chunk_list_responses(
         body = msgspec.msgpack.encode(ListsBody([0] * LISTS_MAX))
         # The head start would also reject some of the requests, but only for a few seconds.
         monkeypatch.setattr("peer.sharing.server.HEAD_START_BYTES_MIN", 1 << 30)
-        async with aiohttp.ClientSession() as http, AsyncExitStack() as responses:
-            for _attempt in range(3):
+        async with AsyncExitStack() as responses:
+            for address in addresses:
+                connector = aiohttp.TCPConnector(local_addr=(address, 0))
+                http = await responses.enter_async_context(aiohttp.ClientSession(connector=connector))
                 _, tls, token = await new_peer(link, tmp_path / "mal")
                 request = http.post(url, data=body, headers={"Authorization": f"Bearer {token}"}, ssl=tls)
                 statuses.append((await responses.enter_async_context(request)).status)
-        assert statuses == [200, 200, 429]
+        return statuses
     finally:
         await cancel_and_wait(sending)
+
+
+async def test_new_peer_ids_do_not_evade_the_limit_on_chunk_list_responses(
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("peer.sharing.server.MANIFESTS_PER_GROUP_MAX", 2)
+    addresses = ["127.0.0.2", "127.0.0.3", "127.0.0.4"]
+    assert await hold_chunk_lists(devices, tmp_path, monkeypatch, addresses) == [200, 200, 429]
+
+
+async def test_new_peer_ids_do_not_lock_out_another_network(
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("peer.sharing.server.MANIFESTS_PER_USER_MAX", 2)
+    monkeypatch.setattr("peer.sharing.server.MANIFESTS_PER_GROUP_MAX", 3)
+    addresses = ["127.0.0.2", "127.0.0.2", "127.0.0.2", "127.0.0.3"]
+    assert await hold_chunk_lists(devices, tmp_path, monkeypatch, addresses) == [200, 200, 429, 200]
