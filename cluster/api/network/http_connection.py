@@ -10,7 +10,7 @@ import asyncio
 from typing import Final
 
 from aiohttp import EMPTY_PAYLOAD, StreamReader, web
-from aiohttp.http import RawRequestMessage
+from aiohttp.http import HttpProcessingError, RawRequestMessage
 
 from cluster.api.network.abort import abort
 
@@ -46,9 +46,14 @@ class BoundedConnection(web.RequestHandler):
         if len(self._messages) > queued_before:
             message, self._body = self._messages[-1]
             self._incomplete_bytes = 0
-            if isinstance(message, RawRequestMessage):
-                self._discards_input = message.chunked and not self._body.is_eof()
-            else:
+            if not isinstance(message, RawRequestMessage):
+                # The parser's error quotes the input, and its traceback forms a reference cycle.
+                message.exc.__traceback__ = None
+                error = type(message)(message.status, HttpProcessingError(), "Malformed HTTP request")
+                self._messages[-1] = error, self._body
+                self._discards_input = True
+            elif message.chunked and not self._body.is_eof():
+                self._messages[-1] = message._replace(should_close=True), self._body
                 self._discards_input = True
         if max(self._incomplete_bytes, self._queued_bytes()) > PENDING_BYTES_MAX and self.transport:
             self._discards_input = True

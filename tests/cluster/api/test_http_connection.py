@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import gc
+import tracemalloc
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 
@@ -10,6 +12,7 @@ import pytest
 from aiohttp import StreamReader, web
 
 from cluster.api.network.http_connection import BoundedConnection
+from cluster.api.network.server_log import server_log
 
 Client = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
@@ -42,7 +45,7 @@ async def client() -> AsyncIterator[Client]:
 
 @asynccontextmanager
 async def connected(handle: Callable[[web.BaseRequest], Awaitable[web.Response]]) -> AsyncIterator[Client]:
-    http = web.Server(handle, handler_cancellation=True)
+    http = web.Server(handle, handler_cancellation=True, logger=server_log("test"))
     loop = asyncio.get_running_loop()
     async with await loop.create_server(lambda: BoundedConnection(http), "127.0.0.1", 0) as server:
         reader, writer = await asyncio.open_connection(*server.sockets[0].getsockname())
@@ -77,6 +80,23 @@ async def test_the_rest_of_a_chunked_body_is_not_parsed() -> None:
         writer.close()
         await has_disconnected.wait()
         assert body.total_bytes == 0
+
+
+async def test_malformed_requests_are_freed_without_the_garbage_collector(client: Client) -> None:
+    address, junk, connections = client[1].get_extra_info("peername"), b"\xff" * 30_000, 50
+    gc.disable()
+    tracemalloc.start()
+    try:
+        for _ in range(connections):
+            reader, writer = await asyncio.open_connection(*address)
+            writer.write(junk)
+            assert b" 400 " in await reader.read()
+            writer.close()
+        retained_bytes, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+        gc.enable()
+    assert retained_bytes < connections * len(junk) / 2
 
 
 async def test_small_requests_can_be_pipelined(client: Client) -> None:
