@@ -21,11 +21,12 @@ import logging
 import random
 import socket
 import ssl
+import traceback
 from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from cluster.api.network.acceptor import Acceptor
+from cluster.api.network.acceptor import Acceptor, until_readable
 from cluster.consensus import AddressTakenError, NodeInfo
 from cluster.raft.messages import Message
 from cluster.raft.transport.codec import PROTOCOL, FrameError, Hello, Welcome, encode
@@ -312,6 +313,7 @@ class Transport:
         descriptor: socket.socket | None = opened
         try:
             prepare(opened, limits)
+            await until_readable(opened, limits.handshake_seconds)
             await asyncio.get_running_loop().connect_accepted_socket(
                 lambda: connection,
                 opened,
@@ -324,7 +326,9 @@ class Transport:
             log.debug("incoming connection rejected: %s, %s", address, str(error) or type(error).__name__)
             if connection.node_id is None:
                 connection.end("no greeting in time")
-        except asyncio.CancelledError:
+            traceback.clear_frames(error.__traceback__)  # A reference cycle would keep the TLS buffers.
+        except asyncio.CancelledError as error:
+            traceback.clear_frames(error.__traceback__)
             # The acceptor cancels this task when it stops, or to make room for another connection.
             if connection.node_id is None:  # Keep the connection if its greeting has just completed.
                 connection.end("too many pending connections")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import gc
 import os
 import pickle
 import resource
@@ -12,6 +13,7 @@ import ssl
 import struct
 import sys
 import textwrap
+from asyncio.sslproto import SSLProtocol
 from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
 from pathlib import Path
@@ -287,6 +289,26 @@ async def test_partial_handshake_times_out(world: World) -> None:
     assert await asyncio.wait_for(reader.read(), 5) == b""
     writer.close()
     await until(lambda: not two.transport.acceptor.pending)
+
+
+async def test_silent_clients_and_failed_handshakes_hold_no_tls_buffers(world: World) -> None:
+    def count_tls_connections() -> int:
+        return sum(type(item) is SSLProtocol for item in gc.get_objects())
+
+    transport = (await world.node("n2", handshake_seconds=60)).transport
+    gc.collect()
+    before = count_tls_connections()
+    gc.disable()
+    try:
+        writers = [(await asyncio.open_connection("127.0.0.1", transport.port))[1] for _ in range(5)]
+        await until(lambda: transport.acceptor.pending == len(writers))
+        assert count_tls_connections() <= before
+        for writer in writers:
+            writer.write(b"\x16\x03\x01\x02\x00")
+            writer.close()
+        await until(lambda: not transport.acceptor.pending and count_tls_connections() <= before)
+    finally:
+        gc.enable()
 
 
 async def greet(world: World, two: Node, *frames: bytes) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
