@@ -8,23 +8,34 @@ Each network gets one time slice in each iteration. Its connections take turns b
 Vin and Cheng, 1996), so a quiet connection overtakes a flood from the same address, such as that of a relay. A socket
 that gets no turn stays readable, and is reported again in the next iteration.
 
+The loop also runs the garbage collector in proportion to its reading. Errors in asyncio and aiohttp leave reference
+cycles that hold a connection's buffers, and Python's own thresholds count objects, not bytes.
+
 This module depends on `_process_events`, `_transports` and `Handle._run`, which asyncio does not document.
 """
 
 from __future__ import annotations
 
 import asyncio
+import gc
 import time
 from collections.abc import Callable, Coroutine, Mapping
 from dataclasses import dataclass
 from selectors import EVENT_READ, EVENT_WRITE, SelectorKey
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 from weakref import WeakKeyDictionary, WeakValueDictionary
 
 from cluster.api.network.acceptor import client_network
 from cluster.api.network.time_slices import SLICE_SECONDS
 
 T = TypeVar("T")
+
+# The time spent reading between two full collections: this minimum, or a multiple of the last collection's duration.
+GC_READ_SECONDS_MIN: Final = 0.25
+_GC_FACTOR: Final = 20
+# With a very large heap, a collection could cause an election, so it must be rare.
+_SLOW_GC_SECONDS: Final = 0.1
+_SLOW_GC_FACTOR: Final = 1000
 
 
 def run(main: Coroutine[Any, Any, T]) -> T:
@@ -55,6 +66,7 @@ class FairEventLoop(asyncio.SelectorEventLoop):
     def __init__(self, clock: Callable[[], float] = time.thread_time) -> None:
         super().__init__()
         self._read_clock = clock
+        self._read_seconds_until_gc = GC_READ_SECONDS_MIN
         self._networks: WeakValueDictionary[str, _Network] = WeakValueDictionary()
         self._connections: WeakKeyDictionary[asyncio.BaseTransport, _Connection] = WeakKeyDictionary()
 
@@ -101,5 +113,15 @@ class FairEventLoop(asyncio.SelectorEventLoop):
             network.virtual_time = max(network.virtual_time, connection.finish_tag)
             # The charge is capped, so that applying one large Raft entry does not delay the next heartbeat.
             connection.finish_tag = network.virtual_time + min(now - started_at, SLICE_SECONDS)
+            self._read_seconds_until_gc -= now - started_at
             if now >= slice_ends_at:
                 break
+        if self._read_seconds_until_gc <= 0:
+            self._collect_garbage()
+
+    def _collect_garbage(self) -> None:
+        started_at = self._read_clock()
+        gc.collect()
+        seconds = self._read_clock() - started_at
+        factor = _GC_FACTOR if seconds < _SLOW_GC_SECONDS else _SLOW_GC_FACTOR
+        self._read_seconds_until_gc = max(GC_READ_SECONDS_MIN, factor * seconds)

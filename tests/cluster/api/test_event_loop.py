@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import select
 import socket
+import weakref
 from collections.abc import Iterator
 from contextlib import ExitStack
 
 import pytest
 
-from cluster.api.network.event_loop import FairEventLoop
+from cluster.api.network.event_loop import GC_READ_SECONDS_MIN, FairEventLoop
 from cluster.api.network.time_slices import SLICE_SECONDS
 
 FLOOD_ADDRESS = "127.0.0.1"
@@ -99,6 +101,17 @@ def test_a_quiet_connection_overtakes_a_flood_from_its_own_network(server: Serve
     server.iterate()
     server.send(watch, b"revocation")
     assert b"revocation" in server.iterate()
+
+
+def test_reading_collects_old_reference_cycles(server: Server) -> None:
+    client, cycle = server.connect(FLOOD_ADDRESS, GC_READ_SECONDS_MIN), ExitStack()
+    cycle.push(cycle)
+    reference = weakref.ref(cycle)
+    gc.collect()  # The cycle moves to the oldest generation, as that of a long-lived connection would.
+    del cycle
+    server.send(client, b"junk")
+    server.iterate()
+    assert reference() is None
 
 
 def test_cheap_reads_are_not_postponed(server: Server) -> None:
