@@ -92,6 +92,8 @@ class Folders:
             # A detour through a mode that does not publish must not drop the patterns either.
             if is_same and other.mode == "two-way":
                 pattern_guard.require_patterns(folder, other)
+            if is_same and self._would_mix_shares(folder, other):
+                raise errors.already_synced(path, other)
             overlaps = path.is_relative_to(other.path) or Path(other.path).is_relative_to(path)
             # A two-way folder would publish the files of the other one, perhaps to another group.
             if overlaps and has_two_way and not _replaces(folder, other):
@@ -116,6 +118,13 @@ class Folders:
                     raise errors.synced_elsewhere(folder, other, is_gone=not exists)
         replaced = [self._as_earlier(other) for other in self.all() if _replaces(folder, other)]
         await asyncio.to_thread(pattern_guard.require_earlier_patterns, context.database, folder, replaced)
+
+    def _would_mix_shares(self, folder: FolderConfig, previous: FolderConfig) -> bool:
+        """Whether a two-way folder would publish the files of another share that is synced at its path."""
+        if folder.mode != "two-way" or folder.name == previous.name:
+            return False
+        heads = map(self._copies.current_version, self._copies.in_folder(previous))
+        return any(head is not None and head.name != folder.name for head in heads)
 
     def _as_earlier(self, folder: FolderConfig) -> pattern_guard.EarlierFolder:
         members = self._copies.in_folder(folder)

@@ -288,6 +288,8 @@ async def test_a_moved_folder_leaves_no_record_of_its_old_path(pair: Pair) -> No
 async def test_a_two_way_folder_cannot_overlap_another_synced_folder(pair: Pair) -> None:
     await fails("already-synced", pair.ana.sync.add("boats", pair.anas / "photos", mode="receive-only"))
     await fails("already-synced", pair.ana.sync.add("boats/campaign", pair.anas.with_name("second")))
+    await fails("already-synced", pair.ana.sync.add("boats/other", pair.anas))
+    await fails("already-synced", pair.ana.sync.add("boats", pair.anas))
 
 
 async def test_a_download_can_become_a_new_share_without_changing_the_old_one(
