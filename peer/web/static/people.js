@@ -216,7 +216,7 @@ function Editors({ group: { name: group, role, editors }, run }) {
   return html`<div class="row"><p class="grow quiet">${
     isOpen
       ? "Every member may replace every file with a new version."
-      : "Only admins, and the member who shared a file first, may replace it with a new version."
+      : "Only admins, and the member who shared a file first, may replace it, unless two-way sync created it."
   }</p>
     ${
       role === "owner" &&

@@ -106,7 +106,9 @@ export async function uploadInto(group, folder, picked) {
     uploadFile(group, folder, file, onProgress),
   );
   if (isDone) {
-    showToast(`${pluralize(picked.length, "file")} added to ${folder.at(-1)}.`);
+    showToast(
+      `${pluralize(picked.length, "file")} uploaded to ${folder.at(-1)}. Any replaced files are in the trash.`,
+    );
   }
 }
 
