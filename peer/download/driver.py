@@ -14,6 +14,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import Executor
+from contextlib import ExitStack
 from typing import Final, Protocol
 
 import msgspec
@@ -40,6 +41,7 @@ from peer.swarm.client import Endpoint, FetchError, PeerClient, Request, Respons
 from peer.swarm.connections import SwarmConnections
 from peer.swarm.messages import RANGES_MAX, NextBody, PieceBody, Range, swarm_path
 from peer.swarm.pieces import PieceError, merge_ranges, response_bytes_max, unpack
+from peer.swarm.response_budget import ResponseBudget
 from peer.swarm.swarm import Swarm
 from trimaran.formatting import format_names
 
@@ -148,6 +150,7 @@ class DownloadDriver:
         on_answer: Callable[[int, bool], None],
         compress: Compress,
         peer_client: PeerClient,
+        response_budget: ResponseBudget,
         memory_bytes: int,
         flush_seconds: float,
         executor: Executor,
@@ -190,6 +193,7 @@ class DownloadDriver:
         self._synced_bytes = 0  # The value of `received_bytes` when the last flush began.
         self._must_sync = asyncio.Event()
         self._peer_client = peer_client
+        self._response_budget = response_budget
         self._executor = executor
         self._connections = connections
         self._token = token
@@ -412,6 +416,7 @@ class DownloadDriver:
         if token is None:
             raise FetchError(Failure.REJECTED)
         length = None  # Set when the response headers have been accepted.
+        user, reservation = self._source(action.peer_id).user, ExitStack()
 
         def buffer(answer: Response) -> memoryview:
             """Validate the response headers, and allocate the buffer for the body."""
@@ -420,6 +425,7 @@ class DownloadDriver:
                 raise FetchError(Failure.MALFORMED, "a piece that was not requested")
             if answer.length > response_bytes_max(self._sink.manifest):
                 raise FetchError(Failure.MALFORMED, "a piece that is too large")
+            reservation.enter_context(self._response_budget.reserve(user, answer.length))
             self.feed(ev.PieceStarted(action.request, answer.piece))
             length = answer.length
             self._link.count(1, 0, self._loop.time())
@@ -436,6 +442,7 @@ class DownloadDriver:
             answer = await self._peer_client.request(endpoint, request)
             arrived_bytes = answer.length
         finally:
+            reservation.close()
             if length is not None:
                 self._link.count(-1, arrived_bytes, self._loop.time())
         if answer.status != 200:

@@ -60,6 +60,7 @@ class Drivers:
             on_answer=on_answer,
             compress=context.settings.compress,
             peer_client=context.peer_client,
+            response_budget=context.response_budget,
             memory_bytes=context.settings.memory_bytes,
             flush_seconds=context.timings.flush_seconds,
             executor=context.piece_threads,

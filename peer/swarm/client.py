@@ -168,7 +168,7 @@ class PieceConnection(asyncio.BufferedProtocol):
             try:
                 self._read_head(self._request)
             except FetchError as error:
-                self._fail(error.failure, str(error))
+                self._fail(error.failure, str(error), error.retry_after_seconds)
                 return
         self._request.on_received(count)
         # The request finishes only after the pause, so that the rate limit also applies to its last bytes.
@@ -222,9 +222,9 @@ class PieceConnection(asyncio.BufferedProtocol):
                 self._stalled_at, self._check_silence
             )
 
-    def _fail(self, failure: Failure, message: str = "") -> None:
+    def _fail(self, failure: Failure, message: str = "", retry_after_seconds: float = 0.0) -> None:
         if self._request is not None and not self._complete.done():
-            self._complete.set_exception(FetchError(failure, message))
+            self._complete.set_exception(FetchError(failure, message, retry_after_seconds))
 
 
 def _parse_head(head: bytes) -> Response:

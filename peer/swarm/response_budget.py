@@ -1,4 +1,4 @@
-"""Limits the memory for the metadata responses that the peers of one user are sending to this peer.
+"""Limits the memory for the responses that the peers of one user are sending to this peer.
 
 A buffer is allocated for the length that a response declares. A member could otherwise declare the maximum for each
 of many downloads, and never send the bodies.
@@ -14,9 +14,10 @@ from typing import Final
 from peer.strategy.events import Failure
 from peer.swarm.client import FetchError
 
-USER_BYTES_MAX: Final = 128 << 20  # It fits the longest chunk list.
+USER_BYTES_MAX: Final = 256 << 20  # It fits the default memory for pieces, and the longest chunk list.
 # A response of this size is always accepted, so that one device of an access key cannot block all the others.
 SMALL_RESPONSE_BYTES: Final = 1 << 20
+RETRY_SECONDS: Final = 1.0
 
 
 class ResponseBudget:
@@ -29,7 +30,7 @@ class ResponseBudget:
     def reserve(self, user: str, size_bytes: int) -> Iterator[None]:
         """Hold a part of the user's budget inside the block. Raises FetchError if too little is left."""
         if size_bytes > SMALL_RESPONSE_BYTES and self._reserved[user] + size_bytes > USER_BYTES_MAX:
-            raise FetchError(Failure.BUSY, "it is already sending too many large responses")
+            raise FetchError(Failure.BUSY, "it is already sending too many large responses", RETRY_SECONDS)
         self._reserved[user] += size_bytes
         try:
             yield

@@ -96,7 +96,7 @@ async def fake_seeder(devices: Devices, user: str) -> AsyncIterator[FakeSeeder]:
     peer_id = await devices.trackers.peer(user, session)
     async with TrackerClient([devices.trackers[0].url], insecure=True, session=session) as trackers:
         seeder, application = FakeSeeder(trackers, peer_id), web.Application()
-        application.router.add_route("*", "/v2/swarms/{manifest_id}/{resource}", seeder.answer)
+        application.router.add_route("*", "/v2/swarms/{manifest_id}/{resource:.+}", seeder.answer)
         runner = web.AppRunner(application, access_log=None, shutdown_timeout=0.2)
         await runner.setup()
         try:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import tracemalloc
+from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 import msgspec
@@ -14,9 +15,8 @@ from aiohttp import web
 from cluster.api.tasks import cancel_and_wait
 from peer.chunks import blake3_digest
 from peer.compression import compress
-from peer.manifest import FORMAT, PAGE_BYTES_MAX
+from peer.manifest import FORMAT, PAGE_BYTES_MAX, FileEntry, Manifest
 from peer.swarm.messages import PAGES_MAX
-from peer.swarm.response_budget import USER_BYTES_MAX
 from testkit.files import write
 from testkit.peers.devices import Devices
 from testkit.peers.fake_seeder import FakeSeeder, fake_seeder
@@ -24,35 +24,58 @@ from testkit.peers.manifests import Forged, Shared
 from testkit.waiting import until
 
 SHARES = 7
+BUDGET_BYTES = 100 << 20
 
 
+async def publish_missing_pages(mal: FakeSeeder, name: str) -> None:
+    page_hashes = [os.urandom(32) for _ in range(PAGES_MAX)]
+    root = msgspec.msgpack.encode([FORMAT, "folder", page_hashes, [[], [], []], []])
+    forged = Forged(blake3_digest(root).hex(), compress(root), [])
+    await mal.publish(name, Shared({"a": b"x"}).manifest, sent=forged)
+
+
+async def publish_large_pieces(mal: FakeSeeder, name: str) -> None:
+    """A huge file raises the piece size, even if the download leaves that file out."""
+    files = [FileEntry("huge", 4 << 40, os.urandom(32)), FileEntry("small", 10, os.urandom(32))]
+    await mal.publish(name, Manifest.of("folder", files))
+
+
+@pytest.mark.parametrize("publish", [publish_missing_pages, publish_large_pieces])
 async def test_responses_that_never_arrive_take_bounded_memory(
-    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    devices: Devices,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    publish: Callable[[FakeSeeder, str], Awaitable[None]],
 ) -> None:
     respond_honestly, started = FakeSeeder.answer, set()
 
-    async def withhold_pages(seeder: FakeSeeder, request: web.Request) -> web.StreamResponse:
-        if request.match_info["resource"] != "pages":
+    async def withhold_body(seeder: FakeSeeder, request: web.Request) -> web.StreamResponse:
+        resource, _, piece = request.match_info["resource"].partition("/")
+        if resource == "link":  # A rejected swarm connection would end the piece requests.
+            await asyncio.Event().wait()
+        if resource == "next":
+            return web.Response(status=204)
+        if resource not in ("pages", "pieces"):
             return await respond_honestly(seeder, request)
         response = web.StreamResponse(headers={"Content-Length": str(PAGES_MAX * PAGE_BYTES_MAX)})
+        response.headers["Trimaran-Piece"] = piece or "0"
         await response.prepare(request)
         await response.write(b"x")
         started.add(request.match_info["manifest_id"])
         await asyncio.Event().wait()
         return response
 
-    monkeypatch.setattr(FakeSeeder, "answer", withhold_pages)
+    monkeypatch.setattr(FakeSeeder, "answer", withhold_body)
+    monkeypatch.setattr("peer.swarm.response_budget.USER_BYTES_MAX", BUDGET_BYTES)
     ana, ben = await devices.add("ana"), await devices.add("ben")
     await ana.share(write(tmp_path, notes="honest") / "notes")
     async with fake_seeder(devices, "mal") as mal:
         for number in range(SHARES):
-            page_hashes = [os.urandom(32) for _ in range(PAGES_MAX)]
-            root = msgspec.msgpack.encode([FORMAT, "folder", page_hashes, [[], [], []], []])
-            forged = Forged(blake3_digest(root).hex(), compress(root), [])
-            await mal.publish(f"bait{number}", Shared({"a": b"x"}).manifest, sent=forged)
+            await publish(mal, f"bait{number}")
         tracemalloc.start()
         gets = [
-            asyncio.create_task(ben.get(f"boats/bait{number}", tmp_path / "out")) for number in range(SHARES)
+            asyncio.create_task(ben.get(f"boats/bait{number}", tmp_path / "out", include=("small",)))
+            for number in range(SHARES)
         ]
         try:
             await until(lambda: len(started) == SHARES)
@@ -61,4 +84,4 @@ async def test_responses_that_never_arrive_take_bounded_memory(
         finally:
             tracemalloc.stop()
             await cancel_and_wait(*gets)
-    assert peak_bytes < 1.5 * USER_BYTES_MAX
+    assert peak_bytes < 1.5 * BUDGET_BYTES
