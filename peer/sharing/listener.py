@@ -36,6 +36,9 @@ HANDSHAKE_SECONDS_MAX: Final = 10.0
 UNAUTHENTICATED_SECONDS_MAX: Final = 30.0  # A connection that sends no valid token in this time is closed.
 # The most unsent bytes that the kernel buffers per socket. More would delay other responses on a slow link.
 UNSENT_BYTES_MAX: Final = 128 << 10
+# Incoming connections carry only requests. A small receive buffer limits the size of each read, and so the memory
+# that a connection can fill before flow control stops it.
+RECEIVE_BUFFER_BYTES: Final = 32 << 10
 BACKLOG: Final = 512
 # The file descriptors needed for incoming connections, the files sent over them, and the peer's own use.
 DESCRIPTORS: Final = 4 * CONNECTIONS_MAX
@@ -115,6 +118,7 @@ class LimitedServer(web.Server):
     async def _serve(self, make_connection: Callable[[], web.RequestHandler], opened: socket.socket) -> None:
         if hasattr(socket, "TCP_NOTSENT_LOWAT"):
             opened.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, UNSENT_BYTES_MAX)
+        opened.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, RECEIVE_BUFFER_BYTES)
         await accept_with_tls(make_connection, opened, self.tls, HANDSHAKE_SECONDS_MAX)
 
     def connection_made(self, handler: web.RequestHandler, transport: asyncio.Transport) -> None:

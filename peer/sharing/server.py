@@ -39,7 +39,7 @@ from peer.storage.store import Store
 from peer.strategy.head_start import LISTS, MANIFEST, RETRY_AFTER_SECONDS
 from peer.strategy.upload_slots import Busy, UploadSlots
 from peer.swarm.authorization import AccessRejectedError, Authorizer
-from peer.swarm.messages import SWARM_PATH, ListsBody, NextBody, PagesBody, PieceBody
+from peer.swarm.messages import RANGES_MAX, SWARM_PATH, ListsBody, NextBody, PagesBody, PieceBody
 from peer.swarm.pieces import read_lists, read_piece
 from peer.swarm.swarm import Swarm, Swarms
 from state_machine.schema.names import is_key_user
@@ -48,6 +48,7 @@ QUEUE_SECONDS_MAX: Final = 8.0  # A request that gets no upload slot in this tim
 PREEMPT_SECONDS: Final = 4.0  # After this wait, a user without a slot takes one from a user who has several.
 NAMED_SECONDS: Final = 0.5  # The time that the seed picker assumes between picking a piece and uploading it.
 BODY_SECONDS_MAX: Final = 10.0  # The timeout for reading a request body.
+BODY_BYTES_MAX: Final = 20 * RANGES_MAX  # An encoded range takes at most 19 bytes.
 IDLE_SECONDS_MAX: Final = 90.0  # The keep-alive timeout.
 # The most manifests and chunk lists sent at once. They need no upload slot, so a new leecher does not queue
 # behind pieces.
@@ -328,7 +329,8 @@ class PieceServer:
         the rest.
         """
         claims, swarm = self._authorize(request, manifest_id)
-        asked = await _read_body(request, NextBody)
+        bitfields_bytes = 2 * (swarm.pieces + 7) // 8
+        asked = await _read_body(request, NextBody, max(BODY_BYTES_MAX, bitfields_bytes + 100))
         try:
             wanted, in_part = from_wire(asked.want, swarm.pieces), from_wire(asked.in_part, swarm.pieces)
         except BitfieldError as error:
@@ -499,10 +501,12 @@ def _check_piece(swarm: Swarm, index: int) -> None:
         raise _piece_not_held()
 
 
-async def _read_body(request: web.BaseRequest, kind: type[T]) -> T:
-    """Read and decode a MessagePack request body. Raises `_HttpError` (400) or `TimeoutError`."""
+async def _read_body(request: web.BaseRequest, kind: type[T], bytes_max: int = BODY_BYTES_MAX) -> T:
+    """Read and decode a MessagePack request body. Raises `_HttpError` (400 or 413) or `TimeoutError`."""
+    if (request.content_length or 0) > bytes_max:
+        raise _HttpError(413, "bad-body", f"The request body is larger than {bytes_max} bytes.")
     async with asyncio.timeout(BODY_SECONDS_MAX):
-        body = await request.read()
+        body = await request.content.read()
     try:
         return msgspec.msgpack.decode(body, type=kind)
     except DECODE_ERRORS as error:
