@@ -596,26 +596,20 @@ def _set_aside(source: DirEntryRef, folder: int, path: str, *, label: str, taken
 def _rescue(tree: Tree, row: TrashRow, in_trash: DirEntryRef, set_aside: _SetAside) -> str | None:
     """Turn a trashed entry into a conflict copy, and return its path. Raises OSError.
 
-    If the update has removed the entry's directory, the directory is created again, or skipped if a file has taken its
-    name. Returns None if the entry has to stay in the trash, because the directory is not writable.
+    If the update has removed the entry's directory, the directory is created again. Returns None if that is impossible,
+    or the directory is not writable. The entry then stays in the trash: at any other path, a private file might be
+    published, and a link could point out of the share.
     """
-    path = row.path
     with Tree(tree.root) as fresh:
-        while True:
-            try:
-                folder = fresh.at(path, folder_mode=0o777 & ~PROCESS_UMASK).folder
-                conflict_copy = set_aside(in_trash, folder, path)
-            except OSError as error:
-                if error.errno not in _PER_PATH_ERRORS:
-                    raise
-                # A link must keep its depth, or it could point out of the share.
-                if path.count("/") < 2 or not stat.S_ISREG(in_trash.status().st_mode):
-                    return None
-            else:
-                sync_open_folder(folder)
-                return conflict_copy
-            parent, _, name = path.rpartition("/")
-            path = f"{parent.rpartition('/')[0]}/{name}"
+        try:
+            folder = fresh.at(row.path, folder_mode=0o777 & ~PROCESS_UMASK).folder
+            conflict_copy = set_aside(in_trash, folder, row.path)
+        except OSError as error:
+            if error.errno not in _PER_PATH_ERRORS:
+                raise
+            return None
+        sync_open_folder(folder)
+        return conflict_copy
 
 
 def _has_only_ignored_files(folder: Path) -> bool:
@@ -716,7 +710,7 @@ def _recover_journal(copy: WorkingCopy, store: Store, pending: Mapping[str, Row]
                 _roll_back(tree, f"{staging}/{NEW_TREE}/{path}", row, staging)
         for old in trashed:  # Just before the exchange in `_swap`, the new file is in the trash.
             _roll_back(tree, f"{TRASH}/{old.stored}", pending[old.path], staging)
-            _rescue_if_modified(tree, old)
+            _rescue_if_modified(tree, old, store)
     _discard_unused_trash(trashed, store)
     store.index.apply_row_changes(copy, recovered)
 
@@ -742,13 +736,15 @@ def _was_placed(copy: WorkingCopy, found: Signature, row: Row) -> bool:
     return staged is None or Signature.from_stat(staged) == found
 
 
-def _rescue_if_modified(tree: Tree, row: TrashRow) -> None:
+def _rescue_if_modified(tree: Tree, row: TrashRow, store: Store) -> None:
     """Turn a trash entry into a conflict copy if it exists, and was changed after the update had inspected it."""
     if row.reason is TrashReason.CHANGED or not os.path.lexists(location(row)):
         return
     in_trash = tree.at(f"{TRASH}/{row.stored}")
-    if _was_modified(row, Signature.from_stat(in_trash.status())):
-        _rescue(tree, row, in_trash, partial(_set_aside, label=conflict_label("recovered", row.trashed_at)))
+    now = Signature.from_stat(in_trash.status())
+    set_aside = partial(_set_aside, label=conflict_label("recovered", row.trashed_at))
+    if _was_modified(row, now) and _rescue(tree, row, in_trash, set_aside) is None:
+        store.index.put_trash([as_local_change(row, now)])
 
 
 def _discard_unused_trash(rows: Iterable[TrashRow], store: Store) -> None:

@@ -272,7 +272,7 @@ def test_concurrent_save_is_never_lost(
         assert policy is Policy.REPLACE or not changes, number
 
 
-@pytest.mark.parametrize("new", [{"sub/file": b"new"}, {"other": b"new"}, {"sub": b"new"}], ids=str)
+@pytest.mark.parametrize("new", [{"sub/file": b"new"}, {"other": b"new"}], ids=str)
 @pytest.mark.parametrize("is_killed", [False, True])
 def test_a_write_to_a_file_that_was_just_trashed_becomes_a_conflict_copy(
     ben: Receiver, new: Content, is_killed: bool
@@ -292,6 +292,30 @@ def test_a_write_to_a_file_that_was_just_trashed_becomes_a_conflict_copy(
     ben.get(new)
     assert sorted(ben.content().values(), key=str) == [b"new", b"saved just now"]
     assert new.items() <= ben.content().items()
+
+
+@pytest.mark.parametrize("is_killed", [False, True])
+def test_a_late_write_stays_in_the_trash_if_a_file_has_replaced_its_directory(
+    ben: Receiver, is_killed: bool
+) -> None:
+    """Outside its directory, the file would no longer look secret, and would be published."""
+    ben.get({".aws/credentials": b"old"})
+    with (ben.target / ".aws/credentials").open("r+b", buffering=0) as file:
+
+        def write_once_the_directory_is_replaced(_: int) -> None:
+            if not file.tell() and (ben.target / ".aws").is_file():
+                file.write(b"secret")
+                if is_killed:
+                    raise Killed
+
+        with suppress(Killed), before_each_call(write_once_the_directory_is_replaced):
+            ben.get({".aws": b"new"})
+    ben.kill()
+    ben.get({".aws": b"new"})
+    assert ben.content() == {".aws": b"new"}
+    assert [(location(row).read_bytes(), row.reason) for row in ben.trash.rows()] == [
+        (b"secret", TrashReason.CHANGED)
+    ]
 
 
 @pytest.mark.parametrize("save", [save_in_place, save_by_rename])
