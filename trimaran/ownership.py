@@ -69,17 +69,32 @@ def reject_foreign_owner(path: Path) -> None:
         return
     for component in (path, *path.parents):
         with suppress(OSError):  # A missing or unreadable path is reported when it is used.
-            status, parent_status = component.lstat(), component.parent.stat()
-            is_sticky = parent_status.st_mode & stat.S_ISVTX
-            is_writable_by_others = parent_status.st_mode & 0o022
-            # The owner of the shared directory is accepted too, because it can replace any entry anyway.
-            if (
-                is_sticky
-                and is_writable_by_others
-                and status.st_uid != parent_status.st_uid
-                and not is_trusted(status, component.parent)
-            ):
-                raise _not_safe(component, "Choose a directory that only you can write to.")
+            _reject_planted(component, component.lstat())
+
+
+def resolve_trusted_links(path: Path) -> Path:
+    """Resolve a path as `os.path.realpath` does, but raise UsageError at a link that another user has planted.
+
+    Resolving links in user space would bypass the same rule in the kernel; see `protected_symlinks` in proc(5).
+    """
+    resolved = Path("/")
+    for name in path.expanduser().absolute().parts[1:]:
+        resolved = resolved.parent if name == ".." else resolved / name
+        with suppress(OSError):  # A missing or unreadable path is reported when it is used.
+            status = resolved.lstat()
+            if stat.S_ISLNK(status.st_mode):
+                _reject_planted(resolved, status)
+                resolved = Path(os.path.realpath(resolved))
+    return resolved
+
+
+def _reject_planted(entry: Path, status: os.stat_result) -> None:
+    """Raise UsageError if an entry of a shared sticky directory belongs to another user. Raises OSError."""
+    parent_status = entry.parent.stat()
+    is_shared = parent_status.st_mode & stat.S_ISVTX and parent_status.st_mode & 0o022
+    # The owner of the shared directory is accepted too, because it can replace any entry anyway.
+    if is_shared and status.st_uid != parent_status.st_uid and not is_trusted(status, entry.parent):
+        raise _not_safe(entry, "Choose a directory that only you can write to.")
 
 
 def reject_foreign_home(home: Path) -> None:

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import math
-import os
 import time
 from contextlib import suppress
 from pathlib import Path
@@ -35,6 +34,7 @@ from peer.sync.planning.situation import Failure, Get, Status, Step, Update
 from peer.sync.steps.identity import bind_to_share, follow_rename
 from peer.sync.steps.update import UpdateResult, discard_download
 from trimaran.errors import TrimaranError, UnavailableError
+from trimaran.ownership import resolve_trusted_links
 from trimaran.reports import DownloadOptions, DownloadResult, OnProgress, Progress, State, SyncState
 
 PROGRESS_SECONDS: Final = 0.2  # Between reports while a download is young. The interval grows with its age.
@@ -60,7 +60,7 @@ class Gets:
         A path that was shared or synced under another name is its own target.
         """
         errors.require_file_name(name)
-        target = Path(os.path.realpath(folder.expanduser()), name)
+        target = resolve_trusted_links(folder) / name
         path_as_utf8(target)
         is_own_target = any(
             live.copy.output == Path(live.copy.path) == target.parent and live.copy.top != name

@@ -9,7 +9,6 @@ shared or unshared.
 from __future__ import annotations
 
 import asyncio
-import os
 import unicodedata
 from contextlib import suppress
 from pathlib import Path
@@ -28,6 +27,7 @@ from peer.sync.planning.situation import Publish, Resend, Share
 from peer.sync.steps.identity import move_to_trash
 from peer.sync.steps.share import scan_source
 from trimaran.errors import TrimaranError, UnavailableError
+from trimaran.ownership import resolve_trusted_links
 from trimaran.reports import OnProgress, ShareResult
 
 
@@ -47,7 +47,7 @@ class Shares:
 
         A working copy keeps its share's name.
         """
-        real = Path(path_as_utf8(Path(await asyncio.to_thread(os.path.realpath, path.expanduser()))))
+        real = Path(path_as_utf8(await asyncio.to_thread(resolve_trusted_links, path)))
         # macOS writes accented letters as two code points, and the trackers store names in composed form.
         own_name = unicodedata.normalize("NFC", real.name)
         if name is None:

@@ -22,6 +22,7 @@ from typing import Final
 from peer.paths import canonical_name
 from peer.storage.unsafe_paths import first_unsafe_path
 from trimaran.errors import DeniedError
+from trimaran.ownership import resolve_trusted_links
 
 # These directories in the user's home directory hold programs or their settings, although they are not hidden.
 _PROGRAM_DIRECTORIES: Final = ("Applications", "bin", "lib", "Library", "public_html", "sbin", "snap")
@@ -54,7 +55,7 @@ async def check_directory(directory: str | Path) -> Path:
     The directory need not exist. Raises DeniedError with the code `unsafe-location`.
     """
     try:
-        resolved = await asyncio.to_thread(lambda: Path(directory).expanduser().resolve())
+        resolved = await asyncio.to_thread(resolve_trusted_links, Path(directory))
     except (OSError, RuntimeError, ValueError):
         raise _rejection(directory, "it is not a valid path") from None
     if reason := await asyncio.to_thread(_why_unsafe, resolved):

@@ -15,7 +15,6 @@ from a backup.
 from __future__ import annotations
 
 import asyncio
-import os
 from contextlib import suppress
 from pathlib import Path
 from typing import Annotated, Final, NamedTuple
@@ -51,6 +50,7 @@ from trimaran.errors import (
 from trimaran.formatting import format_count, format_names, format_time
 from trimaran.hints import command_line
 from trimaran.home import has_tracker
+from trimaran.ownership import resolve_trusted_links
 from trimaran.rpc.files import Files
 from trimaran.rpc.replicas import Replicas
 from trimaran.values import parse_shared_name, split_version
@@ -80,7 +80,7 @@ async def add_replica(
     key = engine.agent.credentials.require_group(group)
     parent = await asyncio.to_thread(default_parent, host.options.home_folder)
     folder = folder or engine.replicas.folder_of(key) or (parent / f"{group}-replica").expanduser()
-    folder = Path(await asyncio.to_thread(os.path.realpath, folder))
+    folder = await asyncio.to_thread(resolve_trusted_links, folder)
     await asyncio.to_thread(require_folder, folder)
     replica_peer_ids = {replica.peer_id for replica in (await replicas(host, group)).replicas}
     await engine.replicas.check_folder(key, folder, replica_peer_ids)

@@ -29,6 +29,7 @@ from trimaran import reports as r
 from trimaran.errors import NotFoundError, usage_error
 from trimaran.formatting import format_names
 from trimaran.hints import command_line
+from trimaran.ownership import resolve_trusted_links
 from trimaran.rpc.sync import Sync
 from trimaran.values import parse_shared_name
 
@@ -124,7 +125,7 @@ async def _resolve_path(engine: Engine, home: Path, group: str, name: str, path:
         path = Path(next((folder.path for folder in known), f"{parent}/{group}/{name}"))
     path = path.expanduser()
     await asyncio.to_thread(require_folder, path.parent if name else path)
-    return path_as_utf8(Path(await asyncio.to_thread(os.path.realpath, path)))
+    return path_as_utf8(await asyncio.to_thread(resolve_trusted_links, path))
 
 
 async def _default_mode(engine: Engine, group: str, path: str, *, has_command: bool) -> r.SyncMode:

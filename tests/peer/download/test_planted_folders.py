@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from testkit.files import names
+from testkit.files import names, write
 from testkit.peers.devices import Devices, fails
 from trimaran.errors import TrimaranError
 
@@ -50,6 +50,24 @@ async def test_selected_files_change_nothing_elsewhere(
     if planted == "part":
         assert rejected.value.code == "target-unwritable" and "another user" in rejected.value.message
     assert [(path.name, path.stat().st_mode & 0o777) for path in private.iterdir()] == [("diary", 0o600)]
+
+
+async def test_a_link_that_another_user_has_planted_is_not_followed(
+    devices: Devices, tmp_path: Path, private: Path
+) -> None:
+    link = plant(tmp_path / "tmp/work", private)
+    link.parent.chmod(0o1777)
+    ana = await devices.add("ana")
+    await ana.share(write(tmp_path, plan="plan") / "plan")
+    await fails("usage", ana.get("boats/plan", link / "below"))
+    await fails("usage", ana.sync.add("boats/work", link))
+    await fails("usage", ana.share(link))
+    await fails("usage", ana.call(lambda client: client.send(link, on_ready=print)))
+    assert [path.name for path in private.iterdir()] == ["diary"]
+
+    os.lchown(link, os.geteuid(), -1)
+    await ana.get("boats/plan", link)
+    assert (private / "plan").read_text() == "plan"
 
 
 async def test_no_old_version_goes_to_another_user(devices: Devices, tmp_path: Path) -> None:
