@@ -17,6 +17,8 @@ from pathlib import Path
 
 from trimaran.errors import DeniedError, TrimaranError, UsageError
 
+_LINKS_MAX = 40  # As in Linux; see path_resolution(7).
+
 
 def is_owned_by_user(status: os.stat_result, folder: Path) -> bool:
     """Return whether an entry of `folder` belongs to this user.
@@ -77,15 +79,20 @@ def resolve_trusted_links(path: Path) -> Path:
 
     Resolving links in user space would bypass the same rule in the kernel; see `protected_symlinks` in proc(5).
     """
-    resolved = Path("/")
-    for name in path.expanduser().absolute().parts[1:]:
+    resolved, links = Path("/"), 0
+    remaining = list(path.expanduser().absolute().parts)
+    while remaining:
+        name = remaining.pop(0)
         resolved = resolved.parent if name == ".." else resolved / name
         with suppress(OSError):  # A missing or unreadable path is reported when it is used.
             status = resolved.lstat()
             if stat.S_ISLNK(status.st_mode):
                 _reject_planted(resolved, status)
-                resolved = Path(os.path.realpath(resolved))
-    return resolved
+                remaining[:0] = resolved.readlink().parts
+                resolved, links = resolved.parent, links + 1
+        if links > _LINKS_MAX:
+            raise UsageError(f"{path} has too many levels of symbolic links. Nothing was done.", code="usage")
+    return Path("/", *resolved.parts[1:])  # A root that is spelled "//" would evade comparisons of paths.
 
 
 def _reject_planted(entry: Path, status: os.stat_result) -> None:

@@ -54,6 +54,7 @@ from trimaran.client import Client
 from trimaran.errors import ConflictError, TrimaranError, usage_error
 from trimaran.formatting import format_count, format_size
 from trimaran.hints import command_line
+from trimaran.ownership import resolve_trusted_links
 from trimaran.settings import HomeOptions
 from trimaran.values import parse_host_port
 
@@ -369,7 +370,7 @@ async def get_torrent(
 
     request = Download(
         source=source,
-        folder=str(to),
+        folder=str(await asyncio.to_thread(resolve_trusted_links, to)),
         home=path_as_utf8(host.options.home_folder),
         down_bytes_per_second=down_bytes_per_second,
         up_bytes_per_second=_without_trackers(host).up_bytes_per_second,

@@ -62,6 +62,9 @@ async def test_a_link_that_another_user_has_planted_is_not_followed(
     await fails("usage", ana.get("boats/plan", link / "below"))
     await fails("usage", ana.sync.add("boats/work", link))
     await fails("usage", ana.share(link))
+    (tmp_path / "own").symlink_to("tmp/work")
+    await fails("usage", ana.share(tmp_path / "own"))
+    await fails("usage", ana.get(f"magnet:?xt=urn:btih:{'1' * 40}", link))
     await fails("usage", ana.call(lambda client: client.send(link, on_ready=print)))
     assert [path.name for path in private.iterdir()] == ["diary"]
 
