@@ -24,7 +24,6 @@ from typing import Any, Final
 
 from aiohttp import web
 
-from cluster.api.network.abort import abort
 from cluster.api.network.acceptor import (
     Acceptor,
     ConnectionSlots,
@@ -32,7 +31,7 @@ from cluster.api.network.acceptor import (
     accept_with_tls,
     client_network,
 )
-from cluster.api.network.http_connection import BoundedConnection
+from cluster.api.network.http_connection import BoundedConnection, abort_connection
 from cluster.api.network.server_log import server_log
 from cluster.api.tokens import SessionClaims
 from cluster.http.dispatcher import Dispatcher
@@ -152,7 +151,9 @@ class _Server(web.Server):
         if session is not None and not self._service.sessions.is_active(session):
             del self._sessions[connection]
             if self._users.release(connection):
-                self._close(self._unauthenticated.take(connection, client_network(http_request.remote or "")))
+                abort_connection(
+                    self._unauthenticated.take(connection, client_network(http_request.remote or ""))
+                )
         # User names cannot contain "/", so a network never collides with a quota owner.
         owner = self._users.owner_of(connection) or f"/{self._unauthenticated.owner_of(connection)}"
         return await self._dispatcher.handle(http_request, owner)
@@ -163,14 +164,16 @@ class _Server(web.Server):
         if self._unauthenticated.release(connection):
             if request.user:  # An operator has a client certificate instead of a session.
                 self._sessions[connection] = request.session
-            self._close(self._users.take(connection, request.owner))
+            abort_connection(self._users.take(connection, request.owner))
 
     def connection_made(self, handler: web.RequestHandler, transport: asyncio.Transport) -> None:
         super().connection_made(handler, transport)
         transport.set_write_buffer_limits(SLICE_BYTES)  # The default for TLS is eight times as large.
         self._awaiting_request[handler] = self._service.monotonic()
         address = transport.get_extra_info("peername")
-        self._close(self._unauthenticated.take(handler, client_network(str(address[0])) if address else ""))
+        abort_connection(
+            self._unauthenticated.take(handler, client_network(str(address[0])) if address else "")
+        )
 
     def connection_lost(self, handler: web.RequestHandler, exc: BaseException | None = None) -> None:
         self._awaiting_request.pop(handler, None)
@@ -179,11 +182,6 @@ class _Server(web.Server):
             self._users.release(handler)
         super().connection_lost(handler, exc)
 
-    def _close(self, connection: web.RequestHandler | None) -> None:
-        """Abort a connection that was evicted from its slot. None means that nothing was evicted."""
-        if connection is not None and connection.transport is not None:
-            abort(connection.transport)
-
     def close_silent(self) -> None:
         """Close the connections that have not sent their first request within `silent_seconds`."""
         cutoff = self._service.monotonic() - self._service.settings.silent_seconds
@@ -191,4 +189,4 @@ class _Server(web.Server):
             if opened_at > cutoff:
                 break
             del self._awaiting_request[connection]
-            self._close(connection)
+            abort_connection(connection)

@@ -22,9 +22,8 @@ from typing import Any, Final
 from aiohttp import web
 
 from cluster.api.certificates import remote_peer_id
-from cluster.api.network.abort import abort
 from cluster.api.network.acceptor import Acceptor, ConnectionSlots, accept_with_tls, client_network
-from cluster.api.network.http_connection import BoundedConnection
+from cluster.api.network.http_connection import BoundedConnection, abort_connection
 from cluster.api.network.server_log import server_log
 from cluster.api.network.time_slices import TimeSlices
 
@@ -129,9 +128,9 @@ class LimitedServer(web.Server):
         address, *_ = transport.get_extra_info("peername") or ("",)
         address = self._relayed.get(handler, address)
         self._networks[handler] = client_network(str(address))
-        _close(self._unauthenticated.take(handler, self._networks[handler]))
+        abort_connection(self._unauthenticated.take(handler, self._networks[handler]))
         self._deadlines[handler] = asyncio.get_running_loop().call_later(
-            UNAUTHENTICATED_SECONDS_MAX, _close, handler
+            UNAUTHENTICATED_SECONDS_MAX, abort_connection, handler
         )
 
     def connection_lost(self, handler: web.RequestHandler, exc: BaseException | None = None) -> None:
@@ -158,7 +157,7 @@ class LimitedServer(web.Server):
         """
         if self._unauthenticated.release(connection) or self._users.release(connection):
             self._end_deadline(connection)
-            _close(self._users.take(connection, f"{user}/links" if is_link else user))
+            abort_connection(self._users.take(connection, f"{user}/links" if is_link else user))
 
     def _end_deadline(self, connection: web.RequestHandler) -> None:
         if (deadline := self._deadlines.pop(connection, None)) is not None:
@@ -187,8 +186,3 @@ def _listen(host: str, port: int) -> socket.socket:
     all_addresses = not host and socket.has_dualstack_ipv6()
     family = socket.AF_INET6 if ":" in host or all_addresses else socket.AF_INET
     return socket.create_server((host, port), family=family, backlog=BACKLOG, dualstack_ipv6=all_addresses)
-
-
-def _close(connection: web.RequestHandler | None) -> None:
-    if connection is not None and connection.transport is not None:
-        abort(connection.transport)

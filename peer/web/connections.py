@@ -11,9 +11,8 @@ from typing import Final, Literal
 
 from aiohttp import web
 
-from cluster.api.network.abort import abort
 from cluster.api.network.acceptor import Acceptor, ConnectionSlots, accept_with_tls
-from cluster.api.network.http_connection import BoundedConnection
+from cluster.api.network.http_connection import BoundedConnection, abort_connection
 
 log = logging.getLogger("trimaran.peer.web")
 
@@ -40,9 +39,7 @@ class Connections:
             self._known.remove(closed)
             self._slots.release(closed)
         if connection.transport is not None:
-            evicted = self._slots.take(connection, "unverified")
-            if evicted is not None and evicted.transport is not None:
-                abort(evicted.transport)
+            abort_connection(self._slots.take(connection, "unverified"))
 
     def mark(self, connection: web.RequestHandler, verified_as: Literal["same-user", "logged-in"]) -> None:
         """Move a connection to the class of its latest request."""

@@ -7,12 +7,12 @@ aiohttp limits the length and number of headers, and the number of pipelined req
 from __future__ import annotations
 
 import asyncio
-from typing import Final
+from typing import Final, cast
 
 from aiohttp import EMPTY_PAYLOAD, StreamReader, web
 from aiohttp.http import HttpProcessingError, RawRequestMessage
 
-from cluster.api.network.abort import abort
+from cluster.api.network.abort import abort, keep_abortable
 
 # The limit for the parsed requests in the queue, and separately for the head that is still arriving.
 PENDING_BYTES_MAX: Final = 64 << 10
@@ -34,6 +34,17 @@ class BoundedConnection(web.RequestHandler):
         self._body: StreamReader = EMPTY_PAYLOAD  # The body of the latest request.
         self._incomplete_bytes = 0  # Received since the end of that body.
         self._discards_input = False
+        # aiohttp clears `transport` when it begins to close, and a client can make that take forever.
+        self.open_transport: asyncio.Transport | None = None
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        keep_abortable(transport)
+        self.open_transport = cast(asyncio.Transport, transport)
+        super().connection_made(transport)
+
+    def connection_lost(self, exc: BaseException | None) -> None:
+        self.open_transport = None
+        super().connection_lost(exc)
 
     def data_received(self, data: bytes) -> None:
         if self._discards_input:
@@ -55,9 +66,9 @@ class BoundedConnection(web.RequestHandler):
             elif message.chunked and not self._body.is_eof():
                 self._messages[-1] = message._replace(should_close=True), self._body
                 self._discards_input = True
-        if max(self._incomplete_bytes, self._queued_bytes()) > PENDING_BYTES_MAX and self.transport:
+        if max(self._incomplete_bytes, self._queued_bytes()) > PENDING_BYTES_MAX:
             self._discards_input = True
-            abort(self.transport)
+            abort_connection(self)
 
     def _queued_bytes(self) -> int:
         """Return the size of the queued requests. Flow control limits the first one's body, which is not counted."""
@@ -70,3 +81,9 @@ class BoundedConnection(web.RequestHandler):
                 if position:
                     total += body.total_bytes
         return total
+
+
+def abort_connection(connection: web.RequestHandler | None) -> None:
+    """Close a `BoundedConnection` at once. None, which means that no connection was evicted, does nothing."""
+    if isinstance(connection, BoundedConnection) and connection.open_transport is not None:
+        abort(connection.open_transport)

@@ -19,7 +19,7 @@ import aiohttp
 from aiohttp.abc import AbstractResolver, ResolveResult
 from aiohttp.connector import Connection
 
-from cluster.api.network.abort import abort
+from cluster.api.network.abort import abort, keep_abortable
 
 T = TypeVar("T")
 
@@ -65,6 +65,7 @@ class _Connector(aiohttp.TCPConnector):
         """
         connection = await super().connect(*arguments, **options)
         if (transport := connection.transport) is not None:
+            keep_abortable(transport)
             connection.add_callback(lambda: abort(transport))
         return connection
 

@@ -4,15 +4,21 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import socket
+import ssl
 import tracemalloc
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
+from pathlib import Path
 
 import pytest
 from aiohttp import StreamReader, web
 
-from cluster.api.network.http_connection import BoundedConnection
+from cluster.api.network.http_connection import BoundedConnection, abort_connection
 from cluster.api.network.server_log import server_log
+from cluster.node.certificates.authority import ClusterAuthority
+from testkit.trackers.node_credentials import Credentials
+from testkit.waiting import until
 
 Client = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
@@ -97,6 +103,27 @@ async def test_malformed_requests_are_freed_without_the_garbage_collector(client
         tracemalloc.stop()
         gc.enable()
     assert retained_bytes < connections * len(junk) / 2
+
+
+async def test_a_closing_tls_connection_with_an_unread_response_can_be_evicted(tmp_path: Path) -> None:
+    credentials = Credentials(tmp_path, ClusterAuthority.make("c1"), "n1", "")
+    connection = BoundedConnection(web.Server(lambda request: asyncio.Future()))
+    accepted, remote = socket.socketpair()
+    (transport, _), client = await asyncio.gather(
+        asyncio.get_running_loop().connect_accepted_socket(
+            lambda: connection, accepted, ssl=credentials.server()
+        ),
+        asyncio.to_thread(credentials.client().wrap_socket, remote),
+    )
+    with client:
+        transport.write(bytes(4 << 20))
+        client.setblocking(False)
+        with suppress(ssl.SSLError):
+            client.unwrap()  # This sends close_notify, and then fails because of the unread data.
+        await until(transport.is_closing)
+        connection.force_close()
+        abort_connection(connection)
+        await until(lambda: accepted.fileno() == -1)
 
 
 async def test_small_requests_can_be_pipelined(client: Client) -> None:
