@@ -503,7 +503,9 @@ def _check_piece(swarm: Swarm, index: int) -> None:
 
 async def _read_body(request: web.BaseRequest, kind: type[T], bytes_max: int = BODY_BYTES_MAX) -> T:
     """Read and decode a MessagePack request body. Raises `_HttpError` (400 or 413) or `TimeoutError`."""
-    if (request.content_length or 0) > bytes_max:
+    if request.content_length is None:
+        raise _HttpError(400, "bad-body", "The request needs a Content-Length.")
+    if request.content_length > bytes_max:
         raise _HttpError(413, "bad-body", f"The request body is larger than {bytes_max} bytes.")
     async with asyncio.timeout(BODY_SECONDS_MAX):
         body = await request.content.read()

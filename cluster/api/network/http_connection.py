@@ -23,7 +23,7 @@ _HEADER_OVERHEAD_BYTES: Final = 128  # An estimate for the objects that hold one
 class BoundedConnection(web.RequestHandler):
     """A connection of `server` that is aborted if its pending requests exceed `PENDING_BYTES_MAX`.
 
-    Small requests can still be pipelined, as BitTorrent clients do for web seeds. No route accepts a chunked body,
+    Small requests can still be pipelined, as BitTorrent clients do for web seeds. No route needs a chunked body,
     whose framing is expensive. Everything after the read with such a request, or with a malformed one, is
     discarded, so that the client still gets the error response.
     """

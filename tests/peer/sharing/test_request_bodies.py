@@ -29,3 +29,10 @@ async def test_the_longest_list_of_ranges_is_accepted(seeder: Seeder) -> None:
     line = await Line.open(seeder)
     line.feed(head(seeder, "pieces/0", len(body)) + body)
     assert (await line.answer())[0] == 200
+
+
+async def test_a_body_without_a_length_is_rejected(seeder: Seeder) -> None:
+    line = await Line.open(seeder)
+    chunked = head(seeder, "pieces/0", 0).replace(b"Content-Length: 0", b"Transfer-Encoding: chunked")
+    line.feed(chunked + b"1\r\n\x80\r\n0\r\n\r\n")
+    assert (await line.answer())[0] == 400
