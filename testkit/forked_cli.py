@@ -41,7 +41,7 @@ _PROGRAMS: dict[tuple[str, ...], str] = {
     },
 }
 # The loader or the interpreter reads these variables only when a program starts, so a fork would ignore them.
-_STARTUP_VARIABLES = ("LD_", "LC_", "LANG", "LOCPATH", "TZ", "PYTHON", "SSL_")
+_STARTUP_VARIABLES = ("LD_", "MALLOC_", "LC_", "LANG", "LOCPATH", "TZ", "PYTHON", "SSL_")
 _HARMLESS_VARIABLES = {
     ("PYTHONPATH", str(Path(__file__).parents[1])),
     ("PYTHONUNBUFFERED", "1"),

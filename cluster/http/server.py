@@ -35,6 +35,7 @@ from cluster.api.network.http_connection import BoundedConnection, abort_connect
 from cluster.api.network.server_log import server_log
 from cluster.api.tokens import SessionClaims
 from cluster.http.dispatcher import Dispatcher
+from cluster.http.memory_limit import memory_limit_bytes
 from cluster.service.rate_limits import SLICE_BYTES
 from cluster.service.request import Request
 from cluster.service.service import Service
@@ -44,6 +45,8 @@ log = logging.getLogger("cluster.http")
 
 _CHECKED_MAX: Final = 256  # The connections that one call of `close_silent` inspects.
 _RESERVED_DESCRIPTORS: Final = 256  # File descriptors reserved for Raft connections, the log and snapshots.
+# A flooded connection holds about half of this in buffers, which leaves half of the memory for everything else.
+_MEMORY_BYTES_PER_CONNECTION: Final = 1_500_000
 _HANDSHAKES_MAX: Final = 1024  # Includes queued handshakes, which use only a file descriptor.
 _HANDSHAKES_PER_SECOND: Final = 200
 _HANDSHAKE_SECONDS: Final = 3.0
@@ -68,11 +71,12 @@ def make_runner(service: Service) -> web.ServerRunner:
 
 
 def connections_max(settings: ServiceSettings) -> int:
-    """Return the connection limit: the configured maximum, or less if the file descriptor limit requires it."""
+    """Return the connection limit: the configured maximum, or less if memory or file descriptors require it."""
+    limit = min(settings.connections_max, memory_limit_bytes() // _MEMORY_BYTES_PER_CONNECTION)
     descriptors, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     if descriptors == resource.RLIM_INFINITY:
-        return settings.connections_max
-    return min(settings.connections_max, max(descriptors - _RESERVED_DESCRIPTORS, descriptors // 4))
+        return limit
+    return min(limit, max(descriptors - _RESERVED_DESCRIPTORS, descriptors // 4))
 
 
 def _handshakes_max(settings: ServiceSettings) -> int:
@@ -130,6 +134,8 @@ class _Server(web.Server):
         self._service = service
         self._dispatcher = Dispatcher(service, self._on_authenticated)
         slots = connections_max(service.settings)
+        if slots < service.settings.connections_max:
+            log.info("memory or file descriptors limit this node to %d client connections", slots)
         unauthenticated_max = min(_UNAUTHENTICATED_MAX, max(1, slots // 4))
         self._unauthenticated: ConnectionSlots[web.RequestHandler] = ConnectionSlots(unauthenticated_max)
         users_max = max(1, slots - unauthenticated_max - _handshakes_max(service.settings))

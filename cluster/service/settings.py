@@ -31,7 +31,7 @@ class ServiceSettings(Struct, frozen=True, kw_only=True):
     membership_seconds: float = 60.0  # timeout for adding or removing a node
 
     # Limits.
-    connections_max: int = 30_000  # open client connections
+    connections_max: int = 30_000  # open client connections; at most one per 1.5 MB of memory
     silent_seconds: float = 15.0  # timeout for the first request on a new connection
     idle_seconds: float = 75.0  # keep-alive timeout for idle connections
     unread_seconds: float = 30.0  # timeout for a client that stops reading a response or a watch

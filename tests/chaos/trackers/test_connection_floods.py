@@ -1,0 +1,76 @@
+"""A user cannot exhaust a real tracker's memory by flooding as many connections as it accepts."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+import ssl
+from contextlib import AsyncExitStack, suppress
+from pathlib import Path
+
+from chaos_tests.trackers.tracker_cluster import PROGRAM
+from cluster.api.network.descriptors import raise_descriptor_limit
+from testkit.peers.processes import PASSWORD
+from testkit.trackers.processes import Trackers
+
+MEMORY_BYTES = 512 << 20
+CONNECTIONS = 900  # Flooding all of them would take nearly all of `MEMORY_BYTES`.
+GET = b"GET /v1/sessions/current HTTP/1.1\r\nHost: x\r\n"
+
+
+def authenticated_connection(port: int, tls: ssl.SSLContext, session: str) -> ssl.SSLSocket:
+    opened = socket.socket()
+    # With small buffers in the kernel, few unread responses suffice to block the connection.
+    opened.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1024)
+    opened.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, 500)
+    opened.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    opened.connect(("127.0.0.1", port))
+    connection = tls.wrap_socket(opened)
+    connection.sendall(GET + f"Authorization: Bearer {session}\r\n\r\n".encode())
+    assert connection.recv(4096).startswith(b"HTTP/1.1 200")
+    connection.setblocking(False)
+    return connection
+
+
+def flood(connections: list[ssl.SSLSocket]) -> None:
+    """Pipeline requests on each connection until it is blocked or closed, and read no responses."""
+    requests = (GET + b"\r\n") * 300
+    for connection in connections:
+        with suppress(OSError):
+            for _ in range(100):
+                connection.send(requests)
+
+
+async def test_other_users_are_served_during_a_flood_on_a_small_machine(tmp_path: Path) -> None:
+    raise_descriptor_limit(2 * CONNECTIONS)
+    async with AsyncExitStack() as stack:
+        trackers = Trackers(tmp_path, nodes=1)
+        stack.push_async_callback(trackers.close)
+        node = trackers.nodes["n1"]
+        node.program = PROGRAM
+        small_machine = {
+            "TRIMARAN_RIG_MEMORY_BYTES": str(MEMORY_BYTES),
+            "TRIMARAN_SERVICE_HASH_MEMORY_KIB": "256",
+            "MALLOC_ARENA_MAX": "1",  # The limit counts address space, of which each arena reserves 64 MiB.
+        }
+        node.start(os.environ | small_machine)
+        await trackers.until_ready("n1")
+        client, sessions = trackers.client().with_timeout(120), {}
+        for user in ("ana", "mal"):
+            await client.register(user, PASSWORD)
+            sessions[user] = (await client.login(user, PASSWORD)).session
+
+        tls = ssl.create_default_context(cafile=trackers.ca)
+        tls.check_hostname = False
+        connections = [
+            stack.enter_context(authenticated_connection(node.config.http_listen.port, tls, sessions["mal"]))
+            for _ in range(CONNECTIONS)
+        ]
+        for number in range(10):
+            await asyncio.to_thread(flood, connections)
+            await client.with_session(sessions["ana"]).create_group(f"group-{number}")
+
+        assert node.process is not None and node.is_alive
+        assert "MemoryError" not in node.process.output()
+        assert node.process.peak_bytes() < MEMORY_BYTES * 3 / 4

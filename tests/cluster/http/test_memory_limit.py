@@ -1,0 +1,31 @@
+"""A tracker finds the memory limit of its container or service."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from cluster.http.memory_limit import memory_limit_bytes
+
+
+@pytest.mark.parametrize(
+    ("memberships", "limits"),
+    [
+        pytest.param("0::/", {"memory.max": "1000"}, id="a container"),
+        pytest.param("0::/a/b:c", {"a/memory.max": "2000", "a/b:c/memory.max": "1000"}, id="a service"),
+        pytest.param("0::/a/b", {"a/memory.max": "1000", "a/b/memory.max": "max"}, id="its parent"),
+        pytest.param("2:memory:/a\n1:cpu:/\n0::/", {"memory/a/memory.limit_in_bytes": "1000"}, id="v1"),
+        pytest.param("2:memory:/docker/a", {"memory/memory.limit_in_bytes": "1000"}, id="a v1 container"),
+    ],
+)
+def test_the_lowest_cgroup_limit_applies(tmp_path: Path, memberships: str, limits: dict[str, str]) -> None:
+    files = {f"sys/fs/cgroup/{name}": limit for name, limit in limits.items()}
+    for name, text in (files | {"proc/self/cgroup": memberships}).items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(text + "\n")
+    assert memory_limit_bytes(tmp_path) == 1000
+
+
+def test_a_system_without_cgroups_has_a_limit_too(tmp_path: Path) -> None:
+    assert 100 << 20 < memory_limit_bytes(tmp_path) < 1 << 50
