@@ -94,7 +94,7 @@ class Process:
         self.send(signal.SIGSTOP)
         deadline = time.monotonic() + 2
         while self.is_alive and time.monotonic() < deadline:
-            if Path(f"/proc/{self.pid}/stat").read_text().rpartition(")")[2].split()[0] == "T":
+            if _state(self.pid) == "T":
                 return True
         return False
 
@@ -186,9 +186,11 @@ def wait_until_blocked(pid: int) -> None:
 
     Call this before sending a signal, because Python misses a signal that arrives just before it starts to read.
     """
-    state = ["ps", "-o", "state=", "-p", str(pid)]
-    wait_until(
-        lambda: subprocess.check_output(state).startswith((b"S", b"I", b"Z")),
-        30,
-        "the process waits for input",
-    )
+    wait_until(lambda: _state(pid) in ("S", "I", "Z"), 30, "the process waits for input")
+
+
+def _state(pid: int) -> str:
+    """Return the state letter of ps(1). A minimal Linux system has no `ps`, and macOS has no `/proc`."""
+    if Path("/proc/self/stat").exists():
+        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0]
+    return subprocess.check_output(["ps", "-o", "state=", "-p", str(pid)], text=True)[0]

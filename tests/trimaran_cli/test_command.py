@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import shutil
 import subprocess
 import sys
 from collections import ChainMap
@@ -79,6 +80,7 @@ def test_the_version(tmp_path: Path) -> None:
     assert re.fullmatch(rb"trimaran \d+\.\d+\.\d+\n", trimaran("--version", home=tmp_path).stdout)
 
 
+@pytest.mark.skipif(not shutil.which("localedef"), reason="localedef is not installed")
 def test_names_are_utf8_in_every_locale(tmp_path: Path) -> None:
     locale = tmp_path / "en_US.ISO-8859-1"
     made = subprocess.run(
