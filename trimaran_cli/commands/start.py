@@ -132,7 +132,7 @@ def _print_report(out: Output, report: StartResult, router_log: Path | None) -> 
 
 def _started_lines(report: StartResult, router_log: Path | None) -> list[str]:
     """Describe a newly started daemon. `router_log` is None unless the user asked for port mapping."""
-    lines = [f"The daemon is running as {report.user}. To stop it: {command_line('stop')}"]
+    lines = [f"The daemon is running, logged in as {report.user}. To stop it: {command_line('stop')}"]
     if report.has_tracker:
         lines.append("It also runs the tracker, which other peers need to find your files.")
         if report.outside_url is not None:

@@ -468,7 +468,7 @@ def _is_mirrored(context: SyncContext, live: LiveCopy) -> bool:
 def _conflict_copy(path: Path, original: str) -> Conflict:
     return Conflict(
         path=str(path),
-        reason=f"a conflicting version of {original.rpartition('/')[2]}; merge it, and delete this file",
+        reason=f"a conflicting version of {original.rpartition('/')[2]}; merge it, and delete this copy",
     )
 
 
