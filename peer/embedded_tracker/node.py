@@ -18,7 +18,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import re
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager, nullcontext, suppress
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
@@ -37,7 +37,7 @@ from cluster.node.config import NodeConfig, http_address, load_config, parse_con
 from cluster.node.data_folder import ClusterIdentity, DataFolder
 from cluster.node.errors import NodeConflictError, NodeError
 from cluster.node.init import create_cluster, join_cluster
-from cluster.node.local_cluster import RAFT_PORT_OFFSET, LocalCluster
+from cluster.node.local_cluster import RAFT_PORT_OFFSET, LocalCluster, log_file
 from peer.embedded_tracker.clones import disable_if_running_elsewhere
 from peer.errors import not_signed_in_error
 from peer.home.home import KEY_FILE, last_signed_in_user
@@ -153,12 +153,18 @@ def tracker_last_contact(home: Path) -> datetime | None:
         return None
 
 
-def tracker_report(home: Path, *, is_alone: bool) -> str:
+def tracker_report(home: Path, nodes: Mapping[str, bool]) -> str:
     """Describe when members last contacted the home's tracker and what may prevent that, for `status`.
 
-    `is_alone` means that the tracker is running and is the cluster's only node.
+    `nodes` says whether each node of the cluster is reachable, by node id. It is empty if no tracker responded.
     """
-    folder = DataFolder(tracker_folder(home))
+    config = load_config(tracker_folder(home), environment={})
+    if nodes and not nodes.get(config.node_id):
+        return (
+            "This device's tracker is not running, or is not connected to the cluster. "
+            f"Its log is {log_file(config)}"
+        )
+    folder, is_alone = config.folder, len(nodes) == 1
     if (last := tracker_last_contact(home)) is None:
         sentences = ["No other member has contacted this device's tracker yet."]
     else:

@@ -248,7 +248,7 @@ async def status(host: Host) -> Status:
         redundancy=redundancy,
         key_warnings=key_warnings,
         tracker_reached_at=reached.isoformat() if reached else None,
-        own_tracker=tracker_report(home, is_alone=len(nodes) == 1) if has_tracker(home) else "",
+        own_tracker=tracker_report(home, nodes) if has_tracker(home) else "",
         synced_folders=await (await host.session()).synced_folders(),
     )
 

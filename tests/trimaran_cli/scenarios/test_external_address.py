@@ -51,4 +51,4 @@ async def test_invites_track_the_external_address_of_the_router(
 
         host = ""
         await until(lambda: not tracker_external_url(tmp_path))
-        assert "only in this network" in tracker_report(tmp_path, is_alone=True)
+        assert "only in this network" in tracker_report(tmp_path, nodes={})

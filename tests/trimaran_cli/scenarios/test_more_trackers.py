@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import signal
 from collections.abc import Callable
 
 import pytest
@@ -10,6 +12,7 @@ from cluster.api.invite_links import parse_invite_link
 from cluster.api.tracker_health import describe_tracker_health
 from testkit.cli_users import Person
 from testkit.network.ports import free_base_port, free_ports
+from testkit.processes import wait_until
 
 
 @pytest.mark.slow
@@ -56,6 +59,12 @@ def test_three_machines_get_a_tracker_each(ana: Person, person: Callable[[str], 
     assert (cho.home / "tracker/ca.pem").read_bytes() != old_ca
     assert len(ben.answer("cluster", "status")["nodes"]) == 2
     assert desktop.answer("group", "create", "after")
+
+    # A tracker that cannot restart is reported on its own device.
+    assert "tracker.log" not in cho.answer("status")["own_tracker"]
+    (cho.home / "tracker/tls/node.key").write_text("corrupt")
+    os.kill(int((cho.home / "tracker/lock").read_text()), signal.SIGKILL)
+    wait_until(lambda: "tracker.log" in cho.answer("status")["own_tracker"], 60, "status names the log")
 
 
 @pytest.mark.parametrize(
