@@ -228,8 +228,10 @@ def _remove_lost_peer(state: State, draft: Draft, command: RecoverUser) -> None:
     """Remove a device as its user would, and revoke every password that it may store."""
     peer_id = command.peer_id
     peer = find_own_peer(state, peer_id, command.user)
-    if not peer.password_hash:
-        # The device logged in with the account's password. A user's only device stores it without ever having said so.
+    # A thief can give the device a password of its own, so having one does not prove that it lacks the account's.
+    # The account's password therefore survives only with a listed device whose removal would revoke it.
+    has_holder = any(other.stores_account_password for other in state.user_peers(command.user).values())
+    if not (peer.password_hash and has_holder):
         state.peers.put(peer_id, replace(peer, stores_account_password=True))
     removal = RemovePeer(
         peer_id, command.user, command.at_ms, command.session_expiry_ms, command.token_expiry_ms

@@ -237,3 +237,30 @@ def test_a_device_that_never_bound_a_session_can_be_removed_after_a_password_cha
     ok(machine, link(), use(B), c.ChangePassword("ben", "new", 3, 0, LATER_MS))
     ok(machine, c.RemovePeer(B, "ben", 4, LATER_MS, LATER_MS))
     assert B not in machine.state.peers
+
+
+def removal(peer_id: str) -> c.RemovePeer:
+    return c.RemovePeer(peer_id, "ben", 3, LATER_MS, LATER_MS)
+
+
+@pytest.mark.parametrize(
+    "disguise",
+    [
+        pytest.param([], id="none"),
+        pytest.param([link(), use(A)], id="its own invite"),
+        pytest.param([link(), use(B), removal(A), link(B), use(A), removal(B)], id="added again"),
+        pytest.param([link(), use(A), link(is_for_copy=True), use(B), link(B, keeps=True)], id="a clone"),
+    ],
+)
+def test_a_thief_cannot_keep_the_account_password_of_a_lost_device(
+    machine: StateMachine, disguise: list[c.AnyCommand]
+) -> None:
+    ok(machine, *disguise, c.RecoverUser("ben", "3" * 64, 100, 4, LATER_MS, A, LATER_MS))
+    assert not is_valid(machine, "opened with the account's password")
+
+
+def test_losing_an_invited_device_keeps_the_first_device_logged_in(machine: StateMachine) -> None:
+    ok(machine, link(keeps=True), use(B), c.RecoverUser("ben", SECRET, 100, 4, LATER_MS, B, LATER_MS))
+    assert is_valid(machine, "first")
+    ok(machine, removal(A))
+    assert not is_valid(machine, "opened with the account's password")
