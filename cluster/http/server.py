@@ -24,6 +24,7 @@ from typing import Any, Final
 
 from aiohttp import web
 
+from cluster.api.memory_limit import memory_limit_bytes
 from cluster.api.network.acceptor import (
     Acceptor,
     ConnectionSlots,
@@ -31,11 +32,14 @@ from cluster.api.network.acceptor import (
     accept_with_tls,
     client_network,
 )
-from cluster.api.network.http_connection import BoundedConnection, abort_connection
+from cluster.api.network.http_connection import (
+    MEMORY_BYTES_PER_CONNECTION,
+    BoundedConnection,
+    abort_connection,
+)
 from cluster.api.network.server_log import server_log
 from cluster.api.tokens import SessionClaims
 from cluster.http.dispatcher import Dispatcher
-from cluster.http.memory_limit import memory_limit_bytes
 from cluster.service.rate_limits import SLICE_BYTES
 from cluster.service.request import Request
 from cluster.service.service import Service
@@ -45,8 +49,6 @@ log = logging.getLogger("cluster.http")
 
 _CHECKED_MAX: Final = 256  # The connections that one call of `close_silent` inspects.
 _RESERVED_DESCRIPTORS: Final = 256  # File descriptors reserved for Raft connections, the log and snapshots.
-# A flooded connection holds about half of this in buffers, which leaves half of the memory for everything else.
-_MEMORY_BYTES_PER_CONNECTION: Final = 1_500_000
 _HANDSHAKES_MAX: Final = 1024  # Includes queued handshakes, which use only a file descriptor.
 _HANDSHAKES_PER_SECOND: Final = 200
 _HANDSHAKE_SECONDS: Final = 3.0
@@ -72,7 +74,7 @@ def make_runner(service: Service) -> web.ServerRunner:
 
 def connections_max(settings: ServiceSettings) -> int:
     """Return the connection limit: the configured maximum, or less if memory or file descriptors require it."""
-    limit = min(settings.connections_max, memory_limit_bytes() // _MEMORY_BYTES_PER_CONNECTION)
+    limit = min(settings.connections_max, memory_limit_bytes() // MEMORY_BYTES_PER_CONNECTION)
     descriptors, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     if descriptors == resource.RLIM_INFINITY:
         return limit

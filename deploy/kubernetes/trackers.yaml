@@ -73,6 +73,7 @@ spec:
             httpGet: {path: /readyz, port: 7000, scheme: HTTPS}
           resources:
             requests: {cpu: 100m, memory: 256Mi}
+            limits: {memory: 4Gi}  # The connection limit and the space quota follow from this.
           volumeMounts:
             - {name: data, mountPath: /data}
       volumes:

@@ -22,8 +22,13 @@ from typing import Any, Final
 from aiohttp import web
 
 from cluster.api.certificates import remote_peer_id
+from cluster.api.memory_limit import memory_limit_bytes
 from cluster.api.network.acceptor import Acceptor, ConnectionSlots, accept_with_tls, client_network
-from cluster.api.network.http_connection import BoundedConnection, abort_connection
+from cluster.api.network.http_connection import (
+    MEMORY_BYTES_PER_CONNECTION,
+    BoundedConnection,
+    abort_connection,
+)
 from cluster.api.network.server_log import server_log
 from cluster.api.network.time_slices import TimeSlices
 
@@ -174,11 +179,10 @@ class _Connection(BoundedConnection):
 
 
 def connections_max() -> int:
-    """Return the most connections that this process accepts: at most half of its file descriptor limit."""
+    """Return the most connections that this process accepts. They may take half of its memory and file descriptors."""
+    limit = min(CONNECTIONS_MAX, memory_limit_bytes() // MEMORY_BYTES_PER_CONNECTION)
     descriptors, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    return (
-        CONNECTIONS_MAX if descriptors == resource.RLIM_INFINITY else min(CONNECTIONS_MAX, descriptors // 2)
-    )
+    return limit if descriptors == resource.RLIM_INFINITY else min(limit, descriptors // 2)
 
 
 def _listen(host: str, port: int) -> socket.socket:

@@ -17,6 +17,8 @@ from cluster.api.network.abort import abort, keep_abortable
 # The limit for the parsed requests in the queue, and separately for the head that is still arriving.
 PENDING_BYTES_MAX: Final = 64 << 10
 BODY_BUFFER_BYTES: Final = 64 << 10  # aiohttp pauses the connection when twice as much of a body is unread.
+# A server accepts one connection for this much of its memory. A flooded connection holds about half as much.
+MEMORY_BYTES_PER_CONNECTION: Final = 1_500_000
 _HEADER_OVERHEAD_BYTES: Final = 128  # An estimate for the objects that hold one header.
 
 
