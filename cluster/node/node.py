@@ -156,7 +156,7 @@ async def open_node(config: NodeConfig, on_fatal: Callable[[str], None]) -> Asyn
     # the new state is excluded from garbage collection. Subscribe before Raft starts to apply entries.
     machine.subscribe(
         on_change=service.hub.publish,
-        on_restore=lambda: freeze_restored_state(service.hub.on_snapshot_restored),
+        on_restore=lambda: freeze_restored_state(service.on_snapshot_restored),
     )
     runner = make_runner(service)
     listener = _listen(config.http_listen)

@@ -32,6 +32,7 @@ class ServiceSettings(Struct, frozen=True, kw_only=True):
 
     # Limits.
     connections_max: int = 30_000  # open client connections; at most one per 1.5 MB of memory
+    state_bytes_max: int = 1 << 30  # space quota for the replicated state; at most a quarter of the memory
     silent_seconds: float = 15.0  # timeout for the first request on a new connection
     idle_seconds: float = 75.0  # keep-alive timeout for idle connections
     unread_seconds: float = 30.0  # timeout for a client that stops reading a response or a watch

@@ -91,6 +91,11 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The node at {{ $labels.instance }} uses {{ $value | humanizePercentage }} of its file descriptors.
+      - alert: TrimaranSpaceLow
+        expr: trimaran_space_used_bytes / trimaran_space_quota_bytes > 0.6
+        labels: {severity: warning}
+        annotations:
+          summary: The node at {{ $labels.instance }} uses {{ $value | humanizePercentage }} of its space quota.
       - alert: TrimaranStatesDiffer
         expr: >-
           max by (job) (trimaran_state_digest) != min by (job) (trimaran_state_digest)

@@ -132,7 +132,7 @@ class Trackers:
             # Unlike in a real restore, the same nodes keep running, so they keep their signing keys.
             for key_id, key in keys:
                 node.machine.state.signing_keys.put(key_id, key)
-            node.service.hub.on_snapshot_restored()
+            node.service.on_snapshot_restored()
 
     async def user(self, name: str, *, node: int = 0) -> str:
         """Register a user, sign in, and return the session."""

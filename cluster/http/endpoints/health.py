@@ -112,6 +112,9 @@ class _ServiceMetrics(Collector):
                 "Revision at which the state digest was computed",
                 digest.revision,
             )
+        space = service.space_quota
+        yield gauge("trimaran_space_used_bytes", "Estimated memory of the replicated state", space.used_bytes)
+        yield gauge("trimaran_space_quota_bytes", "Space quota of this node", space.bytes_max)
         yield gauge("trimaran_watchers", "Open event streams", len(service.hub))
         yield gauge(
             "trimaran_watch_floor", "Oldest revision from which a watch can resume", service.hub.floor

@@ -1,0 +1,125 @@
+"""The space quota, which keeps the replicated state within the memory of a node.
+
+The limits of the state machine multiply to hundreds of gigabytes for one account, and a restart frees none of it.
+As in etcd, a node therefore stops proposing commands that add data when the state reaches a quota. Reads, logins,
+removals and revocations continue, so that the space can be freed.
+
+The last quarter of the quota is a reserve, of which each quota owner gets a small allowance. The account that has
+filled the rest is thus stopped while the others keep working. Every node counts the allowances from the commands
+that it applies, and forgets them when it restarts or when the reserve is no longer in use.
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import Final
+
+from msgspec.structs import replace
+
+from cluster.api import problems as kinds
+from cluster.api.memory_limit import memory_limit_bytes
+from cluster.service.problems import ProblemError
+from cluster.service.rate_limits import resolve_quota_owner
+from cluster.service.settings import ServiceSettings
+from state_machine import commands as c
+from state_machine.machine import StateMachine
+from state_machine.state.idempotency_cache import request_key
+from state_machine.state.rows import swarm_key
+from state_machine.state.state import State
+
+log = logging.getLogger("cluster.service")
+
+_ALLOWANCES: Final = 64  # The number of quota owners that it takes to fill the reserve.
+# Some of these commands add only an entry to a group's audit log.
+_ADDING_COMMANDS: Final = (
+    c.RegisterUser,
+    c.RegisterWithInvite,
+    c.CreateGroup,
+    c.RequestJoin,
+    c.EnterGroup,
+    c.PromoteMember,
+    c.TransferGroup,
+    c.UpdateGroupSettings,
+    c.PublishVersion,
+    c.RevertFile,
+    c.RenameFile,
+    c.RestoreFile,
+    c.SetFileEditors,
+    c.PutReplica,
+    c.ChangeClaims,
+    c.ReportPeer,
+)
+
+
+def _adds_data(state: State, command: c.Command) -> bool:
+    match command:
+        case c.CreateInvite():
+            return bool(command.actor)  # An operator must be able to add a larger node.
+        case c.SetRole():
+            return command.role != "reader"
+        case c.PutKeyPeer():
+            return command.peer_id not in state.peers
+        case c.PutSyncReport():
+            return command.report is not None
+        case _:
+            return isinstance(command, _ADDING_COMMANDS)
+
+
+class SpaceQuota:
+    """Decides whether a user or access key may add to the state. Commands in flight can exceed the quota."""
+
+    def __init__(self, machine: StateMachine, settings: ServiceSettings) -> None:
+        self._machine = machine
+        self.bytes_max = min(settings.state_bytes_max, memory_limit_bytes() // 4)
+        self._reserve_bytes = self.bytes_max // 4
+        self._allowance_bytes = self._reserve_bytes // _ALLOWANCES
+        self._reserve_used: dict[str, int] = {}  # Bytes by quota owner.
+        self.used_bytes = machine.state.estimated_bytes()
+
+    def update(self, user: str = "") -> None:
+        """Measure the state after a command or a snapshot, and charge the difference to `user`, if given."""
+        state = self._machine.state
+        before, self.used_bytes = self.used_bytes, state.estimated_bytes()
+        if self.used_bytes < self.bytes_max - self._reserve_bytes:
+            self._reserve_used.clear()
+        elif user and self.used_bytes != before:
+            owner = resolve_quota_owner(state, user)
+            used = self._reserve_used.get(owner, 0)
+            self._reserve_used[owner] = max(0, used + self.used_bytes - before)
+            if used < self._allowance_bytes <= self._reserve_used[owner]:
+                log.warning("the space quota is nearly full, and %s has used up its allowance", owner)
+
+    def check(self, user: str, command: c.Command, request_id: str = "") -> None:
+        """Raise `ProblemError` if the command would add data for which the user has no space."""
+        state = self._machine.state
+        if self._free_bytes(user) > 0 or not _adds_data(state, command):
+            return
+        if request_id and state.requests.find(request_key(user, request_id)) is not None:
+            return  # The state machine only replays the outcome.
+        raise ProblemError(
+            kinds.OVER_LIMIT,
+            "The trackers have no space for more of your data. Nothing was changed.",
+            field="state_bytes_max",
+            hint="Delete groups or old versions, or ask an operator to raise the space quota.",
+        )
+
+    def trim(self, announcement: c.Announcement) -> c.Announcement:
+        """Omit the new swarm entries of a user who has no space. A rejection would take the peer offline."""
+        # The second allowance lets the last versions that the user could publish get a seeder.
+        if self._free_bytes(announcement.user) + self._allowance_bytes > 0:
+            return announcement
+        joined = self._machine.state.swarms_by_peer.get(announcement.peer_id, ())
+        updates = tuple(
+            update
+            for update in announcement.updates
+            if swarm_key(update.group, update.name, update.manifest_id) in joined
+        )
+        return replace(announcement, updates=updates)
+
+    def _free_bytes(self, user: str) -> int:
+        """Return how much the user may still add. The result is negative above a limit."""
+        free_bytes = self.bytes_max - self.used_bytes
+        if not self._reserve_used:
+            return free_bytes
+        used = self._reserve_used.get(resolve_quota_owner(self._machine.state, user), 0)
+        return min(free_bytes, self._allowance_bytes - used)
