@@ -36,6 +36,7 @@ _ADDING_COMMANDS: Final = (
     c.RegisterWithInvite,
     c.CreateGroup,
     c.RequestJoin,
+    c.AcceptRequest,
     c.EnterGroup,
     c.PromoteMember,
     c.TransferGroup,
@@ -46,6 +47,7 @@ _ADDING_COMMANDS: Final = (
     c.RestoreFile,
     c.SetFileEditors,
     c.PutReplica,
+    c.AcceptReplica,
     c.ChangeClaims,
     c.ReportPeer,
 )

@@ -1,29 +1,36 @@
 """Estimates the memory that rows take in CPython, including their keys and index entries.
 
 Nodes use the estimates for the space quota. No rule reads them, so they may differ between releases.
+
+Removals are exempt from the quota, but leave audit log entries, revocations and tombstones. Each row is therefore
+charged in advance for what its removal adds.
 """
 
 from __future__ import annotations
 
 from typing import Final
 
+from .meter import metered
 from .rows import File, GroupLog, RemovedFile, SyncReportRow
 
+_LOG_ENTRY_BYTES: Final = 1000
+_REVOCATION_BYTES: Final = 500
 # The bytes for each row of the tables that users can grow. `State` adds the other such tables with the functions below.
 ROW_BYTES: Final = {
     "users": 700,
     "revoked_sessions": 300,
     "groups": 2000,
-    "members": 500,
-    "join_requests": 500,
+    "files": 2500,  # For the removal and the purge. The current version is counted separately.
+    "members": _LOG_ENTRY_BYTES + _REVOCATION_BYTES,
+    "join_requests": _LOG_ENTRY_BYTES,
     "invites": 1000,
     "peers": 2500,
-    "replicas": 700,
+    "replicas": _LOG_ENTRY_BYTES,
     "claims": 700,
     "last_numbers": 700,
-    "revocations": 500,
+    "revocations": _REVOCATION_BYTES,
     "reporters": 500,
-    "bans": 500,
+    "bans": _LOG_ENTRY_BYTES,
 }
 
 
@@ -33,12 +40,13 @@ def _text_bytes(text: str) -> int:
 
 
 def version_bytes(name: str, version: File) -> int:
-    return 900 + 2 * _text_bytes(name) + _text_bytes(version.message)
+    return _LOG_ENTRY_BYTES + _REVOCATION_BYTES + 2 * _text_bytes(name) + _text_bytes(version.message)
 
 
 def removed_file_bytes(file: RemovedFile) -> int:
-    # Replicas rewrite these rows in batches, so this must take constant time. It assumes long messages.
-    return _text_bytes(file.name) + 1700 * len(file.versions)
+    versions = sum(450 + _text_bytes(version.message) for version in metered(file.versions))
+    purge = 0 if file.is_purged else _LOG_ENTRY_BYTES
+    return 300 + _text_bytes(file.name) + versions + purge
 
 
 def swarm_entry_bytes(key: str) -> int:
@@ -52,4 +60,4 @@ def sync_report_bytes(row: SyncReportRow) -> int:
 
 
 def audit_log_bytes(log: GroupLog) -> int:
-    return 1000 * len(log.entries)
+    return _LOG_ENTRY_BYTES * len(log.entries)

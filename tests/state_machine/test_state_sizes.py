@@ -1,4 +1,4 @@
-"""The estimate of the state's size is close to its real memory use, also for names that waste memory."""
+"""The estimate of the state's size covers its real memory use, and whatever a removal can add."""
 
 from __future__ import annotations
 
@@ -6,6 +6,8 @@ import tracemalloc
 from collections.abc import Iterator
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 from state_worlds import run
 
 from state_machine import commands as c
@@ -42,4 +44,25 @@ def test_the_estimate_follows_the_allocated_memory(workload: str, prefix: str) -
         allocated_bytes, _ = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
-    assert 0.8 < machine.state.estimated_bytes() / allocated_bytes < 3
+    # A file with a short name and one version is charged mostly for what its removal could add.
+    assert 0.8 < machine.state.estimated_bytes() / allocated_bytes < 8
+
+
+@given(st.text("x😀", min_size=1, max_size=60), st.integers(1, 12), st.integers(0, 11))
+def test_removals_never_raise_the_estimate(name: str, versions: int, withdrawn: int) -> None:
+    machine = StateMachine()
+    run(machine, c.RegisterUser("ana", "h", 1))
+    run(machine, c.CreateGroup("g", actor="ana"))
+    for number in range(versions):
+        content = "file", 1, 1, 1 << 20, f"{number:064x}"
+        run(machine, c.PublishVersion("g", name, *content, actor="ana", message=name, replace=True))
+    for removal in (
+        *(c.RemoveVersion("g", name, number, actor="ana") for number in range(1, versions)[:withdrawn]),
+        c.RemoveFile("g", name, actor="ana"),
+        c.PurgeFile("g", name, actor="ana"),
+    ):
+        before = machine.state.estimated_bytes()
+        assert isinstance(run(machine, removal), Applied)
+        assert machine.state.estimated_bytes() <= before
+    (tombstone,) = machine.state.removed_files.rows("g").values()
+    assert [(version.number, version.message) for version in tombstone.versions] == [(versions, "")]

@@ -99,9 +99,10 @@ def restore_file(state: State, command: RestoreFile, draft: Draft) -> Any:
 
 @rule
 def purge_file(state: State, command: PurgeFile, draft: Draft) -> None:
-    """Mark a removed file as purged.
+    """Mark a removed file as purged, and free its history.
 
-    The row stays until it expires, so that offline replicas learn of the purge.
+    The row stays until it expires, so that offline replicas learn of the purge. They need the file id and the
+    number of the last version.
     """
     group = command.group
     require_admin(state, group, command.actor)
@@ -109,6 +110,7 @@ def purge_file(state: State, command: PurgeFile, draft: Draft) -> None:
     # Any member can remove a decoy with the same name, so the admin must choose.
     if others and command.file_id is None:
         raise RuleError(Error.REMOVED_FILE_AMBIGUOUS, group=group, name=command.name)
-    state.removed_files.put(group, key, replace(row, is_purged=True))
+    last_version = replace(row.versions[-1], message="")
+    state.removed_files.put(group, key, replace(row, versions=(last_version,), is_purged=True))
     emit_replicas_changed(draft, group)
     log_action(state, draft, group, command.at_ms, command.actor, "purge_file", name=command.name)
