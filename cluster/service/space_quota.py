@@ -4,7 +4,7 @@ The limits of the state machine multiply to hundreds of gigabytes for one accoun
 As in etcd, a node therefore stops proposing commands that add data when the state reaches a quota. Reads, logins,
 removals and revocations continue, so that the space can be freed.
 
-The last quarter of the quota is a reserve, of which each quota owner gets a small allowance. The account that has
+The last quarter of the quota is a reserve, of which each quota owner gets an equal allowance. The account that has
 filled the rest is thus stopped while the others keep working. Every node counts the allowances from the commands
 that it applies, and forgets them when it restarts or when the reserve is no longer in use.
 """
@@ -23,17 +23,20 @@ from cluster.service.rate_limits import resolve_quota_owner
 from cluster.service.settings import ServiceSettings
 from state_machine import commands as c
 from state_machine.machine import StateMachine
+from state_machine.schema.invites import GroupGrant, KeyGrant
 from state_machine.state.idempotency_cache import request_key
 from state_machine.state.rows import swarm_key
 from state_machine.state.state import State
 
 log = logging.getLogger("cluster.service")
 
-_ALLOWANCES: Final = 64  # The number of quota owners that it takes to fill the reserve.
+_ACCOUNTS_MIN: Final = 16  # The reserve is divided among at least this many accounts.
+# The user and the user's access keys are two quota owners, and each gets a second allowance for swarm entries.
+_ALLOWANCES_PER_ACCOUNT: Final = 4
+_REGISTRATIONS: Final = (c.RegisterUser, c.RegisterWithInvite)
 # Some of these commands add only an entry to a group's audit log.
 _ADDING_COMMANDS: Final = (
-    c.RegisterUser,
-    c.RegisterWithInvite,
+    *_REGISTRATIONS,
     c.CreateGroup,
     c.RequestJoin,
     c.AcceptRequest,
@@ -56,7 +59,8 @@ _ADDING_COMMANDS: Final = (
 def _adds_data(state: State, command: c.Command) -> bool:
     match command:
         case c.CreateInvite():
-            return bool(command.actor)  # An operator must be able to add a larger node.
+            # The other invites are few, and are needed to replace a lost device or add a larger node.
+            return isinstance(command.grant, GroupGrant | KeyGrant)
         case c.SetRole():
             return command.role != "reader"
         case c.PutKeyPeer():
@@ -74,15 +78,23 @@ class SpaceQuota:
         self._machine = machine
         self.bytes_max = min(settings.state_bytes_max, memory_limit_bytes() // 4)
         self._reserve_bytes = self.bytes_max // 4
-        self._allowance_bytes = self._reserve_bytes // _ALLOWANCES
         self._reserve_used: dict[str, int] = {}  # Bytes by quota owner.
         self.used_bytes = machine.state.estimated_bytes()
+
+    @property
+    def _is_reserve_in_use(self) -> bool:
+        return self.used_bytes >= self.bytes_max - self._reserve_bytes
+
+    @property
+    def _allowance_bytes(self) -> int:
+        accounts = max(_ACCOUNTS_MIN, len(self._machine.state.users))
+        return self._reserve_bytes // (accounts * _ALLOWANCES_PER_ACCOUNT)
 
     def update(self, user: str = "") -> None:
         """Measure the state after a command or a snapshot, and charge the difference to `user`, if given."""
         state = self._machine.state
         before, self.used_bytes = self.used_bytes, state.estimated_bytes()
-        if self.used_bytes < self.bytes_max - self._reserve_bytes:
+        if not self._is_reserve_in_use:
             self._reserve_used.clear()
         elif user and self.used_bytes != before:
             owner = resolve_quota_owner(state, user)
@@ -94,7 +106,10 @@ class SpaceQuota:
     def check(self, user: str, command: c.Command, request_id: str = "") -> None:
         """Raise `ProblemError` if the command would add data for which the user has no space."""
         state = self._machine.state
-        if self._free_bytes(user) > 0 or not _adds_data(state, command):
+        has_space = self._free_bytes(user) > 0
+        if isinstance(command, _REGISTRATIONS) and self._is_reserve_in_use:
+            has_space = False  # A new account would reduce the allowances of all others.
+        if has_space or not _adds_data(state, command):
             return
         if request_id and state.requests.find(request_key(user, request_id)) is not None:
             return  # The state machine only replays the outcome.

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from cluster.client.idempotency import new_idempotency_key
-from testkit.trackers.in_memory import Reply, Trackers, file_body, manifest_id, running
+from testkit.trackers.in_memory import PASSWORD, Reply, Trackers, file_body, manifest_id, running
 from testkit.waiting import until
 
 QUOTA_BYTES = 600_000
@@ -49,7 +49,19 @@ async def test_a_leaked_key_is_stopped_while_its_creator_keeps_working(trackers:
     assert (await publish(trackers, ana, "crew", "more")).status == 200
 
 
+async def test_many_accounts_cannot_use_up_the_reserve(tmp_path: Path) -> None:
+    async with running(tmp_path, nodes=3, changes={"state_bytes_max": 4 * QUOTA_BYTES}) as trackers:
+        sessions = {f"user{number}": await trackers.user(f"user{number}") for number in range(70)}
+        for user, session in sessions.items():
+            await trackers.group(user, session)
+        for user, session in sessions.items():
+            assert await fill(trackers, session, user) > 0
+        reply = await trackers.call("POST", "/v1/users", body={"user": "more", "password": PASSWORD})
+        assert reply.code == "over-limit"
+
+
 async def test_a_full_cluster_serves_logins_retries_and_removals(trackers: Trackers) -> None:
+    """In a quota this small, one file exceeds an allowance several times, so many accounts can fill it."""
     sessions = {f"user{number}": await trackers.user(f"user{number}") for number in range(40)}
     for user, session in sessions.items():
         await trackers.group(user, session)
