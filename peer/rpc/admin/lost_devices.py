@@ -49,8 +49,12 @@ async def lost(host: Host, device: str) -> r.LostDevice:
             hint="A majority of the trackers must be online. If the device ran one of only two, restore the other "
             "from its own data first, as the backup guide describes.",
         ) from error
+    hint = (
+        f"The devices of {user}: {_names(listed) or 'none'}. If a thief has removed the device, an operator can "
+        f"revoke all of the account's credentials: {command_line('cluster user reset', user)}"
+    )
     # Removed devices are listed first, so a repeated call never selects a replacement with the same name.
-    found = devices.find_device(listed, typed, f"The devices of {user}: {_names(listed) or 'none'}")
+    found = devices.find_device(listed, typed, hint)
     if found.current:
         raise ConflictError("That is the device that you are using. Nothing was changed.", code="conflict")
 
