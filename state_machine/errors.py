@@ -385,7 +385,7 @@ _DESCRIPTIONS: Final[dict[Error, _Template]] = {
         Code.DENIED,
         "registration requires an invite, and the invite is missing, used or expired",
         "invite",
-        "Ask an operator of the cluster for a new invite.",
+        f"Ask an operator to run `{command_line('invite create --account')}`, and pass the result with --invite.",
     ),
     Error.INVITE_EXISTS: _Template(Code.CONFLICT, "an invite with this secret already exists", "secret_hash"),
     Error.INVITE_INVALID: _Template(

@@ -11,6 +11,7 @@
     ca/ca.key       the CA key, needed to invite nodes and renew certificates
     tls/            this node's certificates and keys
     operator/       an operator's certificate and key
+    invite-only     marks that the node must close registration before it first serves
 
 An embedded tracker (one that the daemon runs inside a user's home) also has:
 
@@ -54,6 +55,7 @@ class DataFolder:
         self.trackers = path / "trackers.txt"
         self.lock = path / "lock"
         self.raft = path / "raft"
+        self.invite_only_marker = path / "invite-only"
         self.owner = path / "owner.json"
         self.external_url_file = path / "outside.txt"
         self.last_contact_file = path / "reached"

@@ -63,6 +63,7 @@ from cluster.node.roaming import AddressMonitor, is_roaming
 from cluster.raft.node import open_node as open_raft_node
 from cluster.service.authority import AuthorityError
 from cluster.service.service import Service
+from state_machine.commands import SetPolicy
 from state_machine.machine import StateMachine
 
 _log = logging.getLogger("cluster.app")
@@ -71,6 +72,7 @@ TRANSFER_SECONDS = 2.0  # The deadline for the leadership transfer at shutdown.
 MOVE_SECONDS = 10.0  # The deadline for a membership change that updates this node's addresses.
 MEMBERSHIP_POLL_SECONDS = 2.0
 BACKLOG = 1024
+FIRST_WRITE_SECONDS_MAX = 30.0
 DESCRIPTORS = 65_536  # Each connected peer uses two file descriptors.
 
 
@@ -182,6 +184,7 @@ async def open_node(config: NodeConfig, on_fatal: Callable[[str], None]) -> Asyn
         write_durably(folder.has_run_marker, b"")
         gc.freeze()  # Exclude the long-lived objects loaded at start-up from garbage collection.
         await service.start()
+        await _close_registration(folder, service)
         await runner.setup()
         if authority is not None:
             service.ca_rotation = renewal = CertificateRenewal(
@@ -217,6 +220,19 @@ async def open_node(config: NodeConfig, on_fatal: Callable[[str], None]) -> Asyn
         if runner.server is not None:  # `runner.setup` has run.
             await runner.cleanup()
         await consensus.stop()
+
+
+async def _close_registration(folder: DataFolder, service: Service) -> None:
+    """Close the registration of a new cluster before its only node serves. Raises `NodeError`."""
+    if not folder.invite_only_marker.exists():
+        return
+    try:
+        async with asyncio.timeout(FIRST_WRITE_SECONDS_MAX):
+            while not await service.try_write(SetPolicy("invitation")):  # noqa: ASYNC110 - until it is elected
+                await asyncio.sleep(0.05)
+    except TimeoutError:
+        raise NodeError(f"the new cluster cannot write to its log in {folder.raft}") from None
+    folder.invite_only_marker.unlink()
 
 
 async def _save_member_urls(folder: DataFolder, consensus: Consensus) -> None:

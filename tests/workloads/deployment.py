@@ -186,7 +186,17 @@ class Deployment:
         self._operator.answer("tracker", "init", *self._node_options, "--data-dir", str(self._data))
         self._start_tracker()
         self.owner.cli.variables["TRIMARAN_PASSWORD"] = "a long password"
-        self.owner.cli.answer("register", "ana", "--trackers", self._http, "--ca", str(self._data / "ca.pem"))
+        invite = self._operator.answer("invite", "create", "--account")["link"]
+        self.owner.cli.answer(
+            "register",
+            "ana",
+            "--invite",
+            invite,
+            "--trackers",
+            self._http,
+            "--ca",
+            str(self._data / "ca.pem"),
+        )
         self.owner.start()
         self.owner.cli.answer("group", "create", GROUP)
 

@@ -52,6 +52,7 @@ def test_file_is_transferred_by_relay_and_then_through_a_forwarded_port(
     stack.callback((tracker := server.start("tracker", "run", "--data-dir", data)).kill)
     first_json_output(tracker)
     cho = Person(tmp_path / "cho", host=ana.host)
+    ana.variables["TRIMARAN_INVITE"] = server.answer("invite", "create", "--account")["link"]
     for person, command in ((ana, "register"), (ben, "login"), (cho, "login")):
         done = person.run(
             command,
