@@ -22,10 +22,12 @@ from cluster.service.problems import ProblemError
 from cluster.service.rate_limits import resolve_quota_owner
 from cluster.service.settings import ServiceSettings
 from state_machine import commands as c
+from state_machine.limits import MANIFEST_ID_CHARS
 from state_machine.machine import StateMachine
 from state_machine.schema.invites import GroupGrant, KeyGrant
+from state_machine.state import sizes
 from state_machine.state.idempotency_cache import request_key
-from state_machine.state.rows import swarm_key
+from state_machine.state.rows import file_key, swarm_key
 from state_machine.state.state import State
 
 log = logging.getLogger("cluster.service")
@@ -71,6 +73,17 @@ def _adds_data(state: State, command: c.Command) -> bool:
             return isinstance(command, _ADDING_COMMANDS)
 
 
+def _rename_bytes(state: State, command: c.RenameFile) -> int:
+    """Return how much a rename adds. It can be megabytes, because every version and swarm entry has the name."""
+    key = file_key(command.group, command.name)
+    occurrences = state.entry_counts_by_file.get(key, 0) + 2 * len(state.versions.rows(key))
+    before, after = (
+        sizes.swarm_entry_bytes(swarm_key(command.group, name, "0" * MANIFEST_ID_CHARS))
+        for name in (command.name, command.new_name)
+    )
+    return occurrences * max(0, after - before)
+
+
 class SpaceQuota:
     """Decides whether a user or access key may add to the state. Commands in flight can exceed the quota."""
 
@@ -106,7 +119,8 @@ class SpaceQuota:
     def check(self, user: str, command: c.Command, request_id: str = "") -> None:
         """Raise `ProblemError` if the command would add data for which the user has no space."""
         state = self._machine.state
-        has_space = self._free_bytes(user) > 0
+        needed_bytes = _rename_bytes(state, command) if isinstance(command, c.RenameFile) else 0
+        has_space = self._free_bytes(user) > needed_bytes
         if isinstance(command, _REGISTRATIONS) and self._is_reserve_in_use:
             has_space = False  # A new account would reduce the allowances of all others.
         if has_space or not _adds_data(state, command):
@@ -121,22 +135,24 @@ class SpaceQuota:
         )
 
     def trim(self, announcement: c.Announcement) -> c.Announcement:
-        """Omit the new swarm entries of a user who has no space. A rejection would take the peer offline."""
+        """Omit the new swarm entries for which the user has no space. A rejection would take the peer offline."""
         # The second allowance lets the last versions that the user could publish get a seeder.
-        if self._free_bytes(announcement.user) + self._allowance_bytes > 0:
-            return announcement
+        free_bytes = self._free_bytes(announcement.user) + self._allowance_bytes
         joined = self._machine.state.swarms_by_peer.get(announcement.peer_id, ())
-        updates = tuple(
-            update
-            for update in announcement.updates
-            if swarm_key(update.group, update.name, update.manifest_id) in joined
-        )
-        return replace(announcement, updates=updates)
+        updates = []
+        for update in announcement.updates:
+            key = swarm_key(update.group, update.name, update.manifest_id)
+            if key not in joined and not update.gone:
+                if free_bytes <= 0:
+                    continue
+                free_bytes -= sizes.swarm_entry_bytes(key)
+            updates.append(update)
+        return replace(announcement, updates=tuple(updates))
 
     def _free_bytes(self, user: str) -> int:
         """Return how much the user may still add. The result is negative above a limit."""
         free_bytes = self.bytes_max - self.used_bytes
-        if not self._reserve_used:
-            return free_bytes
+        if not self._is_reserve_in_use:
+            return free_bytes - self._reserve_bytes + self._allowance_bytes
         used = self._reserve_used.get(resolve_quota_owner(self._machine.state, user), 0)
         return min(free_bytes, self._allowance_bytes - used)

@@ -8,8 +8,12 @@ from typing import Any
 
 import pytest
 
+from cluster.client.client import TrackerClient
+from cluster.client.errors import TrackerError
 from cluster.client.idempotency import new_idempotency_key
-from testkit.trackers.in_memory import PASSWORD, Reply, Trackers, file_body, manifest_id, running
+from state_machine import commands as c
+from testkit.invites import device_invite
+from testkit.trackers.in_memory import PASSWORD, Reply, Trackers, file_body, manifest_id, peer_id, running
 from testkit.waiting import until
 
 QUOTA_BYTES = 600_000
@@ -95,3 +99,41 @@ async def test_swarm_entries_count_and_their_peers_stay_online(trackers: Tracker
     state = trackers[0].machine.state
     assert len(state.leases) == 30
     assert QUOTA_BYTES / 2 < state.estimated_bytes() < QUOTA_BYTES
+
+
+async def test_a_rename_cannot_inflate_a_large_swarm_beyond_the_allowance(trackers: Trackers) -> None:
+    mal = await trackers.user("mal")
+    await trackers.group("own", mal)
+    await publish(trackers, mal, "own", "a")
+    update = {"group": "own", "name": "a", "manifest_id": manifest_id("a"), "complete": True}
+    for number in range(125):
+        await trackers.announce(await trackers.peer(str(number), mal), mal, updates=[update])
+    async with TrackerClient([trackers[0].url], insecure=True, session=mal) as client:
+        with pytest.raises(TrackerError, match="no space"):
+            await client.rename_file("own", "a", LONG)
+        await client.rename_file("own", "a", "b")
+
+
+async def test_one_announcement_cannot_take_the_reserve(trackers: Trackers) -> None:
+    mal = await trackers.user("mal")
+    peer = await trackers.peer("laptop", mal)
+    await trackers.group("own", mal)
+    update = {"group": "own", "manifest_id": manifest_id("a"), "complete": True}
+    updates = [update | {"name": f"{LONG}{number}"} for number in range(await fill(trackers, mal, "own"))]
+    assert (await trackers.announce(peer, mal, updates=updates)).status == 200
+    assert trackers[0].machine.state.estimated_bytes() < QUOTA_BYTES * 0.8
+
+
+async def test_adding_and_removing_devices_does_not_renew_the_allowance(trackers: Trackers) -> None:
+    mal, service = await trackers.user("mal"), trackers[0].service
+    laptop, now_ms, secret_hash = await trackers.peer("laptop", mal), service.wall_ms(), "1" * 64
+    await trackers.group("own", mal)
+    await fill(trackers, mal, "own")
+    for _ in range(20):
+        for caller, command in (
+            ("mal", device_invite(laptop, secret_hash, now_ms + 1000, False, False, "mal", now_ms)),
+            ("", c.RedeemDeviceInvite("mal", secret_hash, peer_id("new"), "new", "2" * 64, now_ms, now_ms)),
+            ("mal", c.RemovePeer(peer_id("new"), "mal", now_ms, now_ms, now_ms)),
+        ):
+            await service.write_idempotent(command, caller=caller)
+    assert (await publish(trackers, mal, "own", "more")).code == "over-limit"
