@@ -12,6 +12,7 @@ therefore be too late, but never too early. A *founder* is the user who created 
 from __future__ import annotations
 
 from state_machine.limits import TOKEN_LIFETIME_SECONDS_MAX
+from state_machine.state.rows import NO_NODE
 from state_machine.state.state import State
 
 
@@ -51,5 +52,5 @@ def _default_seconds(state: State) -> int:
 
     Only such a cluster has a founder, whose row is never removed.
     """
-    has_founder = any(owner.is_founder for _, owner in state.tracker_owners.items())
+    has_founder = any(owner.is_founder and node != NO_NODE for node, owner in state.tracker_owners.items())
     return TOKEN_LIFETIME_SECONDS_MAX if has_founder else 0

@@ -2,8 +2,8 @@
 
 A tracker that `trimaran start` or `trimaran join` created belongs to the user of that device. A cluster with
 such owners is *closed* unless an operator opens registration: only invites from the tracker owners and the
-admins that they appointed create accounts. A cluster that `trimaran tracker` created has no owners, and every
-group invite there can create accounts.
+admins that they appointed create accounts. In a cluster that `trimaran tracker init` created, the first user
+counts as the founder. In a cluster without owners, every group invite can create accounts.
 
 The trackers store the accounts, so this module decides who can use someone's private tracker at all. A
 *tracker owner* is an ordinary user, and is distinct from the owner of a group and from an *operator*, who
@@ -19,7 +19,7 @@ from state_machine.draft import Draft
 from state_machine.rules.registry import rule
 from state_machine.schema.invites import NEVER_MS, AccountGrant, AnyGrant, Invite, TrackerGrant
 from state_machine.schema.names import is_key_user
-from state_machine.state.rows import Member, TrackerDevice, TrackerOwner
+from state_machine.state.rows import NO_NODE, Member, TrackerDevice, TrackerOwner
 from state_machine.state.state import State
 
 from .permissions import remove_invites
@@ -95,7 +95,10 @@ def _invites_of_nodes(state: State) -> list[tuple[str, Invite[AnyGrant]]]:
 
 
 def record_invited(state: State, draft: Draft, user: str) -> None:
-    """Record that a new user registered with an invite, if the cluster is closed."""
+    """Record that a new user registered with an invite, if the cluster is closed. The first one closes it."""
+    if state.registration == "invitation" and len(state.users) == 1 and not state.tracker_owners:
+        # If every user could invite new ones, anyone could multiply the quotas of an account.
+        state.tracker_owners.put(NO_NODE, TrackerOwner(user, is_founder=True))
     if _is_closed(state):
         state.invited_users.put(user, draft.revision)
 

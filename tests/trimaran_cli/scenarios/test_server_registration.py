@@ -26,6 +26,13 @@ def test_registration_needs_an_invite_until_an_operator_opens_it(tmp_path: Path)
         assert "trimaran invite create --account" in register("ana")
         assert not register("ana", "--invite", server.answer("invite", "create", "--account")["link"])
 
+        # Only the first user's group invites create accounts.
+        ana, cho, dan = (Person(tmp_path / user) for user in ("ana", "cho", "dan"))
+        ana.answer("group", "create", "crew")
+        cho.answer("join", ana.answer("invite", "create", "crew")["link"], "--name", "cho")
+        cho.answer("group", "create", "own")
+        assert dan.rejection("join", cho.answer("invite", "create", "own")["link"], "--name", "dan")[0] == 4
+
         server.answer("cluster", "config", "registration", "open")
         tracker.kill()
         stack.callback((tracker := server.start("tracker", "run", "--data-dir", data)).kill)

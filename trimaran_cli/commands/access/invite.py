@@ -213,7 +213,9 @@ def _print_invite(common: CommonOptions, invite: Invite) -> None:
 
 def _instructions(invite: Invite) -> list[str]:
     if invite.type == "account":
-        return [f"To use it: {command_line('register', 'USER', invite='INVITE')}"]
+        return [
+            f"To use it: {command_line('register', 'USER', invite='INVITE', trackers='HOST:PORT', ca='ca.pem')}"
+        ]
     lines = [f"To use it, run this and paste it: {command_line('join')}"]
     if invite.type == "tracker":
         lines.append(f"On a server, run instead: {command_line('tracker init', data_dir='DIR', join='FILE')}")
