@@ -10,6 +10,7 @@ import re
 import shlex
 import shutil
 from pathlib import Path
+from typing import Any
 
 import pytest
 from rig import Person, Process, run, wait_for
@@ -41,6 +42,11 @@ class Operator:
                 self.host = line.removeprefix("# on ")
             elif not line.startswith("#"):
                 self._type(line)
+
+    def result_of(self, *argv: str) -> Any:
+        done = run(*argv, environment=self._environment)
+        assert done.code == 0, done
+        return done.json
 
     def _type(self, line: str) -> None:
         if line.startswith("systemctl"):
@@ -84,11 +90,14 @@ def test_cluster_lifecycle(tmp_path: Path) -> None:
     operator = Operator(tmp_path)
     try:
         operator.follow("cluster.md", "Create a cluster on servers")
+        operator.host = "host1"
         ana, ben = (Person({}, tmp_path / name, name) for name in ("ana", "ben"))
         for person in (ana, ben):
             person.ok(
                 "register",
                 person.name,
+                "--invite",
+                operator.result_of("invite", "create", "--account")["link"],
                 "--trackers",
                 f"localhost:{operator.port}",
                 "--ca",

@@ -119,7 +119,9 @@ async def test_one_announcement_cannot_take_the_reserve(trackers: Trackers) -> N
     peer = await trackers.peer("laptop", mal)
     await trackers.group("own", mal)
     update = {"group": "own", "manifest_id": manifest_id("a"), "complete": True}
-    updates = [update | {"name": f"{LONG}{number}"} for number in range(await fill(trackers, mal, "own"))]
+    updates = [update | {"name": f"{LONG}{number}"} for number in range(60)]
+    for update in updates:
+        assert (await publish(trackers, mal, "own", str(update["name"]))).status == 200
     assert (await trackers.announce(peer, mal, updates=updates)).status == 200
     assert trackers[0].machine.state.estimated_bytes() < QUOTA_BYTES * 0.8
 
