@@ -125,9 +125,13 @@ async def submit_share(
     is_offline, is_group_new = await check_group(host, group, creates_group=creates_group, wait=wait)
     if is_group_new:
         await groups.create(host, group)
-    report = await (await host.engine()).shares.share(
-        path, group, name, request, on_progress, is_offline=is_offline
-    )
+    engine = await host.engine()
+    try:
+        report = await engine.shares.share(path, group, name, request, on_progress, is_offline=is_offline)
+    except TrimaranError as error:
+        if is_group_new:
+            error.message += f" The group {group} was created, and you are its owner."
+        raise
     return msgspec.structs.replace(report, is_group_new=is_group_new)
 
 
