@@ -321,7 +321,7 @@ async def folder_report(context: SyncContext, folder: FolderConfig) -> SyncFolde
     if (problem := _folder_problem(context, folder, unavailable)) is not None:
         present = sum(live.copy.base is not None for live in context.copies.in_folder(folder))
         # After a loss of access, the files are still on disk. With any other problem, none are counted.
-        present = present if problem.code == "access-lost" else 0
+        present = present if problem.code in ("access-lost", "session-ended") else 0
         return replace(
             report,
             sync_state=problem.state,
@@ -426,6 +426,8 @@ def _folder_problem(context: SyncContext, folder: FolderConfig, unavailable: str
         )
     if view.lost_reason:
         return Status(SyncState.BLOCKED, "access-lost", view.lost_reason)
+    if context.agent.credentials.session_error is not None:
+        return Status(SyncState.BLOCKED, "session-ended", "the session has ended; log in again")
     if not view.is_listed:
         return STARTING
     if unavailable:

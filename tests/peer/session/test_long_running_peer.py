@@ -19,6 +19,7 @@ from peer.sync.changes import Comparison, Observation
 from testkit.files import random_file
 from testkit.peers.devices import Device, Devices, fails, fast, running_devices
 from testkit.waiting import eventually, until
+from trimaran.errors import TrimaranError
 from trimaran.reports import State
 
 
@@ -192,6 +193,26 @@ async def test_the_transfer_list_shows_that_nothing_is_seeded_after_the_session_
     await devices.trackers.call("DELETE", "/v1/sessions/current", session=session_of(ada))
     (row,) = await ada.until_transfers(lambda rows: rows[0].state is not State.COMPLETE)
     assert (row.state, row.reason_code) == (State.WAITING, "session-ended")
+
+
+async def test_a_synced_folder_is_blocked_after_the_session_has_ended(
+    devices: Devices, tmp_path: Path
+) -> None:
+    ada = await devices.add("ada")
+    await ada.sync.add("boats", tmp_path / "synced")
+    await ada.until_sync(lambda folder: folder.sync_state == "up-to-date")
+    await devices.trackers.call("DELETE", "/v1/sessions/current", session=session_of(ada))
+    await until(lambda: ada.internals.engine.agent.credentials.session_error is not None)
+    (folder,) = await ada.sync.list()
+    assert (folder.sync_state, folder.reason_code) == ("blocked", "session-ended")
+
+
+async def test_a_failed_share_says_that_it_has_created_its_group(devices: Devices, tmp_path: Path) -> None:
+    ada = await devices.add("ada")
+    (tmp_path / "data").mkdir()
+    (tmp_path / "data/.env").write_text("secret")
+    with pytest.raises(TrimaranError, match="The group crew was created"):
+        await ada.share(tmp_path / "data", "crew")
 
 
 async def test_the_lock_of_a_started_download_is_freed(devices: Devices, tmp_path: Path) -> None:
