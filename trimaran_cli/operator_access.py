@@ -25,7 +25,7 @@ from cluster.client.errors import TrackerError
 from cluster.node.config import load_config
 from cluster.node.data_folder import DataFolder
 from cluster.node.errors import ConfigError
-from peer.embedded_tracker.node import FOLDER_NOTE
+from peer.embedded_tracker.node import recorded_data_folder
 from peer.embedded_tracker.operator import issue_operator_certificate
 from peer.home.account import tracker_client
 from trimaran.errors import DeniedError, usage_error
@@ -109,7 +109,7 @@ def given_or_own_node_folder(common: CommonOptions, data_dir: str) -> Path:
 
 def operator_folder(common: CommonOptions, folder: str) -> Path:
     """Return `folder`, or else the remembered directory. Raises UsageError if there is neither."""
-    data_dir = Path(folder).expanduser() if folder else remembered_data_dir(common)
+    data_dir = Path(folder).expanduser() if folder else recorded_data_folder(common.home_folder)
     if data_dir is None:
         raise usage_error(
             "No operator's certificate is known.",
@@ -121,16 +121,8 @@ def operator_folder(common: CommonOptions, folder: str) -> Path:
 
 def with_remembered_cluster(common: CommonOptions) -> CommonOptions:
     """Return the options with the trackers of the remembered directory, unless they already name trackers."""
-    data_dir = remembered_data_dir(common)
+    data_dir = recorded_data_folder(common.home_folder)
     return common if data_dir is None else with_cluster_of(common, data_dir)
-
-
-def remembered_data_dir(common: CommonOptions) -> Path | None:
-    """Return the data directory that `tracker init` or a similar command remembered in the home, or None."""
-    try:
-        return Path((common.home_folder / FOLDER_NOTE).read_text(encoding="utf-8").strip())
-    except OSError:
-        return None
 
 
 def with_cluster_of(common: CommonOptions, data_dir: Path) -> CommonOptions:

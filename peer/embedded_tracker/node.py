@@ -66,6 +66,14 @@ def record_data_folder(home: Path, data_dir: Path) -> None:
         (home / FOLDER_NOTE).write_text(f"{data_dir.absolute()}\n", encoding="utf-8")
 
 
+def recorded_data_folder(home: Path) -> Path | None:
+    """Return the data folder that `tracker init` or a similar command recorded in the home, or None."""
+    try:
+        return Path((home / FOLDER_NOTE).read_text(encoding="utf-8").strip())
+    except OSError:
+        return None
+
+
 def create_tracker(options: HomeOptions, port: int | None) -> HomeOptions:
     """Create the home's tracker as a new cluster, and return the options with its address. Raises `ConfigError`.
 

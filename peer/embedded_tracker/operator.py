@@ -16,22 +16,31 @@ from cluster.api.durable_files import write_durably
 from cluster.api.types import CreateOperator, OperatorResponse
 from cluster.client.client import TrackerClient
 from cluster.node.config import load_config
-from peer.embedded_tracker.node import tracker_loopback_url
+from cluster.node.data_folder import DataFolder
+from peer.embedded_tracker.node import recorded_data_folder, tracker_loopback_url
 from peer.errors import translated_errors
-from peer.home.account import stored_sign_in, tracker_client
+from peer.home.account import signed_in_user, tracker_client
 from trimaran.errors import DeniedError, usage_error
 from trimaran.home import has_tracker, tracker_folder
 from trimaran.settings import HomeOptions
 
 
-def require_operator(home: Path) -> None:
-    """Raise `DeniedError` unless the home has a tracker."""
-    if not has_tracker(home):
-        raise DeniedError(
-            "Only an operator can do this, and this device runs no tracker. Nothing was changed.",
-            code="operators-only",
-            hint="Do it on a device that runs a tracker.",
-        )
+def require_operator(home: Path) -> Path:
+    """Return the data folder of the home's tracker, or of the server node that this home created.
+
+    Raises `DeniedError` if there is neither.
+    """
+    if has_tracker(home):
+        return tracker_folder(home)
+    if (recorded := recorded_data_folder(home)) is not None:
+        for folder in (recorded, recorded / "n1"):  # `tracker local` creates a subdirectory for each node.
+            if DataFolder(folder).certificate.exists():
+                return folder
+    raise DeniedError(
+        "Only an operator can do this, and this device runs no tracker. Nothing was changed.",
+        code="operators-only",
+        hint="Do it on a device that runs a tracker. On a server, do it as the user who created the node.",
+    )
 
 
 @asynccontextmanager
@@ -41,12 +50,14 @@ async def home_operator(options: HomeOptions) -> AsyncIterator[TrackerClient]:
     The client is pinned to the home's own node, because the thief of another one has the CA's key, and can impersonate
     any node. Tracker errors in the block become `TrimaranError`.
     """
-    require_operator(options.home_folder)
-    config = load_config(tracker_folder(options.home_folder), environment={})
-    node, options = config.folder, replace(options, trackers=tracker_loopback_url(config))
+    home = options.home_folder
+    config = load_config(require_operator(home), environment={})
+    node, url = config.folder, tracker_loopback_url(config) if has_tracker(home) else config.http
+    # A home that belongs to another cluster keeps its CA, so that it cannot act on this one by mistake.
+    options = replace(options, trackers=url, ca=str(options.ca_file or node.ca))
     with translated_errors():
         if not node.operator.exists():
-            await issue_operator_certificate(options, node.path, stored_sign_in(options).user, None)
+            await issue_operator_certificate(options, node.path, signed_in_user(home) or config.node_id, None)
         async with tracker_client(options, certificate=(node.operator, node.operator_key)) as client:
             own_key = certificates.load_certificate(node.certificate).public_key()
             await client.pin([certificates.key_fingerprint(own_key)])

@@ -47,6 +47,12 @@ class Account:
         return await self._pending.run_once("/".join((self.user, *action)), call)
 
 
+def signed_in_user(home: Path) -> str | None:
+    """Return the user who is logged in on the home, or None. An operator's home on a server usually has none."""
+    sign_in = load_sign_in(home)
+    return None if sign_in is None else sign_in.user
+
+
 def stored_sign_in(options: HomeOptions) -> SignIn:
     """Return the login that is saved in the home. Raises `TrimaranError` if no user is logged in."""
     sign_in = load_sign_in(peer_settings(options).home)

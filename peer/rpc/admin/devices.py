@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from cluster.api import types as t
 from peer.embedded_tracker.node import tracker_node_id
 from peer.embedded_tracker.operator import home_operator
-from peer.home.account import stored_sign_in
+from peer.home.account import signed_in_user
 from peer.rpc.admin import members
 from peer.rpc.host import Host, handles
 from state_machine.schema.names import is_peer_id
@@ -28,11 +28,11 @@ from trimaran.rpc.devices import Devices
 
 @handles(Devices.list)
 async def list_devices(host: Host, user: str) -> list[t.OwnPeerView]:
-    is_own = user == stored_sign_in(host.options).user
+    is_own = user == signed_in_user(host.options.home_folder)
     if not user or (is_own and not has_tracker(host.options.home_folder)):
         return (await host.read(t.ListPeers())).peers
     # Only an operator sees the removed devices that still have the CA's key.
-    own_id = (await host.engine()).peer_id
+    own_id = (await host.engine()).peer_id if is_own else None
     async with home_operator(host.options) as operator:
         peers = (await operator.export_user(user)).peers
     return [replace(peer, current=peer.peer_id == own_id) for peer in peers]

@@ -24,7 +24,7 @@ from cluster.client.ca_rotation import rotate_ca
 from cluster.client.link_addresses import new_invite_link
 from peer.embedded_tracker.operator import home_operator, require_operator
 from peer.errors import translated_errors
-from peer.home.account import stored_sign_in
+from peer.home.account import signed_in_user, stored_sign_in
 from peer.rpc.admin import devices, invites
 from peer.rpc.host import Host, handles
 from trimaran import reports as r
@@ -38,6 +38,7 @@ INVITE_SECONDS: Final = 86_400  # The longest lifetime of a device invite. A rep
 
 @handles(Devices.lost)
 async def lost(host: Host, device: str) -> r.LostDevice:
+    home = host.options.home_folder
     user, _, typed = device.rpartition("/")
     user = user or stored_sign_in(host.options).user
     try:
@@ -60,7 +61,7 @@ async def lost(host: Host, device: str) -> r.LostDevice:
 
     is_ca_rotated, warnings = False, []
     if found.node_ids:
-        require_operator(host.options.home_folder)
+        require_operator(home)
         try:
             await _evict_trackers(host, found.node_ids)
             is_ca_rotated = True
@@ -71,7 +72,7 @@ async def lost(host: Host, device: str) -> r.LostDevice:
             )
     link, expires_at = await _remove_and_invite(host, user, found, listed)
 
-    if has_tracker(host.options.home_folder):
+    if user != signed_in_user(home) or found.node_ids or has_tracker(home):
         warnings.append(await _who_has_control(host))
     # The list is read again, because a thief may have added a device meanwhile.
     with suppress(TrimaranError):
@@ -130,7 +131,7 @@ async def _remove_and_invite(
     host: Host, user: str, device: t.OwnPeerView, listed: list[t.OwnPeerView]
 ) -> tuple[str | None, str | None]:
     """Remove a device unless it is removed already. Return the invite for its replacement, and its expiry."""
-    if user == stored_sign_in(host.options).user:
+    if user == signed_in_user(host.options.home_folder):
         if not device.is_removed:
             await devices.remove(host, device.peer_id)
         invite = await invites.create(

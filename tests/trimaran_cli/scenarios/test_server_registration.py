@@ -33,6 +33,11 @@ def test_registration_needs_an_invite_until_an_operator_opens_it(tmp_path: Path)
         cho.answer("group", "create", "own")
         assert dan.rejection("join", cho.answer("invite", "create", "own")["link"], "--name", "dan")[0] == 4
 
+        # The operator needs no account to replace a lost device.
+        lost = server.answer("device", "lost", f"cho/{cho.answer('status')['device']}", "--yes")
+        assert cho.rejection("member", "list", "crew")[0] == 4
+        assert Person(tmp_path / "replacement").answer("join", lost["link"])["user"] == "cho"
+
         server.answer("cluster", "config", "registration", "open")
         tracker.kill()
         stack.callback((tracker := server.start("tracker", "run", "--data-dir", data)).kill)

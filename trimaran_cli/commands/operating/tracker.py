@@ -27,12 +27,12 @@ from cluster.node.init import init_first, init_join
 from cluster.node.local_cluster import LocalCluster, prepare
 from cluster.node.node import run_node
 from cluster.node.process import RunningNode
-from peer.embedded_tracker.node import record_data_folder
+from peer.embedded_tracker.node import record_data_folder, recorded_data_folder
 from trimaran.errors import UnavailableError, usage_error
 from trimaran.hints import command_line, option_words, shell_line
 from trimaran_cli.commands.common.arguments import DataDir, NodeHttp, NodeRaft
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
-from trimaran_cli.operator_access import given_flags, remembered_data_dir
+from trimaran_cli.operator_access import given_flags
 from trimaran_cli.output import Output
 
 from .tracker_doctor import doctor
@@ -149,7 +149,7 @@ async def init(
     else:
         config = init_first(folder, flags, os.environ)
     # Keep the remembered directory when joining, because it may hold the operator's certificate.
-    if not join or remembered_data_dir(common) is None:
+    if not join or recorded_data_folder(common.home_folder) is None:
         record_data_folder(common.home_folder, folder)
     ca = None if config.insecure else str(config.folder.ca)
     cluster_id = ClusterIdentity.load(config.folder).cluster_id

@@ -25,6 +25,7 @@ from cluster.node.errors import NodeConflictError, NodeError
 from cluster.node.folder_checks import OPERATOR_DAYS, Finding, Severity, certificate_finding, check_folder
 from cluster.node.recovery.saved_snapshots import find_snapshot
 from cluster.node.recovery.saved_state import SavedState, read_node, read_snapshot, snapshot_summary
+from peer.embedded_tracker.node import recorded_data_folder
 from peer.home.account import tracker_client
 from state_machine.cluster_version import CLUSTER_VERSION_MAX
 from state_machine.queries import table_row_counts
@@ -32,7 +33,7 @@ from state_machine.schema.timestamps import rfc3339
 from trimaran.formatting import format_count, format_time
 from trimaran.hints import command_line
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
-from trimaran_cli.operator_access import remembered_data_dir, with_cluster_of
+from trimaran_cli.operator_access import with_cluster_of
 from trimaran_cli.output import Output
 
 from .cluster_status import REPLACE, ClusterStatus, fetch_status
@@ -69,7 +70,7 @@ async def doctor(
         trimaran tracker doctor /var/lib/trimaran
         trimaran tracker doctor /var/lib/trimaran-snapshots
     """
-    target = Path(path).expanduser().absolute() if path else remembered_data_dir(common)
+    target = Path(path).expanduser().absolute() if path else recorded_data_folder(common.home_folder)
     # A path without `node.toml` is a snapshot, or a directory of snapshots.
     if path and target is not None and not DataFolder(target).settings.exists():
         findings, saved = _check_snapshot(find_snapshot(target))
