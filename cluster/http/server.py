@@ -150,7 +150,7 @@ class _Server(web.Server):
 
     def __call__(self) -> web.RequestHandler:
         """Create the handler of a new connection. asyncio calls this."""
-        return BoundedConnection(self)
+        return BoundedConnection(self, allows_pipelining=False)
 
     async def _handle(self, http_request: web.BaseRequest) -> web.StreamResponse:
         connection = http_request.protocol

@@ -25,17 +25,20 @@ _HEADER_OVERHEAD_BYTES: Final = 128  # An estimate for the objects that hold one
 class BoundedConnection(web.RequestHandler):
     """A connection of `server` that is aborted if its pending requests exceed `PENDING_BYTES_MAX`.
 
-    Small requests can still be pipelined, as BitTorrent clients do for web seeds. No route needs a chunked body,
-    whose framing is expensive. Everything after the read with such a request, or with a malformed one, is
-    discarded, so that the client still gets the error response.
+    With `allows_pipelining`, small requests can be pipelined, as BitTorrent clients do for web seeds. Otherwise a
+    second waiting request aborts the connection, before its read buffers can fill up.
+
+    No route needs a chunked body, whose framing is expensive. Everything after the read with such a request, or
+    with a malformed one, is discarded, so that the client still gets the error response.
     """
 
-    def __init__(self, server: web.Server) -> None:
+    def __init__(self, server: web.Server, *, allows_pipelining: bool = True) -> None:
         loop = asyncio.get_running_loop()
         super().__init__(server, loop=loop, read_bufsize=BODY_BUFFER_BYTES, **server._kwargs)
         self._body: StreamReader = EMPTY_PAYLOAD  # The body of the latest request.
         self._incomplete_bytes = 0  # Received since the end of that body.
         self._discards_input = False
+        self._allows_pipelining = allows_pipelining
         # aiohttp clears `transport` when it begins to close, and a client can make that take forever.
         self.open_transport: asyncio.Transport | None = None
 
@@ -68,7 +71,8 @@ class BoundedConnection(web.RequestHandler):
             elif message.chunked and not self._body.is_eof():
                 self._messages[-1] = message._replace(should_close=True), self._body
                 self._discards_input = True
-        if max(self._incomplete_bytes, self._queued_bytes()) > PENDING_BYTES_MAX:
+        has_too_many = len(self._messages) > 1 and not self._allows_pipelining
+        if has_too_many or max(self._incomplete_bytes, self._queued_bytes()) > PENDING_BYTES_MAX:
             self._discards_input = True
             abort_connection(self)
 

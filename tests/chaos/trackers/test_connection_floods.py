@@ -11,11 +11,13 @@ from pathlib import Path
 
 from chaos_tests.trackers.tracker_cluster import PROGRAM
 from cluster.api.network.descriptors import raise_descriptor_limit
+from cluster.api.network.http_connection import MEMORY_BYTES_PER_CONNECTION
 from testkit.peers.processes import PASSWORD
 from testkit.trackers.processes import Trackers
+from testkit.waiting import until
 
 MEMORY_BYTES = 512 << 20
-CONNECTIONS = 900  # Flooding all of them would take nearly all of `MEMORY_BYTES`.
+CONNECTIONS = 400  # More than fit into `MEMORY_BYTES`.
 GET = b"GET /v1/sessions/current HTTP/1.1\r\nHost: x\r\n"
 
 
@@ -52,6 +54,8 @@ async def test_other_users_are_served_during_a_flood_on_a_small_machine(tmp_path
         small_machine = {
             "TRIMARAN_RIG_MEMORY_BYTES": str(MEMORY_BYTES),
             "TRIMARAN_SERVICE_HASH_MEMORY_KIB": "256",
+            "TRIMARAN_SERVICE_UNREAD_SECONDS": "600",  # No timeout may close the connections.
+            "TRIMARAN_SERVICE_IDLE_SECONDS": "600",
             "MALLOC_ARENA_MAX": "1",  # The limit counts address space, of which each arena reserves 64 MiB.
         }
         node.start(os.environ | small_machine)
@@ -67,10 +71,12 @@ async def test_other_users_are_served_during_a_flood_on_a_small_machine(tmp_path
             stack.enter_context(authenticated_connection(node.config.http_listen.port, tls, sessions["mal"]))
             for _ in range(CONNECTIONS)
         ]
-        for number in range(10):
-            await asyncio.to_thread(flood, connections)
-            await client.with_session(sessions["ana"]).create_group(f"group-{number}")
+        assert node.process is not None
+        descriptors = Path(f"/proc/{node.process.pid}/fd")
+        assert 200 < len(list(descriptors.iterdir())) < MEMORY_BYTES / MEMORY_BYTES_PER_CONNECTION
 
-        assert node.process is not None and node.is_alive
+        await asyncio.to_thread(flood, connections)
+        await client.with_session(sessions["ana"]).create_group("crew")
+        await until(lambda: len(list(descriptors.iterdir())) < 50, 60, "the flood's connections are closed")
         assert "MemoryError" not in node.process.output()
-        assert node.process.peak_bytes() < MEMORY_BYTES * 3 / 4
+        assert node.process.peak_bytes() < MEMORY_BYTES / 3
