@@ -26,7 +26,7 @@ from typing import Any, Final, TypeVar
 from weakref import WeakKeyDictionary, WeakValueDictionary
 
 from cluster.api.network.acceptor import client_network
-from cluster.api.network.time_slices import SLICE_SECONDS
+from cluster.api.network.time_slices import SLICE_SECONDS, slice_seconds
 
 T = TypeVar("T")
 
@@ -66,6 +66,7 @@ class FairEventLoop(asyncio.SelectorEventLoop):
     def __init__(self, clock: Callable[[], float] = time.thread_time) -> None:
         super().__init__()
         self._read_clock = clock
+        self._backlogged = 0  # The networks that had reads postponed in this iteration.
         self._read_seconds_until_gc = GC_READ_SECONDS_MIN
         self._networks: WeakValueDictionary[str, _Network] = WeakValueDictionary()
         self._connections: WeakKeyDictionary[asyncio.BaseTransport, _Connection] = WeakKeyDictionary()
@@ -85,8 +86,9 @@ class FairEventLoop(asyncio.SelectorEventLoop):
                     other_events.append((key, EVENT_WRITE))
             else:
                 other_events.append((key, mask))
+        seconds, self._backlogged = slice_seconds(self._backlogged), 0
         for network, ready in reads.items():
-            self.call_soon(self._read_for_one_slice, network, ready)
+            self.call_soon(self._read_for_one_slice, network, ready, seconds)
         super()._process_events(other_events)  # type: ignore[misc]
 
     def _connection_of(self, transport: asyncio.BaseTransport) -> _Connection:
@@ -101,12 +103,17 @@ class FairEventLoop(asyncio.SelectorEventLoop):
             self._connections[transport] = connection
         return connection
 
-    def _read_for_one_slice(self, network: _Network, ready: list[tuple[_Connection, asyncio.Handle]]) -> None:
+    def _read_for_one_slice(
+        self, network: _Network, ready: list[tuple[_Connection, asyncio.Handle]], seconds: float
+    ) -> None:
         now = self._read_clock()
-        slice_ends_at = now + SLICE_SECONDS
+        slice_ends_at = now + seconds
         for connection, reader in sorted(ready, key=lambda item: item[0].finish_tag):
             if reader.cancelled():  # An earlier callback has paused or closed the transport.
                 continue
+            if now >= slice_ends_at:
+                self._backlogged += 1
+                break
             started_at = now
             reader._run()
             now = self._read_clock()
@@ -114,8 +121,6 @@ class FairEventLoop(asyncio.SelectorEventLoop):
             # The charge is capped, so that applying one large Raft entry does not delay the next heartbeat.
             connection.finish_tag = network.virtual_time + min(now - started_at, SLICE_SECONDS)
             self._read_seconds_until_gc -= now - started_at
-            if now >= slice_ends_at:
-                break
         if self._read_seconds_until_gc <= 0:
             self._collect_garbage()
 

@@ -21,8 +21,17 @@ from typing import Any, Final, TypeVar
 
 T = TypeVar("T")
 
-SLICE_SECONDS: Final = 0.004  # The run time per caller in one iteration of the event loop.
+SLICE_SECONDS: Final = 0.004  # The longest run time per caller in one iteration of the event loop.
 _WAKEUPS_MAX: Final = 32  # The waiting handlers of one caller that are woken per iteration.
+_SLICE_PARTS_MAX: Final = 16
+
+
+def slice_seconds(backlogged: int) -> float:
+    """Return the slice for an iteration after one in which this many callers had work left over.
+
+    They divide one slice among them, so that a flood from several addresses does not lengthen the iterations.
+    """
+    return SLICE_SECONDS / max(1, min(backlogged, _SLICE_PARTS_MAX))
 
 
 @dataclass(slots=True)
@@ -36,6 +45,7 @@ class TimeSlices:
 
     def __init__(self, clock: Callable[[], float] = time.perf_counter) -> None:
         self._clock = clock
+        self._slice_seconds = SLICE_SECONDS
         self._accounts: dict[Hashable, _Account] = {}  # Only the callers that have just run or are waiting.
 
     @types.coroutine
@@ -71,7 +81,7 @@ class TimeSlices:
         account = self._account(caller)
         must_wait = bool(account.waiting)  # Do not overtake the caller's queued handlers.
         was_woken = False
-        while must_wait or account.used_seconds >= SLICE_SECONDS:
+        while must_wait or account.used_seconds >= self._slice_seconds:
             turn = asyncio.get_running_loop().create_future()
             if was_woken:
                 # The slice ran out before this handler could run, so it keeps its position at the front.
@@ -98,11 +108,13 @@ class TimeSlices:
 
     def _begin_round(self) -> None:
         """Give every caller a new slice. Runs once in each iteration of the loop while any handler is active."""
+        self._slice_seconds = slice_seconds(sum(bool(account.waiting) for account in self._accounts.values()))
+        wakeups_max = round(_WAKEUPS_MAX * self._slice_seconds / SLICE_SECONDS)
         for caller, account in list(self._accounts.items()):
             account.used_seconds = 0.0
             if not account.waiting:
                 del self._accounts[caller]
-            for _ in range(min(_WAKEUPS_MAX, len(account.waiting))):
+            for _ in range(min(wakeups_max, len(account.waiting))):
                 turn = account.waiting.popleft()
                 if not turn.done():  # The waiting handler may have been cancelled.
                     turn.set_result(None)

@@ -118,3 +118,10 @@ def test_cheap_reads_are_not_postponed(server: Server) -> None:
     for client in [server.connect(FLOOD_ADDRESS, SLICE_SECONDS / 100) for _ in range(50)]:
         server.send(client, b"request")
     assert len(server.iterate()) == 50
+
+
+def test_floods_from_several_networks_share_one_slice(server: Server) -> None:
+    flood = [server.connect(f"127.0.0.{2 + number % 4}", SLICE_SECONDS * 0.3) for number in range(40)]
+    for client in flood:
+        server.send(client, b"x")
+    assert [len(server.iterate()) for _ in range(3)] == [16, 4, 4]

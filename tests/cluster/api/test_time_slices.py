@@ -132,3 +132,19 @@ async def test_the_path_length_limit_allows_the_longest_names(tmp_path: Path) ->
         longest = await trackers.call("PUT", f"/v1/groups/{longest_name}/members/{longest_name}")
         too_long = await trackers.call("GET", f"/v1/groups/{'a' * 3_000}/files")
     assert (longest.code, too_long.code) == ("unauthenticated", "invalid")
+
+
+async def test_floods_of_several_callers_share_one_slice() -> None:
+    loop = Loop()
+    slices = TimeSlices(lambda: loop.seconds)
+
+    async def handler() -> int:
+        loop.seconds += SLICE_SECONDS * 0.3
+        return loop.iteration
+
+    async def request(caller: int) -> int:
+        return await slices.run(caller, handler())
+
+    _first, *later = Counter(await asyncio.gather(*(request(number % 4) for number in range(200)))).values()
+    loop.stop()
+    assert max(later) == 4
