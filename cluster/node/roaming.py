@@ -17,8 +17,10 @@ import logging
 import os
 import random
 import re
+from collections import defaultdict
 from contextlib import suppress
 from dataclasses import replace
+from itertools import islice, zip_longest
 from typing import Final
 
 from cluster.api.certificates import CertificateError
@@ -30,8 +32,10 @@ from cluster.node.certificates.renewal import CertificateRenewal
 from cluster.node.config import HostPort, NodeConfig, http_address, load_config, render_node_toml
 from cluster.node.errors import ConfigError
 from cluster.node.join import NodeAuthority
+from cluster.service.rate_limits import resolve_quota_owner
 from cluster.service.service import Service
 from state_machine.state.rows import Peer
+from state_machine.state.state import State
 
 _log = logging.getLogger("trimaran.moves")
 
@@ -152,7 +156,7 @@ class AddressMonitor:
                 if peer.addresses and peer_id not in notified and (is_recent or peer_id not in state.leases)
             ]
             if due and not service.consensus.status().has_clone:
-                batch = random.sample(due, min(len(due), CALLS_PER_ROUND_MAX))
+                batch = fair_sample(state, due)
                 # The certificate is being replaced or is temporarily unreadable.
                 with suppress(CertificateError):
                     notified.update(await self._notify(batch))
@@ -188,6 +192,16 @@ class AddressMonitor:
         # loopback first, even for a copied tracker.
         peer_port = http_address(peer.addresses[-1]).port
         return (f"https://{LOOPBACK}:{peer_port}", *addresses)
+
+
+def fair_sample(state: State, peers: list[tuple[str, Peer]]) -> list[tuple[str, Peer]]:
+    """Choose the peers of one round. Quota owners take turns, so that fake devices delay only their owner's."""
+    by_owner: defaultdict[str, list[tuple[str, Peer]]] = defaultdict(list)
+    owners = {user: resolve_quota_owner(state, user) for user in {peer.user for _, peer in peers}}
+    for peer_id, peer in random.sample(peers, len(peers)):
+        by_owner[owners[peer.user]].append((peer_id, peer))
+    in_turns = (item for turn in zip_longest(*by_owner.values()) for item in turn if item is not None)
+    return list(islice(in_turns, CALLS_PER_ROUND_MAX))
 
 
 def _at_host(config: NodeConfig, host: str) -> NodeConfig:
