@@ -75,6 +75,8 @@ def _adds_data(state: State, command: c.Command) -> bool:
 
 def _rename_bytes(state: State, command: c.RenameFile) -> int:
     """Return how much a rename adds. It can be megabytes, because every version and swarm entry has the name."""
+    if state.members.get(command.group, command.actor) is None:
+        return 0  # The rule rejects this. Another error would reveal that the file exists.
     key = file_key(command.group, command.name)
     occurrences = state.entry_counts_by_file.get(key, 0) + 2 * len(state.versions.rows(key))
     before, after = (

@@ -111,6 +111,9 @@ async def test_a_rename_cannot_inflate_a_large_swarm_beyond_the_allowance(tracke
     async with TrackerClient([trackers[0].url], insecure=True, session=mal) as client:
         with pytest.raises(TrackerError, match="no space"):
             await client.rename_file("own", "a", LONG)
+        with pytest.raises(TrackerError) as outsider:
+            await client.with_session(await trackers.user("eve")).rename_file("own", "a", LONG)
+        assert outsider.value.code == "denied"
         await client.rename_file("own", "a", "b")
 
 
