@@ -398,7 +398,8 @@ _DESCRIPTIONS: Final[dict[Error, _Template]] = {
         Code.DENIED,
         "that invite works only for people who have an account at its tracker",
         "secret",
-        "Ask the tracker's owner (on servers, the first user) for an invite to one of their groups. After that, use this invite again.",
+        "Ask the tracker's owner (on servers, the first user) for an invite to one of their groups, "
+        "or an operator for an account invite. After that, use this invite again.",
     ),
     Error.INVITE_FOR_OTHER_NODE: _Template(
         Code.DENIED, lambda params: f"this invite is for {params.node} at {params.address}", "id"

@@ -81,6 +81,13 @@ async def lost(host: Host, device: str) -> r.LostDevice:
         warnings.append(
             f"{user} still has these devices: {_names(others)}. If a thief has one, declare it lost too."
         )
+        if user != signed_in_user(home) and not found.is_removed:
+            warnings.append(
+                f"Any password that {user} chose was revoked. A device that is now logged out can join again with "
+                f"an invite from the replacement: {command_line('invite create', device=True)}"
+            )
+    if not found.is_removed:
+        warnings.append(f"Any access keys and unused invites that {user} had created were revoked.")
     return r.LostDevice(
         user=user,
         device=found.name or found.peer_id,

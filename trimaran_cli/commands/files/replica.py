@@ -272,7 +272,7 @@ def replica_problems(report: LocalReplica) -> list[str]:
         lines.append(
             f"{shared}: the trackers have lost version {format_names(list(map(str, orphan.versions)))}. "
             f"Erase with `{command_line('rm', shared, purge=True, orphaned=True)}`, "
-            f"or publish again: {command_line('restore', shared, orphaned=True)}"
+            f"or replace the current version with it: {command_line('restore', shared, orphaned=True)}"
         )
     return lines
 
