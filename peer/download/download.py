@@ -16,6 +16,7 @@ from typing import Final, TypeVar
 import msgspec
 
 from cluster.api import types as t
+from cluster.api.memory_limit import memory_limit_bytes
 from peer.bitfield import PieceSet, without
 from peer.chunks import SMALL_BYTES_MAX, ChunkListError
 from peer.download import errors
@@ -41,6 +42,8 @@ T = TypeVar("T")
 MANIFEST_SECONDS_MAX: Final = 3.0
 # Automatic downloads of manifests that expand to at least this size run one at a time for each author.
 LARGE_MANIFEST_BYTES: Final = 3 << 20
+# A plan takes up to five times the expanded size of its manifest, and an automatic one may use half of the memory.
+MEMORY_FACTOR: Final = 10
 # Maps the scheduler's wait reasons to `Progress.reason_code`.
 _WAIT_CODES: Final = {
     WaitReason.NO_PEERS: "no-peers",
@@ -211,6 +214,8 @@ class Download:
             return
         self.manifest = None
         del manifest  # It must not take memory during the wait.
+        if (needed_bytes := expanded_bytes * MEMORY_FACTOR) > memory_limit_bytes():
+            raise errors.too_little_memory(needed_bytes)
         self.set_state(State.QUEUED, f"another large folder of {author} comes first")
         async with self._context.lock(("many paths", self.account, author)):
             yield await self.fetch_manifest()

@@ -77,6 +77,13 @@ def too_many_pieces(publisher: str) -> TrimaranError:
     )
 
 
+def too_little_memory(needed_bytes: int) -> TrimaranError:
+    return NoSpaceError(
+        f"it has so many files that syncing it needs a device with {format_size(needed_bytes)} of memory",
+        code="over-quota",
+    )
+
+
 def over_quota(trash_bytes: int) -> TrimaranError:
     trash = (
         f"; {format_size(trash_bytes)} of it is in the trash, see: {command_line('trash list')}"

@@ -463,3 +463,22 @@ async def test_paths_that_the_disk_rejects_count_towards_the_limit_on_skipped_pa
     await ben.until_sync(
         lambda report: ["1000 paths" in skipped.reason for skipped in report.skipped] == [True] * 5
     )
+
+
+@pytest.mark.parametrize("role", ["sync", "replica"])
+async def test_a_small_device_skips_a_version_whose_plan_would_not_fit_into_memory(
+    devices: Devices, mal: FakeSeeder, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, role: str
+) -> None:
+    monkeypatch.setattr("peer.download.download.memory_limit_bytes", lambda: 32 * MIB)
+    ana, ben = await devices.add("ana"), await devices.add("ben")
+    await mal.publish("large", incompressible_manifest(2000))
+    if role == "sync":
+        await ben.sync.add("boats", tmp_path / "crew", mode="receive-only")
+        await ben.until_sync(lambda report: "of memory" in str(report.skipped))
+    else:
+        await devices.promote("ben")
+        await ben.replicas.add("boats", tmp_path / "crew")
+        await eventually(ben.replicas.local, lambda found: "of memory" in str(found[0].skipped))
+    await ana.share(write(tmp_path, plan="honest") / "plan")
+    await arrives(tmp_path / "crew/plan", "honest")
+    assert not (tmp_path / "crew/large").exists()
