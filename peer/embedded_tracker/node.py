@@ -44,10 +44,11 @@ from peer.home.home import KEY_FILE, last_signed_in_user
 from peer.home.saved_credentials import saved_credentials
 from peer.router.port_mapping import PortMapping
 from state_machine.commands import ClaimTracker
-from trimaran.errors import ConflictError
+from trimaran.errors import ConflictError, UsageError
 from trimaran.formatting import format_time
 from trimaran.hints import command_line
 from trimaran.home import has_tracker, lock_holder, saved_ca_path, tracker_folder
+from trimaran.ownership import reject_foreign_owner
 from trimaran.settings import HomeOptions
 
 log = logging.getLogger("trimaran.background")
@@ -69,9 +70,11 @@ def record_data_folder(home: Path, data_dir: Path) -> None:
 def recorded_data_folder(home: Path) -> Path | None:
     """Return the data folder that `tracker init` or a similar command recorded in the home, or None."""
     try:
-        return Path((home / FOLDER_NOTE).read_text(encoding="utf-8").strip())
-    except OSError:
+        folder = Path((home / FOLDER_NOTE).read_text(encoding="utf-8").strip())
+        reject_foreign_owner(folder)
+    except (OSError, UsageError):  # Another user may have recreated a deleted folder in /tmp.
         return None
+    return folder
 
 
 def create_tracker(options: HomeOptions, port: int | None) -> HomeOptions:

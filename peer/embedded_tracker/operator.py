@@ -22,7 +22,6 @@ from peer.errors import translated_errors
 from peer.home.account import signed_in_user, tracker_client
 from trimaran.errors import DeniedError, usage_error
 from trimaran.home import has_tracker, tracker_folder
-from trimaran.ownership import reject_foreign_owner
 from trimaran.settings import HomeOptions
 
 
@@ -36,7 +35,6 @@ def require_operator(home: Path) -> Path:
     if (recorded := recorded_data_folder(home)) is not None:
         for folder in (recorded, recorded / "n1"):  # `tracker local` creates a subdirectory for each node.
             if DataFolder(folder).certificate.exists():
-                reject_foreign_owner(folder)
                 return folder
     raise DeniedError(
         "Only an operator can do this, and this device runs no tracker. Nothing was changed.",
