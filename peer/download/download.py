@@ -27,7 +27,7 @@ from peer.download.space import require_disk_space, require_space_for_lists
 from peer.errors import banned_error, translate_tracker_error
 from peer.home.records import GroupKey
 from peer.manifest import FileEntry, Manifest, ManifestError
-from peer.sharing.fetcher import NO_PEER_ONLINE, Fetcher, FetchRequest, Responders
+from peer.sharing.fetcher import NO_PEER_ONLINE, Fetcher, FetchRequest, ManifestTurn, Responders
 from peer.storage.index import ContentLocation
 from peer.storage.staging import RESERVE_BYTES_MIN, Staging
 from peer.storage.threads import OnRead, read_in_thread
@@ -174,7 +174,7 @@ class Download:
         self.set_state(State.VERIFYING)
         return await read_in_thread(self._context.file_threads, work, count)
 
-    async def fetch_manifest(self) -> Manifest:
+    async def fetch_manifest(self, turn: ManifestTurn | None = None) -> Manifest:
         """Fetch and save the manifest, and start offering the local pieces of the version to other peers.
 
         Raises `TrimaranError` and `OSError`.
@@ -183,7 +183,7 @@ class Download:
         self.set_state(State.VERIFYING)
         try:
             manifest = await context.downloads.checked_manifest(
-                self._fetcher(MANIFEST_SECONDS_MAX), version, saves=not self.account
+                self._fetcher(MANIFEST_SECONDS_MAX, turn), version, saves=not self.account
             )
         except UnfinishedError as error:
             raise errors.stalled(self._code or error.code, self._reason or NO_PEER_ONLINE) from error
@@ -204,11 +204,13 @@ class Download:
 
         `share_name` is the prefix that the caller adds to each path. Raises `TrimaranError` and `OSError`.
         """
-        manifest, author = await self.fetch_manifest(), self.version.shared_by
-        try:
-            expanded_bytes = await asyncio.to_thread(manifest.expanded_bytes, share_name)
-        except ManifestError as error:
-            raise errors.bad_manifest(self.version, error) from error
+        author = self.version.shared_by
+        async with ManifestTurn(self._context, self.account, author) as turn:
+            manifest = await self.fetch_manifest(turn)
+            try:
+                expanded_bytes = await asyncio.to_thread(manifest.expanded_bytes, share_name)
+            except ManifestError as error:
+                raise errors.bad_manifest(self.version, error) from error
         if not self.account or expanded_bytes < LARGE_MANIFEST_BYTES:
             yield manifest
             return
@@ -292,7 +294,7 @@ class Download:
         self._small_bytes = sum(size_bytes for size_bytes in sizes.values() if size_bytes < RESERVE_BYTES_MIN)
         return total_bytes, large
 
-    def _fetcher(self, patience_seconds: float) -> Fetcher:
+    def _fetcher(self, patience_seconds: float, turn: ManifestTurn | None = None) -> Fetcher:
         """Create a metadata fetcher. `patience_seconds` is its timeout if the download is automatic."""
         request = FetchRequest(
             self.group,
@@ -300,6 +302,7 @@ class Download:
             self.version.manifest_id,
             lambda code, reason: self.set_state(State.WAITING, reason, code),
             patience_seconds if self.account else None,
+            turn=turn if self.account else None,
         )
         return Fetcher(self._context, request, self._responders)
 

@@ -20,7 +20,7 @@ from peer.download.queue import DownloadQueue
 from peer.errors import is_unreachable_or_unknown, translate_tracker_error
 from peer.home.records import GroupKey
 from peer.manifest import Manifest, ManifestError
-from peer.sharing.fetcher import Fetcher, FetchRequest, quick_client
+from peer.sharing.fetcher import Fetcher, FetchRequest, ManifestTurn, quick_client
 from peer.storage.staging import Staging
 
 log = logging.getLogger("trimaran.peer.download")
@@ -149,19 +149,21 @@ class Downloads:
     async def fetch_manifest(
         self, file: t.FileView, patience_seconds: float, *, slow_seconds_max: float = 0.0
     ) -> Manifest:
-        """Fetch and save the manifest of a version, without queueing. Raises `TrimaranError` and `OSError`.
+        """Fetch and save the manifest of a version, without a download slot. Raises `TrimaranError` and `OSError`.
 
         `FetchRequest` describes the two timeouts.
         """
         group = self._context.agent.credentials.require_group(file.group)
-        request = FetchRequest(
-            group,
-            file.name,
-            file.manifest_id,
-            patience_seconds=patience_seconds,
-            slow_seconds_max=slow_seconds_max,
-        )
-        return await self.checked_manifest(Fetcher(self._context, request), file, saves=True)
+        async with ManifestTurn(self._context, "lookup", file.shared_by) as turn:
+            request = FetchRequest(
+                group,
+                file.name,
+                file.manifest_id,
+                patience_seconds=patience_seconds,
+                slow_seconds_max=slow_seconds_max,
+                turn=turn,
+            )
+            return await self.checked_manifest(Fetcher(self._context, request), file, saves=True)
 
     async def saved_manifest(self, file: t.FileView) -> Manifest | None:
         """Return a version's manifest if the home has it, and it matches what the trackers list."""

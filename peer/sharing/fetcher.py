@@ -13,19 +13,29 @@ import time
 import traceback
 from collections.abc import Callable, Coroutine, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, suppress
-from typing import Annotated, Any, Final, NamedTuple, TypeVar
+from contextlib import AsyncExitStack, ExitStack, suppress
+from typing import Annotated, Any, Final, Literal, NamedTuple, TypeVar
 
 import msgspec
 from msgspec import Struct
 
 from cluster.api import types as t
+from cluster.api.memory_limit import memory_limit_bytes
 from cluster.api.tasks import cancel_and_wait, wait_for_event
 from cluster.client.errors import TrackerError
 from peer.chunks import SMALL_BYTES_MAX, ChunkList, hash_chunk_list, list_bytes_max
 from peer.errors import banned_error, is_rejection, translate_tracker_error
 from peer.home.records import GroupKey
-from peer.manifest import PAGE_BYTES_MAX, FileEntry, Manifest, ManifestMismatchError, Page, Root, check_limits
+from peer.manifest import (
+    PAGE_BYTES_MAX,
+    FileEntry,
+    Manifest,
+    ManifestError,
+    ManifestMismatchError,
+    Page,
+    Root,
+    check_limits,
+)
 from peer.sharing.context import SharingContext
 from peer.strategy import head_start
 from peer.strategy.events import Failure, WaitReason
@@ -56,6 +66,7 @@ BUSY_SECONDS: Final = head_start.SECONDS_MAX + 2.0
 # The tracker request timeout while the trackers are considered unreachable.
 UNREACHABLE_SECONDS_MAX: Final = 1.0
 FAILURES_SHOWN_MAX: Final = 3  # The most connection failures that one message lists.
+MANIFEST_MEMORY_SHARE: Final = 0.1  # The part of the device's memory that the pages of one manifest may take.
 NO_PEER_ONLINE: Final = "no peer that has this file is online"
 
 # Decoding a manifest takes many times its size in memory, and the allocator keeps that memory for each thread
@@ -63,6 +74,21 @@ NO_PEER_ONLINE: Final = "no peer that has this file is online"
 _DECODING_THREAD: Final = ThreadPoolExecutor(1, "decode")
 _pages_decoder: Final = msgspec.msgpack.Decoder(Annotated[list[bytes], msgspec.Meta(max_length=PAGES_MAX)])
 _lists_decoder: Final = msgspec.msgpack.Decoder(Annotated[list[bytes], msgspec.Meta(max_length=LISTS_MAX)])
+
+
+class ManifestTurn(AsyncExitStack):
+    """Brings one author's manifests into memory one at a time. A turn lasts until the `async with` block ends.
+
+    Each `purpose`, such as "sync", has its own queue.
+    """
+
+    def __init__(self, context: SharingContext, purpose: str, author: str) -> None:
+        super().__init__()
+        self._context, self._key = context, ("manifest", purpose, author)
+
+    async def wait(self, source: Literal["home", "peers"]) -> None:
+        """Wait for the turn. The sources have separate queues, so that a slow peer delays no saved manifest."""
+        await self.enter_async_context(self._context.lock((*self._key, source)))
 
 
 class FetchRequest(NamedTuple):
@@ -76,6 +102,7 @@ class FetchRequest(NamedTuple):
     patience_seconds: float | None = None  # The timeout, or None to wait indefinitely.
     # A longer timeout that applies if peers were still sending when a round ended.
     slow_seconds_max: float = 0.0
+    turn: ManifestTurn | None = None  # None if the caller limits how many manifests it holds.
 
 
 class Responders(Struct):
@@ -127,6 +154,8 @@ class Fetcher:
         key = group, manifest_id
         is_known = context.offers.is_offered(key) or key in context.store.fetched
         load = context.store.touch_manifest if saves else context.store.manifest
+        if is_known and self._asked.turn is not None:
+            await self._asked.turn.wait("home")
         manifest = await asyncio.to_thread(load, manifest_id) if is_known else None
         if manifest is None:
             manifest = await self._fetch_manifest()
@@ -147,6 +176,8 @@ class Fetcher:
                 return None
 
         root = await self._from_any_peer("manifest", None, PAGE_BYTES_MAX, decode)
+        if root.page_hashes and self._asked.turn is not None:
+            await self._asked.turn.wait("peers")
         base = await self._previous_manifest() if root.page_hashes else None
         known = {page.hash: page for page in base.pages[:-1]} if base is not None else {}
         pages = {page_hash: known[page_hash] for page_hash in root.page_hashes if page_hash in known}
@@ -155,6 +186,9 @@ class Fetcher:
             for start in range(0, len(missing), PAGES_MAX):
                 pages |= await self._fetch_pages(root, missing[start : start + PAGES_MAX])
                 check_limits(pages.values())
+                held_bytes = sum(len(page.compressed) for page in pages.values())
+                if held_bytes > MANIFEST_MEMORY_SHARE * memory_limit_bytes():
+                    raise ManifestError("it is too large for the memory of this device")
             return await asyncio.get_running_loop().run_in_executor(
                 _DECODING_THREAD, root.complete, pages, base
             )

@@ -26,6 +26,7 @@ class FakeSeeder:
         self.address = ""
         self.sent_manifests: set[str] = set()  # Manifest ids.
         self.sent_pages = 0
+        self.page_requests: list[str] = []  # The manifest id of each request for pages, in order.
         self.trackers = trackers
         self._peer_id = peer_id
         self._manifests: dict[str, Forged] = {}  # by id
@@ -81,6 +82,7 @@ class FakeSeeder:
         if resource == "pages":
             pages = self._manifests[manifest_id].pages
             indexes = msgspec.msgpack.decode(await request.read(), type=PagesBody).pages
+            self.page_requests.append(manifest_id)
             self.sent_pages += len(indexes)
             return web.Response(body=msgspec.msgpack.encode([pages[index] for index in indexes]))
         numbers = msgspec.msgpack.decode(await request.read(), type=ListsBody).files

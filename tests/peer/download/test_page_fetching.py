@@ -5,6 +5,7 @@ from __future__ import annotations
 import struct
 import threading
 from collections.abc import AsyncIterator
+from itertools import groupby
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -20,6 +21,7 @@ from testkit.peers.devices import Device, Devices, fails
 from testkit.peers.fake_seeder import FakeSeeder, fake_seeder
 from testkit.peers.manifests import Forged, cut_pages, forge
 from testkit.waiting import until
+from trimaran.errors import TrimaranError
 
 PATHS = [f"{number:05}" for number in range(12_000)]
 
@@ -173,3 +175,28 @@ async def test_a_download_does_not_decode_its_pages_in_the_event_loop(
         await download_automatically(devices, ben, crew, role)
         await until(lambda: any(download.has_begun for download in ben.internals.engine.downloads.active))
     assert threads.count(threading.current_thread()) < len(manifest.pages) // 10
+
+
+async def test_the_pages_of_one_authors_manifests_do_not_pile_up(
+    devices: Devices, mal: FakeSeeder, tmp_path: Path
+) -> None:
+    ben, page_count = await devices.add("ben"), 0
+    for name in "abc":
+        manifest = manifest_of([name + path for path in PATHS])
+        assert len(manifest.pages) - 1 > PAGES_MAX
+        page_count += len(manifest.pages) - 1
+        await mal.publish(name, manifest, size_bytes=1, pieces=1)  # The false size ends each download.
+    await ben.sync.add("boats", tmp_path / "crew", mode="receive-only")
+    await until(lambda: mal.sent_pages >= page_count)
+    assert len(list(groupby(mal.page_requests))) == 3
+
+
+async def test_a_small_device_stops_fetching_a_manifest_that_is_too_large_for_it(
+    devices: Devices, mal: FakeSeeder, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("peer.sharing.fetcher.memory_limit_bytes", lambda: 10_000)
+    ben = await devices.add("ben")
+    await mal.publish("data", manifest_of(PATHS))
+    with pytest.raises(TrimaranError, match="memory of this device"):
+        await get_one_file(ben, tmp_path / "got")
+    assert mal.sent_pages == PAGES_MAX
