@@ -158,7 +158,12 @@ class Fetcher:
             await self._asked.turn.wait("home")
         manifest = await asyncio.to_thread(load, manifest_id) if is_known else None
         if manifest is None:
-            manifest = await self._fetch_manifest()
+            try:
+                manifest = await self._fetch_manifest()
+            except BaseException as error:
+                # The frames hold the root and the pages, which must not wait for the garbage collector.
+                traceback.clear_frames(error.__traceback__)
+                raise
             if saves:
                 await asyncio.to_thread(context.store.save_manifest, manifest)
         # Record this even for a version that is offered, because a range read may outlive the offer.
@@ -169,31 +174,30 @@ class Fetcher:
     async def _fetch_manifest(self) -> Manifest:
         """Fetch the root, and the pages that the share's previous version does not have."""
 
-        def decode(body: memoryview) -> Root | None:
+        def decode(body: memoryview) -> tuple[bytes, bool] | None:
             try:
-                return Root.decode(body, self._asked.manifest_id)
+                return bytes(body), bool(Root.decode(body, self._asked.manifest_id).page_hashes)
             except ManifestMismatchError:
                 return None
 
-        root = await self._from_any_peer("manifest", None, PAGE_BYTES_MAX, decode)
-        if root.page_hashes and self._asked.turn is not None:
+        # The root stays compressed during the wait, because a few hundred bytes can decode to megabytes.
+        compressed, has_pages = await self._from_any_peer("manifest", None, PAGE_BYTES_MAX, decode)
+        if has_pages and self._asked.turn is not None:
             await self._asked.turn.wait("peers")
+        root = await asyncio.get_running_loop().run_in_executor(
+            _DECODING_THREAD, Root.decode, compressed, self._asked.manifest_id
+        )
         base = await self._previous_manifest() if root.page_hashes else None
         known = {page.hash: page for page in base.pages[:-1]} if base is not None else {}
         pages = {page_hash: known[page_hash] for page_hash in root.page_hashes if page_hash in known}
         missing = [index for index, page_hash in enumerate(root.page_hashes) if page_hash not in known]
-        try:
-            for start in range(0, len(missing), PAGES_MAX):
-                pages |= await self._fetch_pages(root, missing[start : start + PAGES_MAX])
-                check_limits(pages.values())
-                held_bytes = sum(len(page.compressed) for page in pages.values())
-                if held_bytes > MANIFEST_MEMORY_SHARE * memory_limit_bytes():
-                    raise ManifestError("it is too large for the memory of this device")
-            return await asyncio.get_running_loop().run_in_executor(
-                _DECODING_THREAD, root.complete, pages, base
-            )
-        finally:
-            pages.clear()  # An error's traceback would keep them until the garbage collector runs.
+        for start in range(0, len(missing), PAGES_MAX):
+            pages |= await self._fetch_pages(root, missing[start : start + PAGES_MAX])
+            check_limits(pages.values())
+            held_bytes = sum(len(page.compressed) for page in pages.values())
+            if held_bytes > MANIFEST_MEMORY_SHARE * memory_limit_bytes():
+                raise ManifestError("it is too large for the memory of this device")
+        return await asyncio.get_running_loop().run_in_executor(_DECODING_THREAD, root.complete, pages, base)
 
     async def _previous_manifest(self) -> Manifest | None:
         """Return the newest manifest of the share that this peer offers to the group.
@@ -439,8 +443,13 @@ async def _first_result(
                     # The frames hold a rejected response and its decoded form. They are part of a reference
                     # cycle, and the garbage collector runs too rarely to keep up with a hostile publisher.
                     traceback.clear_frames(error.__traceback__)
-                if (result := task.result()) is not None:
-                    return result
+                try:
+                    if (result := task.result()) is not None:
+                        return result
+                except BaseException:
+                    error = None  # These variables would also keep the frames of all callers in the cycle.
+                    del task, done
+                    raise
     finally:
         await cancel_and_wait(*requests)
     return None

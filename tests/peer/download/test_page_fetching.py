@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import gc
 import struct
 import threading
+import tracemalloc
 from collections.abc import AsyncIterator
 from itertools import groupby
 from pathlib import Path
@@ -200,3 +202,23 @@ async def test_a_small_device_stops_fetching_a_manifest_that_is_too_large_for_it
     with pytest.raises(TrimaranError, match="memory of this device"):
         await get_one_file(ben, tmp_path / "got")
     assert mal.sent_pages == PAGES_MAX
+
+
+async def test_rejected_manifests_are_freed_without_the_garbage_collector(
+    devices: Devices, mal: FakeSeeder, tmp_path: Path
+) -> None:
+    invalid_page, *_ = cut_pages(["../outside", *PATHS[:2000]])
+    *_, wide_page = cut_pages([f"{number}😀" + ("/" + "x" * 240) * 4 for number in range(60)])
+    ben, count = await devices.add("ben"), 40
+    for number in range(count):
+        await mal.publish(f"s{number}", manifest_of(["a"]), sent=forge([invalid_page, wide_page]))
+    gc.disable()
+    tracemalloc.start()
+    try:
+        await ben.sync.add("boats", tmp_path / "crew", mode="receive-only")
+        await ben.until_sync(lambda report: [row.code for row in report.skipped] == ["bad-manifest"] * count)
+        decoded = tracemalloc.take_snapshot().filter_traces([tracemalloc.Filter(True, "*/peer/manifest.py")])
+    finally:
+        tracemalloc.stop()
+        gc.enable()
+    assert sum(trace.size for trace in decoded.traces) < 1_000_000  # Each root takes about 240 kB.
