@@ -174,18 +174,20 @@ class Inventory:
 
     async def complete_version(self, share: StoredShare, listed: t.FileView, manifest: Manifest) -> None:
         """Mark a downloaded version as whole and offer it. Update the plain files if it is the newest."""
-        newer = (version for version in share.record.versions if version.version_id > listed.version_id)
-        if not any(version.was_whole and not version.is_orphaned for version in newer):
-            # The plain files come first, so that they exist when `share --wait` returns.
-            await self._show(share, manifest)
 
         async def record_and_offer() -> None:
             await self.on_disk(self.objects.update_completeness, share, manifest.id)
             await self.on_disk(share.save)
             await self._context.offers.offer(self.group, listed, manifest)
 
-        # A whole version gets no further download, so nothing else would tell the trackers about it.
-        await finish_even_if_cancelled(record_and_offer())
+        # Until the version is marked as whole, `_update_plain_files` would show the previous one again.
+        async with self._context.lock(("plain files", self.folder, share.id)):
+            newer = (version for version in share.record.versions if version.version_id > listed.version_id)
+            if not any(version.was_whole and not version.is_orphaned for version in newer):
+                # The plain files come first, so that they exist when `share --wait` returns.
+                await self._show(share, manifest)
+            # A whole version gets no further download, so nothing else would tell the trackers about it.
+            await finish_even_if_cancelled(record_and_offer())
 
     def record_reverts(
         self, share: StoredShare, history: Sequence[t.FileView], era: int, revision: int
@@ -302,11 +304,14 @@ class Inventory:
         record = share.record
         if record.released_at is not None or record.plain.name not in ("", record.name):
             await self._hide(share)
-        arrived = [version for version in record.versions if version.was_whole and not version.is_orphaned]
-        if arrived and arrived[-1].is_whole and arrived[-1].manifest_id != record.plain.manifest_id:
-            manifest = await asyncio.to_thread(self.objects.manifest, share, arrived[-1].manifest_id)
-            if manifest is not None:
-                await self._show(share, manifest)
+        async with self._context.lock(("plain files", self.folder, share.id)):
+            arrived = [
+                version for version in record.versions if version.was_whole and not version.is_orphaned
+            ]
+            if arrived and arrived[-1].is_whole and arrived[-1].manifest_id != record.plain.manifest_id:
+                manifest = await asyncio.to_thread(self.objects.manifest, share, arrived[-1].manifest_id)
+                if manifest is not None:
+                    await self._show(share, manifest)
 
     async def _show(self, share: StoredShare, manifest: Manifest) -> None:
         """Make a share's plain files match a version.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import errno
 import os
 import shutil
@@ -9,6 +10,9 @@ from pathlib import Path
 
 import pytest
 
+from peer.manifest import Manifest
+from peer.replica.inventory import Inventory
+from peer.replica.objects import StoredShare
 from testkit.files import read, write
 from testkit.peers.devices import fails
 from testkit.peers.replicas import BIG, Crew, flip_bit, object_with, stored_contents
@@ -85,6 +89,28 @@ async def test_plain_files_follow_each_version_and_take_no_space(crew: Crew) -> 
     assert os.access(folder / "model/run", os.X_OK)
     assert stored_contents(folder) == [b"1", b"2", b"3", b"added by hand", b"script"]
     assert [Path(entry.path).name for entry in await crew["ben"].trash.list()] == ["mine"]
+
+
+async def test_a_concurrent_round_does_not_bring_the_previous_plain_files_back(
+    crew: Crew, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await crew.add_replica("ben")
+    model = write(crew.directory / "model", notes=b"first")
+    await crew.share(model)
+    show, shown = Inventory._show, []
+    rounds: list[asyncio.Task[None]] = []
+
+    async def show_and_start_a_round(self: Inventory, share: StoredShare, manifest: Manifest) -> None:
+        shown.append(manifest.id)
+        await show(self, share, manifest)
+        if not rounds:
+            rounds.append(asyncio.create_task(self._update_plain_files(share)))
+            await asyncio.sleep(0)
+
+    monkeypatch.setattr(Inventory, "_show", show_and_start_a_round)
+    second = await crew.share(write(model, notes=b"second"))
+    await rounds[0]
+    assert set(shown) == {second.manifest_id}
 
 
 async def test_an_entry_of_the_user_is_never_replaced_by_plain_files(crew: Crew) -> None:
