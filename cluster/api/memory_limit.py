@@ -6,13 +6,16 @@ import os
 import resource
 from collections.abc import Iterator
 from contextlib import suppress
+from functools import cache
 from pathlib import Path
 
 
+@cache
 def memory_limit_bytes(root: Path = Path("/")) -> int:
     """Return the lowest of the physical memory, the address space limit and the cgroup limits.
 
     Containers and systemd's `MemoryMax` set cgroup limits. `root` is the directory that contains `proc` and `sys`.
+    The result is cached, because callers run on the event loop. A changed limit applies after a restart.
     """
     limits = [os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")]
     address_space, _ = resource.getrlimit(resource.RLIMIT_AS)
