@@ -1,4 +1,4 @@
-"""A cluster that `tracker init` creates is closed to strangers from its first request."""
+"""A cluster that `tracker init` creates requires an invite to register, from its first request."""
 
 from __future__ import annotations
 
