@@ -4,9 +4,11 @@ The limits of the state machine multiply to hundreds of gigabytes for one accoun
 As in etcd, a node therefore stops proposing commands that add data when the state reaches a quota. Reads, logins,
 removals and revocations continue, so that the space can be freed.
 
-The last quarter of the quota is a reserve, of which each quota owner gets an equal allowance. The account that has
-filled the rest is thus stopped while the others keep working. Every node counts the allowances from the commands
-that it applies, and forgets them when it restarts or when the reserve is no longer in use.
+The first quarter of the quota is open to everyone. Above it, each quota owner may add as much as is still free
+below three quarters (the dynamic threshold of Choudhury and Hahne, 1998). The largest owner is thus stopped first,
+and one alone fills half of the quota. The last quarter is a reserve, of which each owner gets an equal allowance.
+
+Every node counts the additions from the commands that it applies, and forgets them when it restarts.
 """
 
 from __future__ import annotations
@@ -92,8 +94,8 @@ class SpaceQuota:
     def __init__(self, machine: StateMachine, settings: ServiceSettings) -> None:
         self._machine = machine
         self.bytes_max = min(settings.state_bytes_max, memory_limit_bytes() // 4)
-        self._reserve_bytes = self.bytes_max // 4
-        self._reserve_used: dict[str, int] = {}  # Bytes by quota owner.
+        self._open_bytes = self._reserve_bytes = self.bytes_max // 4
+        self._added: dict[str, int] = {}  # The bytes that each quota owner has added above the open part.
         self.used_bytes = machine.state.estimated_bytes()
 
     @property
@@ -108,15 +110,15 @@ class SpaceQuota:
     def update(self, user: str = "") -> None:
         """Measure the state after a command or a snapshot, and charge the difference to `user`, if given."""
         state = self._machine.state
+        had_space = self.used_bytes <= self._open_bytes or self._free_bytes(user) > 0
         before, self.used_bytes = self.used_bytes, state.estimated_bytes()
-        if not self._is_reserve_in_use:
-            self._reserve_used.clear()
+        if self.used_bytes <= self._open_bytes:
+            self._added.clear()
         elif user and self.used_bytes != before:
             owner = resolve_quota_owner(state, user)
-            used = self._reserve_used.get(owner, 0)
-            self._reserve_used[owner] = max(0, used + self.used_bytes - before)
-            if used < self._allowance_bytes <= self._reserve_used[owner]:
-                log.warning("the space quota is nearly full, and %s has used up its allowance", owner)
+            self._added[owner] = max(0, self._added_bytes(owner) + self.used_bytes - before)
+            if had_space and self._free_bytes(user) <= 0:
+                log.warning("%s has used up its part of the space quota", owner)
 
     def check(self, user: str, command: c.Command, request_id: str = "") -> None:
         """Raise `ProblemError` if the command would add data for which the user has no space."""
@@ -154,7 +156,10 @@ class SpaceQuota:
     def _free_bytes(self, user: str) -> int:
         """Return how much the user may still add. The result is negative above a limit."""
         free_bytes = self.bytes_max - self.used_bytes
-        if not self._is_reserve_in_use:
-            return free_bytes - self._reserve_bytes + self._allowance_bytes
-        used = self._reserve_used.get(resolve_quota_owner(self._machine.state, user), 0)
-        return min(free_bytes, self._allowance_bytes - used)
+        threshold_bytes = max(0, free_bytes - self._reserve_bytes) + self._allowance_bytes
+        owner = resolve_quota_owner(self._machine.state, user)
+        return min(free_bytes, threshold_bytes - self._added_bytes(owner))
+
+    def _added_bytes(self, owner: str) -> int:
+        # An owner gets no credit when someone else removes its data, but cannot have added more than exists.
+        return min(self._added.get(owner, 0), max(0, self.used_bytes - self._open_bytes))

@@ -92,7 +92,7 @@ groups:
         annotations:
           summary: The node at {{ $labels.instance }} uses {{ $value | humanizePercentage }} of its file descriptors.
       - alert: TrimaranSpaceLow
-        expr: trimaran_space_used_bytes / trimaran_space_quota_bytes > 0.6
+        expr: trimaran_space_used_bytes / trimaran_space_quota_bytes > 0.4
         labels: {severity: warning}
         annotations:
           summary: The node at {{ $labels.instance }} uses {{ $value | humanizePercentage }} of its space quota.

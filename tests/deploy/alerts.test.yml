@@ -210,7 +210,7 @@ tests:
   - name: the state approaches the space quota
     interval: 1m
     input_series:
-      - {series: 'trimaran_space_used_bytes{job="trimaran", instance="n1"}', values: 50 70x10}
+      - {series: 'trimaran_space_used_bytes{job="trimaran", instance="n1"}', values: 30 45x10}
       - {series: 'trimaran_space_quota_bytes{job="trimaran", instance="n1"}', values: 100x11}
     alert_rule_test:
       - eval_time: 0m
@@ -219,4 +219,4 @@ tests:
         alertname: TrimaranSpaceLow
         exp_alerts:
           - exp_labels: {severity: warning, job: trimaran, instance: n1}
-            exp_annotations: {summary: The node at n1 uses 70% of its space quota.}
+            exp_annotations: {summary: The node at n1 uses 45% of its space quota.}

@@ -31,10 +31,10 @@ async def publish(trackers: Trackers, session: str, group: str, name: str, **opt
     return await trackers.call("PUT", path, body=file_body(), session=session, **options)
 
 
-async def fill(trackers: Trackers, session: str, group: str) -> int:
+async def fill(trackers: Trackers, session: str, group: str, prefix: str = "") -> int:
     """Publish through all nodes until the quota rejects a file, and return the number of published files."""
     for number in range(300):
-        reply = await publish(trackers, session, group, f"{LONG}{number}", node=number % 3)
+        reply = await publish(trackers, session, group, f"{prefix}{LONG}{number}", node=number % 3)
         if reply.status != 200:
             assert (reply.code, reply.json["field"]) == ("over-limit", "state_bytes_max")
             return number
@@ -48,9 +48,13 @@ async def test_a_leaked_key_is_stopped_while_its_creator_keeps_working(trackers:
     for name in ("leaked", "other"):
         await trackers.access_key("crew", ana, name, name=name, write=True)
         keys.append(await trackers.login_with_key("crew", name, name))
-    assert await fill(trackers, keys[0], "crew") > 50
+    assert await fill(trackers, keys[0], "crew") > 30
     assert (await publish(trackers, keys[1], "crew", "more")).code == "over-limit"
-    assert (await publish(trackers, ana, "crew", "more")).status == 200
+    assert trackers[0].machine.state.estimated_bytes() < QUOTA_BYTES * 0.53
+    assert await fill(trackers, ana, "crew", prefix="ana") > 5
+    ben = await trackers.user("ben")
+    await trackers.group("own", ben)
+    assert await fill(trackers, ben, "own") > 2
 
 
 async def test_many_accounts_cannot_use_up_the_reserve(tmp_path: Path) -> None:
@@ -80,7 +84,8 @@ async def test_a_full_cluster_serves_logins_retries_and_removals(trackers: Track
     await trackers.peer("laptop", await trackers.login("ana"))
     assert (await publish(trackers, ana, "crew", "first", key=key)).status == 200
     assert (await trackers.call("DELETE", "/v1/groups/crew/members/user1", session=ana)).status == 200
-    assert (await trackers.call("DELETE", "/v1/groups/user0", session=sessions["user0"])).status == 200
+    for user in sessions.keys() - {"user1"}:
+        assert (await trackers.call("DELETE", f"/v1/groups/{user}", session=sessions[user])).status == 200
     await until(lambda: not trackers[0].machine.state.deleted_groups)
     assert (await publish(trackers, sessions["user1"], "user1", "again")).status == 200
 
@@ -106,7 +111,7 @@ async def test_a_rename_cannot_inflate_a_large_swarm_beyond_the_allowance(tracke
     await trackers.group("own", mal)
     await publish(trackers, mal, "own", "a")
     update = {"group": "own", "name": "a", "manifest_id": manifest_id("a"), "complete": True}
-    for number in range(125):
+    for number in range(90):
         await trackers.announce(await trackers.peer(str(number), mal), mal, updates=[update])
     async with TrackerClient([trackers[0].url], insecure=True, session=mal) as client:
         with pytest.raises(TrackerError, match="no space"):
@@ -117,16 +122,14 @@ async def test_a_rename_cannot_inflate_a_large_swarm_beyond_the_allowance(tracke
         await client.rename_file("own", "a", "b")
 
 
-async def test_one_announcement_cannot_take_the_reserve(trackers: Trackers) -> None:
+async def test_one_announcement_cannot_exceed_the_owners_part(trackers: Trackers) -> None:
     mal = await trackers.user("mal")
     peer = await trackers.peer("laptop", mal)
     await trackers.group("own", mal)
     update = {"group": "own", "manifest_id": manifest_id("a"), "complete": True}
-    updates = [update | {"name": f"{LONG}{number}"} for number in range(60)]
-    for update in updates:
-        assert (await publish(trackers, mal, "own", str(update["name"]))).status == 200
+    updates = [update | {"name": f"{LONG}{number}"} for number in range(await fill(trackers, mal, "own"))]
     assert (await trackers.announce(peer, mal, updates=updates)).status == 200
-    assert trackers[0].machine.state.estimated_bytes() < QUOTA_BYTES * 0.8
+    assert trackers[0].machine.state.estimated_bytes() < QUOTA_BYTES * 0.55
 
 
 async def test_adding_and_removing_devices_does_not_renew_the_allowance(trackers: Trackers) -> None:
