@@ -107,6 +107,7 @@ class PublicLinkServer:
             self._handle,
             tls=tls,
             slots_max=CONNECTIONS_MAX,
+            allows_pipelining=True,  # BitTorrent clients pipeline their requests to web seeds.
             handler_cancellation=True,
             access_log=None,
             keepalive_timeout=IDLE_SECONDS_MAX,

@@ -56,11 +56,18 @@ class LimitedServer(web.Server):
     """
 
     def __init__(
-        self, handler: Any, *, tls: ssl.SSLContext | None, slots_max: int = CONNECTIONS_MAX, **options: Any
+        self,
+        handler: Any,
+        *,
+        tls: ssl.SSLContext | None,
+        slots_max: int = CONNECTIONS_MAX,
+        allows_pipelining: bool = False,
+        **options: Any,
     ) -> None:
         # aiohttp would otherwise decompress a body of any size, even for a rejected request.
         super().__init__(self._handle, auto_decompress=False, logger=server_log(log.name), **options)
         self._handler = handler
+        self._allows_pipelining = allows_pipelining
         self._time_slices = TimeSlices()
         self._networks: dict[web.RequestHandler, str] = {}
         self.tls = tls  # May be replaced with another context, which applies to new connections.
@@ -78,7 +85,7 @@ class LimitedServer(web.Server):
 
     def __call__(self) -> web.RequestHandler:
         """Create the handler of a new connection. asyncio calls this."""
-        return _Connection(self)
+        return _Connection(self, allows_pipelining=self._allows_pipelining)
 
     async def _handle(self, request: web.BaseRequest) -> web.StreamResponse:
         connection = request.protocol

@@ -95,6 +95,14 @@ async def test_a_fetch_with_no_timeout_budget_still_waits_for_a_busy_seeder(
     assert next(answers, None) is None
 
 
+async def test_pipelined_requests_close_the_connection(tmp_path: Path) -> None:
+    async with seeding(tmp_path) as seeder:
+        line = await Line.open(seeder)
+        line.feed(seeder.piece(LAST) * 3)
+        await line.ended()
+        line.writer.transport.abort()
+
+
 async def test_the_idle_connections_of_a_fleet_evict_no_active_connection(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
