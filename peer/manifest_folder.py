@@ -62,6 +62,13 @@ class ManifestFolder:
         except (OSError, ManifestError, ManifestMismatchError):
             return None
 
+    def count_pages(self, manifest_id: str) -> int:
+        """Return the number of a manifest's full pages without loading them, or 0 if its root is unusable."""
+        try:
+            return len(self._read_root(manifest_id).page_hashes)
+        except (OSError, ManifestError, ManifestMismatchError):
+            return 0
+
     def _read_root(self, manifest_id: str) -> Root:
         return Root.decode((self.path / manifest_id).read_bytes(), manifest_id)
 

@@ -16,7 +16,6 @@ from typing import Final, TypeVar
 import msgspec
 
 from cluster.api import types as t
-from cluster.api.memory_limit import memory_limit_bytes
 from peer.bitfield import PieceSet, without
 from peer.chunks import SMALL_BYTES_MAX, ChunkListError
 from peer.download import errors
@@ -27,7 +26,7 @@ from peer.download.space import require_disk_space, require_space_for_lists
 from peer.errors import banned_error, translate_tracker_error
 from peer.home.records import GroupKey
 from peer.manifest import FileEntry, Manifest, ManifestError
-from peer.sharing.fetcher import NO_PEER_ONLINE, Fetcher, FetchRequest, ManifestTurn, Responders
+from peer.sharing.fetcher import NO_PEER_ONLINE, Fetcher, FetchRequest, ManifestReservation, Responders
 from peer.storage.index import ContentLocation
 from peer.storage.staging import RESERVE_BYTES_MIN, Staging
 from peer.storage.threads import OnRead, read_in_thread
@@ -42,8 +41,7 @@ T = TypeVar("T")
 MANIFEST_SECONDS_MAX: Final = 3.0
 # Automatic downloads of manifests that expand to at least this size run one at a time for each author.
 LARGE_MANIFEST_BYTES: Final = 3 << 20
-# A plan takes up to five times the expanded size of its manifest, and an automatic one may use half of the memory.
-MEMORY_FACTOR: Final = 10
+PLAN_MEMORY_FACTOR: Final = 5  # A plan takes up to this many times the expanded size of its manifest.
 # Maps the scheduler's wait reasons to `Progress.reason_code`.
 _WAIT_CODES: Final = {
     WaitReason.NO_PEERS: "no-peers",
@@ -174,7 +172,7 @@ class Download:
         self.set_state(State.VERIFYING)
         return await read_in_thread(self._context.file_threads, work, count)
 
-    async def fetch_manifest(self, turn: ManifestTurn | None = None) -> Manifest:
+    async def fetch_manifest(self, reservation: ManifestReservation | None = None) -> Manifest:
         """Fetch and save the manifest, and start offering the local pieces of the version to other peers.
 
         Raises `TrimaranError` and `OSError`.
@@ -183,7 +181,7 @@ class Download:
         self.set_state(State.VERIFYING)
         try:
             manifest = await context.downloads.checked_manifest(
-                self._fetcher(MANIFEST_SECONDS_MAX, turn), version, saves=not self.account
+                self._fetcher(MANIFEST_SECONDS_MAX, reservation), version, saves=not self.account
             )
         except UnfinishedError as error:
             raise errors.stalled(self._code or error.code, self._reason or NO_PEER_ONLINE) from error
@@ -204,9 +202,13 @@ class Download:
 
         `share_name` is the prefix that the caller adds to each path. Raises `TrimaranError` and `OSError`.
         """
-        author = self.version.shared_by
-        async with ManifestTurn(self._context, self.account, author) as turn:
-            manifest = await self.fetch_manifest(turn)
+        author, budget = self.version.shared_by, self._context.memory_budget
+
+        def on_waiting() -> None:
+            self.set_state(State.QUEUED, "other large folders are using this device's memory")
+
+        async with ManifestReservation(budget, author, on_waiting) as reservation:
+            manifest = await self.fetch_manifest(reservation)
             try:
                 expanded_bytes = await asyncio.to_thread(manifest.expanded_bytes, share_name)
             except ManifestError as error:
@@ -216,10 +218,14 @@ class Download:
             return
         self.manifest = None
         del manifest  # It must not take memory during the wait.
-        if (needed_bytes := expanded_bytes * MEMORY_FACTOR) > memory_limit_bytes():
-            raise errors.too_little_memory(needed_bytes)
+        if (plan_bytes := expanded_bytes * PLAN_MEMORY_FACTOR) > budget.author_bytes_max:
+            raise errors.too_little_memory(2 * plan_bytes)  # An author gets half of the device's memory.
         self.set_state(State.QUEUED, f"another large folder of {author} comes first")
-        async with self._context.lock(("many paths", self.account, author)):
+        # Planning occupies a file thread for a long time, so an author's plans take turns even if memory is free.
+        async with (
+            self._context.lock(("many paths", self.account, author)),
+            budget.reserve(author, plan_bytes, on_waiting),
+        ):
             yield await self.fetch_manifest()
 
     async def fetch_files(self, numbers: Sequence[int]) -> bool:
@@ -294,7 +300,7 @@ class Download:
         self._small_bytes = sum(size_bytes for size_bytes in sizes.values() if size_bytes < RESERVE_BYTES_MIN)
         return total_bytes, large
 
-    def _fetcher(self, patience_seconds: float, turn: ManifestTurn | None = None) -> Fetcher:
+    def _fetcher(self, patience_seconds: float, reservation: ManifestReservation | None = None) -> Fetcher:
         """Create a metadata fetcher. `patience_seconds` is its timeout if the download is automatic."""
         request = FetchRequest(
             self.group,
@@ -302,7 +308,7 @@ class Download:
             self.version.manifest_id,
             lambda code, reason: self.set_state(State.WAITING, reason, code),
             patience_seconds if self.account else None,
-            turn=turn if self.account else None,
+            reservation=reservation if self.account else None,
         )
         return Fetcher(self._context, request, self._responders)
 

@@ -20,7 +20,7 @@ from peer.download.queue import DownloadQueue
 from peer.errors import is_unreachable_or_unknown, translate_tracker_error
 from peer.home.records import GroupKey
 from peer.manifest import Manifest, ManifestError
-from peer.sharing.fetcher import Fetcher, FetchRequest, ManifestTurn, quick_client
+from peer.sharing.fetcher import Fetcher, FetchRequest, ManifestReservation, quick_client
 from peer.storage.staging import Staging
 
 log = logging.getLogger("trimaran.peer.download")
@@ -154,14 +154,14 @@ class Downloads:
         `FetchRequest` describes the two timeouts.
         """
         group = self._context.agent.credentials.require_group(file.group)
-        async with ManifestTurn(self._context, "lookup", file.shared_by) as turn:
+        async with ManifestReservation(self._context.memory_budget, file.shared_by) as reservation:
             request = FetchRequest(
                 group,
                 file.name,
                 file.manifest_id,
                 patience_seconds=patience_seconds,
                 slow_seconds_max=slow_seconds_max,
-                turn=turn,
+                reservation=reservation,
             )
             return await self.checked_manifest(Fetcher(self._context, request), file, saves=True)
 

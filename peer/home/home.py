@@ -134,6 +134,10 @@ class Home:
         """Return a saved manifest, or None if it is missing or corrupt. Blocks."""
         return self._manifest_folder.load(manifest_id, is_checked=True)
 
+    def count_manifest_pages(self, manifest_id: str) -> int:
+        """Return the number of full pages of a saved manifest, or 0 if it is missing or corrupt. Blocks."""
+        return self._manifest_folder.count_pages(manifest_id)
+
     def expire_manifests(self, manifest_ids: Iterable[str]) -> None:
         """Let `delete_unused_manifests` delete these manifests even if they are young. Blocks."""
         for manifest_id in manifest_ids:

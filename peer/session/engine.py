@@ -47,6 +47,7 @@ from peer.replica.replicas import Replicas
 from peer.router.port_mapping import PortMapping
 from peer.settings import PeerSettings
 from peer.sharing.cleanup import Cleaner
+from peer.sharing.memory_budget import MemoryBudget
 from peer.sharing.offers import Offers
 from peer.sharing.server import PieceServer
 from peer.storage.index import Index, TrashRow
@@ -113,6 +114,7 @@ class Engine:
         self.piece_threads = ThreadPoolExecutor(threads, thread_name_prefix="pieces")
         self.file_threads = ThreadPoolExecutor(threads, thread_name_prefix="files")
         self.response_budget = ResponseBudget()
+        self.memory_budget = MemoryBudget()
         self.download_limiter = RateLimiter()
         tls = None if identity.insecure else identity.client_context
         self.peer_client = PeerClient(tls=tls)

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 from peer.home.home import Home
 from peer.home.state_db import StateDatabase
 from peer.settings import Timings
+from peer.sharing.memory_budget import MemoryBudget
 from peer.sharing.server import PieceServer
 from peer.storage.store import Store
 from peer.storage.trash import Trash
@@ -47,6 +48,7 @@ class SharingContext(Protocol):
     authorizer: Authorizer
     peer_client: PeerClient
     response_budget: ResponseBudget
+    memory_budget: MemoryBudget
     swarms: Swarms
     connections: SwarmConnections
     server: PieceServer

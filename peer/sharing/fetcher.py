@@ -14,19 +14,19 @@ import traceback
 from collections.abc import Callable, Coroutine, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, ExitStack, suppress
-from typing import Annotated, Any, Final, Literal, NamedTuple, TypeVar
+from typing import Annotated, Any, Final, NamedTuple, TypeVar
 
 import msgspec
 from msgspec import Struct
 
 from cluster.api import types as t
-from cluster.api.memory_limit import memory_limit_bytes
 from cluster.api.tasks import cancel_and_wait, wait_for_event
 from cluster.client.errors import TrackerError
 from peer.chunks import SMALL_BYTES_MAX, ChunkList, hash_chunk_list, list_bytes_max
 from peer.errors import banned_error, is_rejection, translate_tracker_error
 from peer.home.records import GroupKey
 from peer.manifest import (
+    MANIFEST_BYTES_MAX,
     PAGE_BYTES_MAX,
     FileEntry,
     Manifest,
@@ -37,6 +37,7 @@ from peer.manifest import (
     check_limits,
 )
 from peer.sharing.context import SharingContext
+from peer.sharing.memory_budget import MemoryBudget
 from peer.strategy import head_start
 from peer.strategy.events import Failure, WaitReason
 from peer.swarm.client import Endpoint, FetchError, Request, Response
@@ -66,7 +67,6 @@ BUSY_SECONDS: Final = head_start.SECONDS_MAX + 2.0
 # The tracker request timeout while the trackers are considered unreachable.
 UNREACHABLE_SECONDS_MAX: Final = 1.0
 FAILURES_SHOWN_MAX: Final = 3  # The most connection failures that one message lists.
-MANIFEST_MEMORY_SHARE: Final = 0.1  # The part of the device's memory that the pages of one manifest may take.
 NO_PEER_ONLINE: Final = "no peer that has this file is online"
 
 # Decoding a manifest takes many times its size in memory, and the allocator keeps that memory for each thread
@@ -76,19 +76,21 @@ _pages_decoder: Final = msgspec.msgpack.Decoder(Annotated[list[bytes], msgspec.M
 _lists_decoder: Final = msgspec.msgpack.Decoder(Annotated[list[bytes], msgspec.Meta(max_length=LISTS_MAX)])
 
 
-class ManifestTurn(AsyncExitStack):
-    """Brings one author's manifests into memory one at a time. A turn lasts until the `async with` block ends.
+class ManifestReservation(AsyncExitStack):
+    """The memory for one manifest of `author`. It stays reserved until the `async with` block ends."""
 
-    Each `purpose`, such as "sync", has its own queue.
-    """
-
-    def __init__(self, context: SharingContext, purpose: str, author: str) -> None:
+    def __init__(
+        self, budget: MemoryBudget, author: str, on_waiting: Callable[[], None] = lambda: None
+    ) -> None:
         super().__init__()
-        self._context, self._key = context, ("manifest", purpose, author)
+        self._budget, self._author, self._on_waiting = budget, author, on_waiting
 
-    async def wait(self, source: Literal["home", "peers"]) -> None:
-        """Wait for the turn. The sources have separate queues, so that a slow peer delays no saved manifest."""
-        await self.enter_async_context(self._context.lock((*self._key, source)))
+    async def resize(self, page_count: int) -> None:
+        """Release what is reserved, and wait for the memory that this many pages can take."""
+        await self.aclose()
+        size_bytes = min(page_count * PAGE_BYTES_MAX, MANIFEST_BYTES_MAX, self._budget.manifest_bytes_max)
+        # The responses that carry the pages take as much again.
+        await self.enter_async_context(self._budget.reserve(self._author, 2 * size_bytes, self._on_waiting))
 
 
 class FetchRequest(NamedTuple):
@@ -102,7 +104,7 @@ class FetchRequest(NamedTuple):
     patience_seconds: float | None = None  # The timeout, or None to wait indefinitely.
     # A longer timeout that applies if peers were still sending when a round ended.
     slow_seconds_max: float = 0.0
-    turn: ManifestTurn | None = None  # None if the caller limits how many manifests it holds.
+    reservation: ManifestReservation | None = None  # None if the caller limits how many manifests it holds.
 
 
 class Responders(Struct):
@@ -154,8 +156,9 @@ class Fetcher:
         key = group, manifest_id
         is_known = context.offers.is_offered(key) or key in context.store.fetched
         load = context.store.touch_manifest if saves else context.store.manifest
-        if is_known and self._asked.turn is not None:
-            await self._asked.turn.wait("home")
+        if is_known and self._asked.reservation is not None:
+            page_count = await asyncio.to_thread(context.home.count_manifest_pages, manifest_id)
+            await self._asked.reservation.resize(page_count)
         manifest = await asyncio.to_thread(load, manifest_id) if is_known else None
         if manifest is None:
             try:
@@ -174,16 +177,16 @@ class Fetcher:
     async def _fetch_manifest(self) -> Manifest:
         """Fetch the root, and the pages that the share's previous version does not have."""
 
-        def decode(body: memoryview) -> tuple[bytes, bool] | None:
+        def decode(body: memoryview) -> tuple[bytes, int] | None:
             try:
-                return bytes(body), bool(Root.decode(body, self._asked.manifest_id).page_hashes)
+                return bytes(body), len(Root.decode(body, self._asked.manifest_id).page_hashes)
             except ManifestMismatchError:
                 return None
 
         # The root stays compressed during the wait, because a few hundred bytes can decode to megabytes.
-        compressed, has_pages = await self._from_any_peer("manifest", None, PAGE_BYTES_MAX, decode)
-        if has_pages and self._asked.turn is not None:
-            await self._asked.turn.wait("peers")
+        compressed, page_count = await self._from_any_peer("manifest", None, PAGE_BYTES_MAX, decode)
+        if self._asked.reservation is not None:
+            await self._asked.reservation.resize(page_count)
         root = await asyncio.get_running_loop().run_in_executor(
             _DECODING_THREAD, Root.decode, compressed, self._asked.manifest_id
         )
@@ -195,7 +198,7 @@ class Fetcher:
             pages |= await self._fetch_pages(root, missing[start : start + PAGES_MAX])
             check_limits(pages.values())
             held_bytes = sum(len(page.compressed) for page in pages.values())
-            if held_bytes > MANIFEST_MEMORY_SHARE * memory_limit_bytes():
+            if held_bytes > self._context.memory_budget.manifest_bytes_max:
                 raise ManifestError("it is too large for the memory of this device")
         return await asyncio.get_running_loop().run_in_executor(_DECODING_THREAD, root.complete, pages, base)
 

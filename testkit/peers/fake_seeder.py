@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import Any
 
 import msgspec
@@ -27,6 +28,7 @@ class FakeSeeder:
         self.sent_manifests: set[str] = set()  # Manifest ids.
         self.sent_pages = 0
         self.page_requests: list[str] = []  # The manifest id of each request for pages, in order.
+        self.trickled_manifests: set[str] = set()  # The ids of manifests whose pages never finish arriving.
         self.trackers = trackers
         self._peer_id = peer_id
         self._manifests: dict[str, Forged] = {}  # by id
@@ -71,7 +73,7 @@ class FakeSeeder:
         goodbye = t.AnnounceBody(addresses=[], updates=[], whole=True, leaving=True)
         await self.trackers.announce(self._peer_id, goodbye)
 
-    async def answer(self, request: web.Request) -> web.Response:
+    async def answer(self, request: web.Request) -> web.StreamResponse:
         """Serve a manifest, its pages or its chunk lists. Every other request gets 404."""
         manifest_id, resource = request.match_info["manifest_id"], request.match_info["resource"]
         if manifest_id not in self._manifests or resource not in ("manifest", "pages", "lists"):
@@ -83,12 +85,24 @@ class FakeSeeder:
             pages = self._manifests[manifest_id].pages
             indexes = msgspec.msgpack.decode(await request.read(), type=PagesBody).pages
             self.page_requests.append(manifest_id)
+            if manifest_id in self.trickled_manifests:
+                return await _trickle(request)
             self.sent_pages += len(indexes)
             return web.Response(body=msgspec.msgpack.encode([pages[index] for index in indexes]))
         numbers = msgspec.msgpack.decode(await request.read(), type=ListsBody).files
         return web.Response(
             body=msgspec.msgpack.encode([self._lists[manifest_id][number] for number in numbers])
         )
+
+
+async def _trickle(request: web.Request) -> web.StreamResponse:
+    response = web.StreamResponse(headers={"Content-Length": "1000000"})
+    await response.prepare(request)
+    with suppress(ConnectionError):
+        while True:
+            await response.write(bytes(100))
+            await asyncio.sleep(0.1)
+    return response
 
 
 @asynccontextmanager

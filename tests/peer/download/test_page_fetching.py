@@ -180,8 +180,11 @@ async def test_a_download_does_not_decode_its_pages_in_the_event_loop(
 
 
 async def test_the_pages_of_one_authors_manifests_do_not_pile_up(
-    devices: Devices, mal: FakeSeeder, tmp_path: Path
+    devices: Devices, mal: FakeSeeder, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    # Each manifest reserves a fifth of the memory, and the author's limit fits only one.
+    monkeypatch.setattr("peer.sharing.memory_budget.memory_limit_bytes", lambda: 100 << 20)
+    monkeypatch.setattr("peer.sharing.memory_budget.AUTHOR_BYTES_MAX", 30 << 20)
     ben, page_count = await devices.add("ben"), 0
     for name in "abc":
         manifest = manifest_of([name + path for path in PATHS])
@@ -193,10 +196,23 @@ async def test_the_pages_of_one_authors_manifests_do_not_pile_up(
     assert len(list(groupby(mal.page_requests))) == 3
 
 
+async def test_a_slow_manifest_does_not_delay_its_authors_other_folders(
+    devices: Devices, mal: FakeSeeder, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("peer.sharing.fetcher.TURN_SECONDS", 3600)
+    ben, slow = await devices.add("ben"), manifest_of(PATHS)
+    mal.trickled_manifests.add(slow.id)
+    await mal.publish("slow", slow)
+    await ben.sync.add("boats", tmp_path / "crew", mode="receive-only")
+    await until(lambda: mal.page_requests)
+    await mal.publish("other", manifest_of(PATHS[:1100]))
+    await until((tmp_path / "crew/other" / PATHS[0]).exists)
+
+
 async def test_a_small_device_stops_fetching_a_manifest_that_is_too_large_for_it(
     devices: Devices, mal: FakeSeeder, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("peer.sharing.fetcher.memory_limit_bytes", lambda: 10_000)
+    monkeypatch.setattr("peer.sharing.memory_budget.memory_limit_bytes", lambda: 10_000)
     ben = await devices.add("ben")
     await mal.publish("data", manifest_of(PATHS))
     with pytest.raises(TrimaranError, match="memory of this device"):

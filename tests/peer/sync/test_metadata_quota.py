@@ -469,7 +469,7 @@ async def test_paths_that_the_disk_rejects_count_towards_the_limit_on_skipped_pa
 async def test_a_small_device_skips_a_version_whose_plan_would_not_fit_into_memory(
     devices: Devices, mal: FakeSeeder, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, role: str
 ) -> None:
-    monkeypatch.setattr("peer.download.download.memory_limit_bytes", lambda: 32 * MIB)
+    monkeypatch.setattr("peer.sharing.memory_budget.memory_limit_bytes", lambda: 32 * MIB)
     ana, ben = await devices.add("ana"), await devices.add("ben")
     await mal.publish("large", incompressible_manifest(2000))
     if role == "sync":
@@ -482,3 +482,40 @@ async def test_a_small_device_skips_a_version_whose_plan_would_not_fit_into_memo
     await ana.share(write(tmp_path, plan="honest") / "plan")
     await arrives(tmp_path / "crew/plan", "honest")
     assert not (tmp_path / "crew/large").exists()
+
+
+@pytest.mark.parametrize("second_plan", ["of a replica", "of another author"])
+async def test_plans_that_do_not_fit_into_memory_together_take_turns(
+    devices: Devices, mal: FakeSeeder, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, second_plan: str
+) -> None:
+    def unavailable_folder() -> Manifest:
+        return Manifest.of(
+            "folder", [FileEntry(f"{number:0250}", 1, os.urandom(32)) for number in range(7000)]
+        )
+
+    memory_bytes = 11 * unavailable_folder().expanded_bytes("first")
+    monkeypatch.setattr("peer.sharing.memory_budget.memory_limit_bytes", lambda: memory_bytes)
+    ana, ben = await devices.add("ana"), await devices.add("ben")
+    downloads = ben.internals.engine.downloads.active
+
+    def planned() -> list[str]:
+        return [download.version.name for download in downloads if download.staging is not None]
+
+    await mal.publish("first", unavailable_folder())
+    await ben.sync.add("boats", tmp_path / "crew", mode="receive-only")
+    await until(planned)
+    async with fake_seeder(devices, "eve") as eve:
+        if second_plan == "of a replica":
+            await devices.promote("ben")
+            await ben.replicas.add("boats", tmp_path / "replica")
+        else:
+            await eve.publish("second", unavailable_folder())
+        await until(lambda: any("memory" in download.progress().message for download in downloads))
+        assert planned() == ["first"]
+        await ana.share(write(tmp_path, plan="honest") / "plan")
+        await arrives(tmp_path / "crew/plan", "honest")
+        if second_plan == "of a replica":
+            await ben.sync.remove("boats")
+        else:
+            await mal.trackers.remove_file("boats", "first")
+        await until(lambda: planned() and len(downloads) == 1)
