@@ -96,6 +96,7 @@ class SpaceQuota:
         self.bytes_max = min(settings.state_bytes_max, memory_limit_bytes() // 4)
         self._open_bytes = self._reserve_bytes = self.bytes_max // 4
         self._added: dict[str, int] = {}  # The bytes that each quota owner has added above the open part.
+        self._allowance_used: dict[str, int] = {}  # The part of that which was added above the threshold.
         self.used_bytes = machine.state.estimated_bytes()
 
     @property
@@ -110,15 +111,19 @@ class SpaceQuota:
     def update(self, user: str = "") -> None:
         """Measure the state after a command or a snapshot, and charge the difference to `user`, if given."""
         state = self._machine.state
-        had_space = self.used_bytes <= self._open_bytes or self._free_bytes(user) > 0
-        before, self.used_bytes = self.used_bytes, state.estimated_bytes()
-        if self.used_bytes <= self._open_bytes:
+        used_bytes = state.estimated_bytes()
+        if used_bytes <= self._open_bytes:
             self._added.clear()
-        elif user and self.used_bytes != before:
+            self._allowance_used.clear()
+        elif user and (growth := used_bytes - self.used_bytes):
             owner = resolve_quota_owner(state, user)
-            self._added[owner] = max(0, self._added_bytes(owner) + self.used_bytes - before)
-            if had_space and self._free_bytes(user) <= 0:
+            headroom = self._headroom_bytes(owner)
+            used = 0 if headroom else self._allowance_used.get(owner, 0)
+            self._allowance_used[owner] = max(0, used + growth - headroom)
+            self._added[owner] = max(0, self._added_bytes(owner) + growth)
+            if used < self._allowance_bytes <= self._allowance_used[owner]:
                 log.warning("%s has used up its part of the space quota", owner)
+        self.used_bytes = used_bytes
 
     def check(self, user: str, command: c.Command, request_id: str = "") -> None:
         """Raise `ProblemError` if the command would add data for which the user has no space."""
@@ -155,10 +160,16 @@ class SpaceQuota:
 
     def _free_bytes(self, user: str) -> int:
         """Return how much the user may still add. The result is negative above a limit."""
-        free_bytes = self.bytes_max - self.used_bytes
-        threshold_bytes = max(0, free_bytes - self._reserve_bytes) + self._allowance_bytes
         owner = resolve_quota_owner(self._machine.state, user)
-        return min(free_bytes, threshold_bytes - self._added_bytes(owner))
+        headroom = self._headroom_bytes(owner)
+        used = 0 if headroom else self._allowance_used.get(owner, 0)
+        return min(self.bytes_max - self.used_bytes, headroom + self._allowance_bytes - used)
+
+    def _headroom_bytes(self, owner: str) -> int:
+        """Return how much an owner may add before it needs its allowance."""
+        unreserved_bytes = self.bytes_max - self._reserve_bytes - self.used_bytes
+        # Each added byte also lowers the threshold by one byte.
+        return max(0, unreserved_bytes - self._added_bytes(owner)) // 2
 
     def _added_bytes(self, owner: str) -> int:
         # An owner gets no credit when someone else removes its data, but cannot have added more than exists.

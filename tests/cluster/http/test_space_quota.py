@@ -57,6 +57,17 @@ async def test_a_leaked_key_is_stopped_while_its_creator_keeps_working(trackers:
     assert await fill(trackers, ben, "own") > 2
 
 
+async def test_an_owner_keeps_its_allowance_when_others_lower_the_threshold(trackers: Trackers) -> None:
+    sessions = {user: await trackers.user(user) for user in ("ana", "mal", "eve")}
+    for user, session in sessions.items():
+        await trackers.group(user, session)
+    for number in range(35):
+        assert (await publish(trackers, sessions["ana"], "ana", f"{LONG}{number}")).status == 200
+    for user in ("mal", "eve"):
+        await fill(trackers, sessions[user], user)
+    assert (await publish(trackers, sessions["ana"], "ana", "more")).status == 200
+
+
 async def test_many_accounts_cannot_use_up_the_reserve(tmp_path: Path) -> None:
     async with running(tmp_path, nodes=3, changes={"state_bytes_max": 4 * QUOTA_BYTES}) as trackers:
         sessions = {f"user{number}": await trackers.user(f"user{number}") for number in range(70)}
