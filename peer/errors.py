@@ -102,7 +102,7 @@ def _hint(error: TrackerError) -> str:
     if isinstance(error, ApiProblem) and error.code == "rate-limited":
         seconds = error.problem.retry_after_seconds
         if seconds:
-            return f"Wait {seconds:.0f} seconds, then try again."
+            return f"Wait {max(2, seconds):.0f} seconds, then try again."
         return "Wait a few minutes, then try again."
     if isinstance(error, UnknownOutcome) and not error.idempotency_key:
         return error.hint  # Without an idempotency key, a retry could apply the change twice.

@@ -350,7 +350,9 @@ class Dispatcher:
         request.is_access_key = is_key_user(request.user) and request.user not in service.machine.state.users
         if request.is_access_key:
             check_access_key(request)  # The route must allow keys, and a peer in the path must be the caller.
-        if route.writes or route.counts_as_change:
+        if route.is_limited_per_session:
+            self._changes.take(f"{request.caller}/{request.session.session_id}")
+        elif route.writes or route.counts_as_change:
             # The first limit is per user, or per peer of an access key. The second is for the key as a whole.
             self._changes.take(request.device)
             if request.is_access_key:

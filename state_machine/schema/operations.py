@@ -161,6 +161,8 @@ class Route:
     # Limits and preconditions
     body_bytes_max: int = BODY_BYTES_MAX
     counts_as_change: bool = False  # The write rate limit applies, although there is no Idempotency-Key.
+    # Each session has a write rate limit of its own, which a stolen device cannot use up.
+    is_limited_per_session: bool = False
     counts_as_registration: bool = False  # The registration rate limit of the caller's address applies.
     # The node's clock must be correct. Routes with a session always require this.
     needs_clock: bool = False

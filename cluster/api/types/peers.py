@@ -61,7 +61,7 @@ class ListPeers(Operation[OwnPeersResponse]):
     """List the caller's peers."""
 
 
-@Route("DELETE", "/v1/peers/{peer_id}")
+@Route("DELETE", "/v1/peers/{peer_id}", is_limited_per_session=True)
 class RemovePeer(Operation[Done]):
     """Remove one of the caller's peers and its clones, and revoke their sessions and passwords."""
 

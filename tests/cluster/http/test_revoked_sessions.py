@@ -76,3 +76,13 @@ async def test_the_connections_of_a_revoked_session_lose_their_user_slots(tmp_pa
             for _ in range(8):
                 await connect(trackers, own, cleanup)
             assert await oldest.get(SESSION, own) == 200
+
+
+async def test_a_stolen_device_cannot_use_up_the_rate_limit_for_its_removal(tmp_path: Path) -> None:
+    async with running(tmp_path, changes={"user_changes_per_second": 1}, monotonic=lambda: 0.0) as trackers:
+        stolen, own = await trackers.user("ana"), await trackers.login("ana")
+        path = f"/v1/peers/{await trackers.peer('stolen', stolen)}"
+        for target in (path, "/v1/groups/missing"):
+            flood = [await trackers.call("DELETE", target, session=stolen) for _ in range(50)]
+            assert flood[-1].code == "rate-limited"
+        assert (await trackers.call("DELETE", path, session=own)).status == 200
