@@ -36,7 +36,17 @@ from peer.sync.context import SyncContext
 from peer.sync.copies import LiveCopy
 from peer.sync.planning import merge
 from peer.sync.planning.planner import descends_from, has_version, is_left_behind, merge_base
-from peer.sync.planning.situation import Adopt, Move, Rebase, Rebind, Record, RenameShare, SetAside, Situation
+from peer.sync.planning.situation import (
+    Adopt,
+    Move,
+    Publish,
+    Rebase,
+    Rebind,
+    Record,
+    RenameShare,
+    SetAside,
+    Situation,
+)
 from peer.sync.saved_options import save_exclusions, saved_options_of
 from peer.sync.steps.publish import (
     build_manifest,
@@ -65,6 +75,8 @@ async def record(context: SyncContext, live: LiveCopy, situation: Situation, ste
     if step.is_removed and copy.issues:
         # They must not use up the group's limit. If the share is restored, the next update finds them again.
         copy.is_complete, copy.issues = False, {}
+    if head is not None and copy.base is not None and head.editors != copy.base.editors:
+        context.copies.retry_soon(live, Publish)
     if head is not None and has_version(copy, head):
         copy.base = head
     elif head is not None and copy.base is not None:
