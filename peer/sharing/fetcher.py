@@ -67,6 +67,7 @@ BUSY_SECONDS: Final = head_start.SECONDS_MAX + 2.0
 # The tracker request timeout while the trackers are considered unreachable.
 UNREACHABLE_SECONDS_MAX: Final = 1.0
 FAILURES_SHOWN_MAX: Final = 3  # The most connection failures that one message lists.
+DECODED_ROOT_BYTES_MAX: Final = 6 * PAGE_BYTES_MAX  # One wide character quadruples the size of a string.
 NO_PEER_ONLINE: Final = "no peer that has this file is online"
 
 # Decoding a manifest takes many times its size in memory, and the allocator keeps that memory for each thread
@@ -85,12 +86,18 @@ class ManifestReservation(AsyncExitStack):
         super().__init__()
         self._budget, self._author, self._on_waiting = budget, author, on_waiting
 
-    async def resize(self, page_count: int) -> None:
-        """Release what is reserved, and wait for the memory that this many pages can take."""
+    async def resize(self, *, saved_pages: int, fetched_pages: int = 0) -> None:
+        """Release what is reserved, and wait for the memory for this many pages from the home and from peers."""
         await self.aclose()
-        size_bytes = min(page_count * PAGE_BYTES_MAX, MANIFEST_BYTES_MAX, self._budget.manifest_bytes_max)
-        # The responses that carry the pages take as much again.
-        await self.enter_async_context(self._budget.reserve(self._author, 2 * size_bytes, self._on_waiting))
+        saved_bytes, fetched_bytes = (
+            min(count * PAGE_BYTES_MAX, MANIFEST_BYTES_MAX, self._budget.manifest_bytes_max)
+            for count in (saved_pages, fetched_pages)
+        )
+        if fetched_pages:
+            # The responses take as much again, and the new and the previous root stay decoded meanwhile.
+            fetched_bytes += fetched_bytes + 2 * DECODED_ROOT_BYTES_MAX
+        size_bytes = min(saved_bytes + fetched_bytes, self._budget.author_bytes_max)
+        await self.enter_async_context(self._budget.reserve(self._author, size_bytes, self._on_waiting))
 
 
 class FetchRequest(NamedTuple):
@@ -156,9 +163,8 @@ class Fetcher:
         key = group, manifest_id
         is_known = context.offers.is_offered(key) or key in context.store.fetched
         load = context.store.touch_manifest if saves else context.store.manifest
-        if is_known and self._asked.reservation is not None:
-            page_count = await asyncio.to_thread(context.home.count_manifest_pages, manifest_id)
-            await self._asked.reservation.resize(page_count)
+        if is_known:
+            await self._reserve_memory(manifest_id)
         manifest = await asyncio.to_thread(load, manifest_id) if is_known else None
         if manifest is None:
             try:
@@ -185,12 +191,14 @@ class Fetcher:
 
         # The root stays compressed during the wait, because a few hundred bytes can decode to megabytes.
         compressed, page_count = await self._from_any_peer("manifest", None, PAGE_BYTES_MAX, decode)
-        if self._asked.reservation is not None:
-            await self._asked.reservation.resize(page_count)
+        base_id = await self._previous_manifest_id() if page_count else None
+        await self._reserve_memory(base_id, page_count)
         root = await asyncio.get_running_loop().run_in_executor(
             _DECODING_THREAD, Root.decode, compressed, self._asked.manifest_id
         )
-        base = await self._previous_manifest() if root.page_hashes else None
+        base = None
+        if base_id and base_id == await self._previous_manifest_id():  # It may have been withdrawn meanwhile.
+            base = await asyncio.to_thread(self._context.store.manifest, base_id)
         known = {page.hash: page for page in base.pages[:-1]} if base is not None else {}
         pages = {page_hash: known[page_hash] for page_hash in root.page_hashes if page_hash in known}
         missing = [index for index, page_hash in enumerate(root.page_hashes) if page_hash not in known]
@@ -202,8 +210,15 @@ class Fetcher:
                 raise ManifestError("it is too large for the memory of this device")
         return await asyncio.get_running_loop().run_in_executor(_DECODING_THREAD, root.complete, pages, base)
 
-    async def _previous_manifest(self) -> Manifest | None:
-        """Return the newest manifest of the share that this peer offers to the group.
+    async def _reserve_memory(self, saved_id: str | None, fetched_pages: int = 0) -> None:
+        """Wait for the memory to load a saved manifest and to fetch some pages, if the request has a reservation."""
+        if self._asked.reservation is not None:
+            count_pages = self._context.home.count_manifest_pages
+            saved_pages = await asyncio.to_thread(count_pages, saved_id) if saved_id else 0
+            await self._asked.reservation.resize(saved_pages=saved_pages, fetched_pages=fetched_pages)
+
+    async def _previous_manifest_id(self) -> str | None:
+        """Return the id of the newest manifest of the share that this peer offers to the group.
 
         Any member can list any page hash, so pages from other groups or from withdrawn versions are not reused.
         """
@@ -212,7 +227,7 @@ class Fetcher:
         if (head := context.agent.views.get(group).by_name(self._asked.name)) is not None:
             for version in reversed(context.offers.offered_versions(group, head.file_id)):
                 if context.offers.is_offered((group, version.manifest_id)):
-                    return await asyncio.to_thread(context.store.manifest, version.manifest_id)
+                    return version.manifest_id
         return None
 
     async def _fetch_pages(self, root: Root, indexes: list[int]) -> dict[bytes, Page]:

@@ -25,6 +25,7 @@ from weakref import WeakValueDictionary
 
 from msgspec.structs import replace
 
+from cluster.api.memory_limit import memory_limit_bytes
 from peer.bitfield import PieceSet
 from peer.chunks import (
     SMALL_BYTES_MAX,
@@ -157,7 +158,9 @@ class Store:
         # By `id(download)`: the file hashes whose chunk lists a running download needs. The sets are never modified.
         self.pinned_lists: dict[int, frozenset[bytes]] = {}
         self.suspect_files: set[str] = set()  # Staged files that failed verification and must be rehashed.
-        self._manifests: _LruCache[Manifest] = _LruCache(MANIFEST_BYTES_CACHED, Manifest.memory_bytes)
+        self._manifests: _LruCache[Manifest] = _LruCache(
+            min(MANIFEST_BYTES_CACHED, memory_limit_bytes() // 16), Manifest.memory_bytes
+        )
         # The manifests recently fetched from a group, including those that were only browsed.
         self.fetched: deque[tuple[GroupKey, str]] = deque(maxlen=FETCHED_KEPT_MAX)
         self._lists: _LruCache[ChunkList] = _LruCache(

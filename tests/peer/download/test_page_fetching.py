@@ -182,9 +182,7 @@ async def test_a_download_does_not_decode_its_pages_in_the_event_loop(
 async def test_the_pages_of_one_authors_manifests_do_not_pile_up(
     devices: Devices, mal: FakeSeeder, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    # Each manifest reserves a fifth of the memory, and the author's limit fits only one.
     monkeypatch.setattr("peer.sharing.memory_budget.memory_limit_bytes", lambda: 100 << 20)
-    monkeypatch.setattr("peer.sharing.memory_budget.AUTHOR_BYTES_MAX", 30 << 20)
     ben, page_count = await devices.add("ben"), 0
     for name in "abc":
         manifest = manifest_of([name + path for path in PATHS])
@@ -207,6 +205,24 @@ async def test_a_slow_manifest_does_not_delay_its_authors_other_folders(
     await until(lambda: mal.page_requests)
     await mal.publish("other", manifest_of(PATHS[:1100]))
     await until((tmp_path / "crew/other" / PATHS[0]).exists)
+
+
+async def test_the_previous_manifest_counts_while_the_next_one_is_fetched(
+    devices: Devices, mal: FakeSeeder, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("peer.sharing.memory_budget.AUTHOR_BYTES_MAX", 120 << 20)
+    monkeypatch.setattr("peer.sharing.fetcher.TURN_SECONDS", 3600)
+    ben, small = await devices.add("ben"), manifest_of([f"new{path}" for path in PATHS[:1100]])
+    for name in "ab":
+        await mal.publish(name, manifest_of(PATHS))
+        await ben.sync.add(f"boats/{name}", tmp_path / name, mode="receive-only", include=[PATHS[-1]])
+        await until((tmp_path / name / PATHS[-1]).exists)
+    mal.trickled_manifests.add(small.id)
+    for name in "ab":
+        await mal.publish(name, small)
+    downloads = ben.internals.engine.downloads.active
+    await until(lambda: any("memory" in download.progress().message for download in downloads))
+    assert mal.page_requests.count(small.id) <= 1
 
 
 async def test_a_small_device_stops_fetching_a_manifest_that_is_too_large_for_it(
