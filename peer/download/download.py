@@ -28,7 +28,7 @@ from peer.home.records import GroupKey
 from peer.manifest import FileEntry, Manifest, ManifestError
 from peer.sharing.fetcher import NO_PEER_ONLINE, Fetcher, FetchRequest, ManifestReservation, Responders
 from peer.storage.index import ContentLocation
-from peer.storage.staging import RESERVE_BYTES_MIN, Staging
+from peer.storage.staging import RESERVE_BYTES_MIN, Staging, staged_bytes
 from peer.storage.threads import OnRead, read_in_thread
 from peer.strategy.events import WaitReason
 from trimaran.errors import UnfinishedError
@@ -239,7 +239,7 @@ class Download:
         """
         context, manifest = self._context, self.manifest
         assert manifest is not None, "call fetch_manifest first"
-        total_bytes, large = await asyncio.to_thread(self._measure, manifest, numbers)
+        large = await asyncio.to_thread(self._measure, manifest, numbers)
         staging = self.staging = await context.downloads.open_staging(self.staging_path, self.group)
 
         def require_space(needed_bytes: int) -> None:
@@ -264,8 +264,7 @@ class Download:
         # the lists of files that will never fit.
         if self.account and large:
             await asyncio.to_thread(require_space_for_lists, context, large)
-            if not await asyncio.to_thread(os.listdir, self.staging_path):
-                await asyncio.to_thread(require_space, total_bytes)
+            await asyncio.to_thread(lambda: require_space(self._unlisted_bytes(large)))
         # Pinning protects the chunk lists from garbage collection. `Downloads.open` unpins them on exit.
         context.store.pinned_lists[id(self)] = frozenset(file.file_hash for file in large)
         try:
@@ -286,8 +285,8 @@ class Download:
         except ChunkListError as error:
             raise errors.bad_manifest(self.version, error) from error
 
-    def _measure(self, manifest: Manifest, numbers: Sequence[int]) -> tuple[int, list[FileEntry]]:
-        """Record the space that these files need. Return their total bytes, and those that have chunk lists. Blocks."""
+    def _measure(self, manifest: Manifest, numbers: Sequence[int]) -> list[FileEntry]:
+        """Record the space that these files need. Return those that have chunk lists. Blocks."""
         total_bytes, sizes, large = 0, {}, []
         for number in sorted(numbers):  # In this order, each page is decoded only once.
             file = manifest.files[number]
@@ -298,7 +297,15 @@ class Download:
         # Identical files are staged only once, but the caller needs space for every copy.
         self._duplicate_bytes = total_bytes - sum(sizes.values())
         self._small_bytes = sum(size_bytes for size_bytes in sizes.values() if size_bytes < RESERVE_BYTES_MIN)
-        return total_bytes, large
+        return large
+
+    def _unlisted_bytes(self, large: list[FileEntry]) -> int:
+        """Return the least space that the files whose chunk lists are missing still need. Blocks."""
+        listed = self._context.store.index.hashes_with_chunk_lists(
+            self.group, {file.file_hash for file in large}
+        )
+        size_bytes = sum(file.size_bytes for file in large if file.file_hash not in listed)
+        return max(0, size_bytes - staged_bytes(self.staging_path))
 
     def _fetcher(self, patience_seconds: float, reservation: ManifestReservation | None = None) -> Fetcher:
         """Create a metadata fetcher. `patience_seconds` is its timeout if the download is automatic."""

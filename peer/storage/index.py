@@ -42,6 +42,7 @@ _LINK_PADDING: Final = bytes(32)
 
 BLOCK_BYTES: Final = 4096  # The assumed block size, and the minimum disk usage of an entry.
 _BATCH_SIZE: Final = 500  # The maximum number of values in one `IN` clause.
+_SORTED_CHUNKS_MAX: Final = 200_000  # Sorted rows are faster to insert, but each takes about 150 bytes.
 _PAGE_ROWS: Final = 5000
 # Grace period: a newer chunk list may belong to a share that is being hashed.
 _UNUSED_SECONDS: Final = 86_400
@@ -432,11 +433,12 @@ class Index:
                     "INSERT INTO lists (used_at, group_key, file_hash, body) VALUES (?, ?, ?, ?)",
                     (*key, chunks.encoded),
                 ).lastrowid
-                rows = (chunks[number] for number in range(len(chunks)))
-                sql.executemany(
-                    "INSERT OR IGNORE INTO chunks VALUES (?, ?, ?)",
-                    sorted((_hash_prefix(chunk.digest), list_id, chunk.offset) for chunk in rows),
-                )
+                for start in range(0, len(chunks), _SORTED_CHUNKS_MAX):
+                    rows = (chunks[number] for number in range(start, len(chunks))[:_SORTED_CHUNKS_MAX])
+                    sql.executemany(
+                        "INSERT OR IGNORE INTO chunks VALUES (?, ?, ?)",
+                        sorted((_hash_prefix(chunk.digest), list_id, chunk.offset) for chunk in rows),
+                    )
 
     def locate_chunks(self, group: GroupKey, digests: Iterable[bytes]) -> Iterator[tuple[bytes, bytes, int]]:
         """Yield candidate locations of chunks as (chunk hash, file hash, offset in that file)."""

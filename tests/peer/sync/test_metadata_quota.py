@@ -206,6 +206,21 @@ async def test_chunk_lists_of_abandoned_versions_are_deleted_while_a_download_is
     assert stored <= set(hashes[-2:]), "the previous list stays until its staged chunks have been reused"
 
 
+async def test_an_unfinished_download_does_not_admit_the_chunk_list_of_a_file_that_cannot_fit(
+    devices: Devices, mal: FakeSeeder, tmp_path: Path
+) -> None:
+    ben, chunks = await devices.add("ben"), ChunkList(struct.pack(">I32s", 100_000, os.urandom(32)))
+    await mal.publish(
+        "bait", Manifest.of("file", [FileEntry("", chunks.size_bytes, chunks.file_hash)]), [chunks]
+    )
+    with disk_space(total_bytes=100 * GIB, free_bytes=50 * GIB):
+        await ben.sync.add("boats", tmp_path / "crew", mode="receive-only")
+        await until(lambda: any((tmp_path / "crew").glob(".trimaran-*/*")))
+        # The seeder has no list for this file, so the error can only come before the request.
+        await mal.publish("bait", Manifest.of("file", [FileEntry("", 100 * GIB, os.urandom(32))]))
+        await ben.until_skipped("bait", "no-space")
+
+
 async def test_chunk_lists_do_not_use_up_the_free_space_of_the_home(
     devices: Devices, mal: FakeSeeder, tmp_path: Path
 ) -> None:
