@@ -27,6 +27,7 @@ import orjson
 from aiohttp import web
 
 from cluster.api.decoding import DECODE_ERRORS
+from cluster.api.memory_limit import memory_limit_bytes
 from cluster.api.network.abort import abort
 from cluster.api.network.addresses import HELLO_PATH
 from cluster.api.tasks import finish_even_if_cancelled
@@ -40,12 +41,13 @@ from peer.strategy.head_start import LISTS, MANIFEST, RETRY_AFTER_SECONDS
 from peer.strategy.upload_slots import Busy, UploadSlots
 from peer.swarm.authorization import AccessRejectedError, Authorizer
 from peer.swarm.messages import RANGES_MAX, SWARM_PATH, ListsBody, NextBody, PagesBody, PieceBody
-from peer.swarm.pieces import read_lists, read_piece
+from peer.swarm.pieces import read_lists, read_pages, read_piece
+from peer.swarm.response_budget import SMALL_RESPONSE_BYTES
 from peer.swarm.swarm import Swarm, Swarms
 from state_machine.schema.names import is_key_user
 
 QUEUE_SECONDS_MAX: Final = 8.0  # A request that gets no upload slot in this time is rejected with 429.
-PREEMPT_SECONDS: Final = 4.0  # After this wait, a user without a slot takes one from a user who has several.
+PREEMPT_SECONDS: Final = 4.0  # After this wait, a user or group without a slot takes one from another.
 NAMED_SECONDS: Final = 0.5  # The time that the seed picker assumes between picking a piece and uploading it.
 BODY_SECONDS_MAX: Final = 10.0  # The timeout for reading a request body.
 BODY_BYTES_MAX: Final = 20 * RANGES_MAX  # An encoded range takes at most 19 bytes.
@@ -56,6 +58,9 @@ MANIFESTS_MAX: Final = 32
 MANIFESTS_PER_USER_MAX: Final = 8
 MANIFESTS_PER_KEY_MAX: Final = 24  # One access key is used by a whole fleet.
 MANIFESTS_PER_GROUP_MAX: Final = 64  # The holder of a send link may have many addresses.
+# While manifests and chunk lists being sent take this part of the device's memory, no further large one is sent.
+USER_MEMORY_SHARE: Final = 1 / 32
+GROUP_MEMORY_SHARE: Final = 1 / 8  # An admin can create many access keys.
 HEAD_START_BYTES_MIN: Final = 32 << 10  # A smaller manifest or chunk list is always sent at once.
 
 T = TypeVar("T")
@@ -129,6 +134,7 @@ class PieceServer:
         # The number of manifests and chunk lists being sent, by user and by group.
         self._manifests_sent: Counter[str] = Counter()
         self._manifests_sent_in_group: Counter[str] = Counter()
+        self._metadata_bytes: Counter[tuple[str, str]] = Counter()  # Their sizes, by user and by group.
         # The keys are the method, the swarm resource, and whether the path ends in a piece index.
         self.routes: dict[tuple[str, str, bool], _Route] = {
             ("GET", "manifest", False): self._send_manifest,
@@ -277,9 +283,7 @@ class PieceServer:
             except FileNotFoundError:
                 raise _not_held() from None
             self._authorize(request, manifest_id)  # Access may have been revoked meanwhile.
-            if len(body) >= HEAD_START_BYTES_MIN:
-                self._give_head_start(swarm, claims, MANIFEST)
-            return await self.uploads.send(request, claims, swarm, body, {"Content-Type": "application/zstd"})
+            return await self._upload_metadata(request, claims, swarm, MANIFEST, body, "application/zstd")
 
     async def _send_pages(self, request: web.BaseRequest, manifest_id: str, _: int) -> web.StreamResponse:
         """Send the pages of the manifest that the request body names."""
@@ -287,16 +291,11 @@ class PieceServer:
         swarm.head_start.count(claims.peer_id, self._loop.time())
         async with self._metadata_slot(claims):
             asked = await _read_body(request, PagesBody)
-            manifest = await self._read_for(claims, self._store.manifest, manifest_id)
+            body = await self._read_for(claims, read_pages, self._store, manifest_id, asked.pages)
             self._authorize(request, manifest_id)
-            if manifest is None or max(asked.pages) >= len(manifest.pages):
+            if body is None:
                 raise _not_held()
-            body = msgspec.msgpack.encode([manifest.pages[index].compressed for index in asked.pages])
-            if len(body) >= HEAD_START_BYTES_MIN:
-                self._give_head_start(swarm, claims, MANIFEST)
-            return await self.uploads.send(
-                request, claims, swarm, body, {"Content-Type": "application/msgpack"}
-            )
+            return await self._upload_metadata(request, claims, swarm, MANIFEST, body)
 
     async def _send_lists(self, request: web.BaseRequest, manifest_id: str, _: int) -> web.StreamResponse:
         """Send the chunk lists of the files that the request body names."""
@@ -308,11 +307,32 @@ class PieceServer:
                 claims, read_lists, self._store, swarm.group, manifest_id, asked.files
             )
             self._authorize(request, manifest_id)
-            if len(body) >= HEAD_START_BYTES_MIN:
-                self._give_head_start(swarm, claims, LISTS)
-            return await self.uploads.send(
-                request, claims, swarm, body, {"Content-Type": "application/msgpack"}
-            )
+            return await self._upload_metadata(request, claims, swarm, LISTS, body)
+
+    async def _upload_metadata(
+        self,
+        request: web.BaseRequest,
+        claims: Claims,
+        swarm: Swarm,
+        part: int,
+        body: bytes,
+        content_type: str = "application/msgpack",
+    ) -> web.StreamResponse:
+        """Send a root, pages or chunk lists. Raises `_HttpError` (429) if such responses hold too much memory."""
+        user, group = ("user", claims.user), ("group", claims.group)
+        if len(body) > SMALL_RESPONSE_BYTES and (
+            self._metadata_bytes[user] >= USER_MEMORY_SHARE * memory_limit_bytes()
+            or self._metadata_bytes[group] >= GROUP_MEMORY_SHARE * memory_limit_bytes()
+        ):
+            raise _HttpError(429, "busy", "Too many large responses are being sent.", 1.0)
+        if len(body) >= HEAD_START_BYTES_MIN:
+            self._give_head_start(swarm, claims, part)
+        held = Counter({user: len(body), group: len(body)})
+        self._metadata_bytes += held
+        try:
+            return await self.uploads.send(request, claims, swarm, body, {"Content-Type": content_type})
+        finally:
+            self._metadata_bytes -= held
 
     async def _send_piece(self, request: web.BaseRequest, manifest_id: str, index: int) -> web.StreamResponse:
         """Send a piece, or the requested ranges of it, once an upload slot is free."""
@@ -438,14 +458,16 @@ class PieceServer:
         Raises `_HttpError` (429) if the request cannot be queued, or gets no slot within `QUEUE_SECONDS_MAX`.
         """
         ticket = next(self._tickets)
-        granted = self.slots.request(claims.peer_id, ticket, self._loop.time(), user=claims.user)
+        granted = self.slots.request(
+            claims.peer_id, ticket, self._loop.time(), user=claims.user, group=claims.group
+        )
         if isinstance(granted, Busy):
             raise _busy(granted)
         self._slot_requests[ticket] = request
         try:
             if not granted:
                 waiting = self._waiting[ticket] = self._loop.create_future()
-                preemption = self._loop.call_later(PREEMPT_SECONDS, self._preempt_for, claims.user)
+                preemption = self._loop.call_later(PREEMPT_SECONDS, self._preempt_for, claims)
                 try:
                     async with asyncio.timeout(QUEUE_SECONDS_MAX):
                         await waiting
@@ -460,9 +482,9 @@ class PieceServer:
             self._waiting.pop(ticket, None)
             self.release_slot(ticket)
 
-    def _preempt_for(self, user: str) -> None:
+    def _preempt_for(self, claims: Claims) -> None:
         """Abort an upload to free a slot. Otherwise one user could keep all slots by reading slowly."""
-        ticket = self.slots.ticket_to_preempt(user)
+        ticket = self.slots.ticket_to_preempt(claims.user, claims.group)
         if ticket in self._slot_requests and (transport := self._slot_requests[ticket].transport) is not None:
             reset(transport)
 

@@ -7,7 +7,8 @@ full, the result is `Busy` with a retry estimate, except for a user who has no w
 
 Fairness is per user, so running more peers gains no bandwidth: while other users compete, all peers of a user
 share one slot. An access key (one credential for a whole fleet of servers) gets half of the slots. A user
-who took more slots while alone can be preempted; see `ticket_to_preempt`.
+who took more slots while alone can be preempted; see `ticket_to_preempt`. An admin can create any number of
+users, so a group without a slot is served first, and can preempt another group.
 """
 
 from __future__ import annotations
@@ -53,6 +54,7 @@ class UploadSlots:
         self._queue_max = queue_max
         self._queue_per_downloader_max = queue_per_downloader_max
         self._tickets: dict[int, tuple[str, str]] = {}  # Maps every live ticket to its (user, downloader).
+        self._groups: dict[int, str] = {}  # By live ticket.
         # Both counters are by user. Lower them only with `_decrement`, which removes a count of 0, so that
         # the length of `_ticket_counts` is the number of competing users.
         self._ticket_counts: Counter[str] = Counter()  # Granted and waiting tickets.
@@ -64,7 +66,9 @@ class UploadSlots:
         self._seconds_per_send = 0.0  # An exponential moving average of the upload duration.
         self._rate = RateMeter()
 
-    def request(self, downloader: str, ticket: int, now: float, *, user: str | None = None) -> bool | Busy:
+    def request(
+        self, downloader: str, ticket: int, now: float, *, user: str | None = None, group: str = ""
+    ) -> bool | Busy:
         """Return True if the slot is granted, False if the ticket waits for one, or `Busy` if the queue is full.
 
         Without `user`, the downloader counts as a user of its own.
@@ -78,6 +82,7 @@ class UploadSlots:
             if is_full or len(self._waiting.get(downloader, ())) >= self._queue_per_downloader_max:
                 return Busy(self.retry_after_seconds(downloader, now), self.queued)
         self._tickets[ticket] = user, downloader
+        self._groups[ticket] = group
         self._ticket_counts[user] += 1
         if may_start:
             self._start(downloader, ticket, now)
@@ -90,6 +95,7 @@ class UploadSlots:
         if ticket not in self._tickets:
             return []
         user, downloader = self._tickets.pop(ticket)
+        del self._groups[ticket]
         _decrement(self._ticket_counts, user)
         granted_ticket, since = self._sending.get(downloader, (None, now))
         if granted_ticket != ticket:  # The ticket was only waiting, so no slot becomes free.
@@ -105,18 +111,26 @@ class UploadSlots:
             self._rate.idle(now)
         return self._grant_free_slots(now)
 
-    def ticket_to_preempt(self, user: str) -> int | None:
+    def ticket_to_preempt(self, user: str, group: str) -> int | None:
         """Return the upload to abort for a waiting `user`: the oldest upload of the user with the most slots.
 
-        Return None if `user` already has a slot, or if no user has more than one. This changes nothing: the
-        slot becomes free when the aborted upload releases its ticket.
+        If no user has several and `group` has none, return the oldest upload of a group that has several.
+        Otherwise, or if `user` already has a slot, return None. The slot becomes free only when the aborted
+        upload releases its ticket.
         """
-        largest_holder = max(self._slot_counts, key=self._slot_counts.__getitem__, default=user)
-        if self._slot_counts[user] or self._slot_counts[largest_holder] <= 1:
+        if self._slot_counts[user]:
             return None
-        return next(
-            ticket for ticket, _ in self._sending.values() if self._tickets[ticket][0] == largest_holder
-        )
+        sending = [ticket for ticket, _ in self._sending.values()]
+        largest_holder = max(self._slot_counts, key=self._slot_counts.__getitem__, default=user)
+        if self._slot_counts[largest_holder] > 1:
+            return next(ticket for ticket in sending if self._tickets[ticket][0] == largest_holder)
+        counts = self._slots_by_group()
+        if counts[group]:
+            return None
+        return next((ticket for ticket in sending if counts[self._groups[ticket]] > 1), None)
+
+    def _slots_by_group(self) -> Counter[str]:
+        return Counter(self._groups[ticket] for ticket, _ in self._sending.values())
 
     def add_bytes(self, count: int, now: float) -> None:
         """Count sent bytes."""
@@ -159,10 +173,17 @@ class UploadSlots:
         self._rate.busy(now)
 
     def _grant_free_slots(self, now: float) -> list[int]:
-        """Grant slots in turn, starting with the users who have the fewest."""
+        """Grant slots in turn, starting with the users who have the fewest in the groups that have none."""
         granted = []
         users = {downloader: self._tickets[queue[0]][0] for downloader, queue in self._waiting.items()}
-        for downloader in sorted(users, key=lambda downloader: self._slot_counts[users[downloader]]):
+        served_groups = self._slots_by_group()
+
+        def rank(downloader: str) -> tuple[bool, int]:
+            return self._groups[self._waiting[downloader][0]] in served_groups, self._slot_counts[
+                users[downloader]
+            ]
+
+        for downloader in sorted(users, key=rank):
             if len(self._sending) >= self._slots:
                 break
             user = users[downloader]

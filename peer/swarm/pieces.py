@@ -19,7 +19,7 @@ from typing import Annotated, Final, NamedTuple
 
 import msgspec
 
-from peer.chunks import SMALL_BYTES_MAX, Chunk, ChunkListError, chunk_bytes_max
+from peer.chunks import SMALL_BYTES_MAX, Chunk, ChunkListError, chunk_bytes_max, list_bytes_max
 from peer.compression import DecompressionError, compress, decompress, may_shrink
 from peer.home.records import GroupKey
 from peer.manifest import FILES_MAX, FileEntry, Manifest
@@ -162,6 +162,14 @@ def unpack(body: memoryview, manifest: Manifest, *, is_compressed: bool) -> list
     return parts
 
 
+def read_pages(store: Store, manifest_id: str, indexes: Sequence[int]) -> bytes | None:
+    """Build the response with some pages of a manifest, or return None if the store lacks one."""
+    manifest = store.manifest(manifest_id)
+    if manifest is None or max(indexes) >= len(manifest.pages):
+        return None
+    return msgspec.msgpack.encode([manifest.pages[index].compressed for index in indexes])
+
+
 def read_lists(store: Store, group: GroupKey, manifest_id: str, numbers: Sequence[int]) -> bytes:
     """Build the response with the chunk lists of the given file numbers, up to about `LISTS_BYTES`."""
     manifest = store.manifest(manifest_id)
@@ -171,11 +179,18 @@ def read_lists(store: Store, group: GroupKey, manifest_id: str, numbers: Sequenc
     # In this order, each page is decoded only once.
     entries = {number: files[number] for number in sorted(numbers) if number < len(files)}
     for number in numbers:
-        # A small file is a single chunk, and has no list. Its entry is empty, like that of an unknown file.
-        is_large = number in entries and entries[number].size_bytes > SMALL_BYTES_MAX
-        encoded = store.index.chunk_list(group, entries[number].file_hash) if is_large else None
-        lists.append(encoded or b"")
+        lists.append(_encoded_list(store, group, entries[number]) if number in entries else b"")
         size_bytes += len(lists[-1])
         if size_bytes > LISTS_BYTES:
             break
     return msgspec.msgpack.encode(lists)
+
+
+def _encoded_list(store: Store, group: GroupKey, entry: FileEntry) -> bytes:
+    """Return a file's chunk list, or no bytes if the file is a single chunk or its list is unknown."""
+    if entry.size_bytes <= SMALL_BYTES_MAX:
+        return b""
+    # A member can list a huge file's hash with a small size.
+    if store.index.chunk_list_bytes(group, entry.file_hash) > list_bytes_max(entry.size_bytes):
+        return b""
+    return store.index.chunk_list(group, entry.file_hash) or b""

@@ -257,3 +257,23 @@ async def test_slow_readers_of_one_user_cannot_keep_all_slots(
     assert (await bens.answer())[0] == 200
     for line in lines:
         line.writer.transport.abort()
+
+
+async def test_unread_metadata_responses_are_limited_by_their_size(
+    seeder: Seeder, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """One response fills the limit of a user, and four that of the group."""
+    monkeypatch.setattr(server, "memory_limit_bytes", lambda: 64 << 20)
+    monkeypatch.setattr(HeadStart, "may_send", lambda *_: True)
+    (tmp_path / seeder.swarm.manifest_id).write_bytes(bytes(2 << 20))
+    lines, statuses = [], []
+    for user in "bbcdef":
+        lines.append(line := await Line.open(seeder, buffer_bytes=8192))
+        line.feed(
+            f"GET /v2/swarms/{seeder.swarm.manifest_id}/manifest HTTP/1.1\r\nHost: peer\r\n"
+            f"Authorization: Bearer {seeder.token(user)}\r\n\r\n".encode()
+        )
+        statuses.append(int((await line.reader.readline()).split()[1]))
+    for line in lines:
+        line.writer.transport.abort()
+    assert statuses == [200, 429, 200, 200, 200, 429]

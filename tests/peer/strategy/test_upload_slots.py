@@ -93,3 +93,15 @@ def test_devices_of_an_access_key_get_half_of_the_slots_under_contention() -> No
     assert (
         sum(slots.request(f"pod{ticket}", ticket, 0.0, user="key:ci:7") is True for ticket in range(25)) == 4
     )
+
+
+def test_the_many_keys_of_one_group_cannot_lock_another_group_out() -> None:
+    slots = UploadSlots()
+    for ticket in range(20):
+        slots.request(f"pod{ticket}", ticket, 0.0, user=f"key:{ticket}:1", group="hostile")
+    for ticket in (20, 21):
+        assert slots.request("ben", ticket, 0.0, group="crew") is False
+    assert slots.ticket_to_preempt("key:19:1", "hostile") is None
+    assert slots.ticket_to_preempt("ben", "crew") == 0
+    assert slots.release(0, 4.0) == [20]
+    assert slots.release(20, 4.1) == [21]
