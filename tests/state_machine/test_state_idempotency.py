@@ -139,6 +139,26 @@ def test_the_watermark_is_the_latest_evicted_timestamp(monkeypatch: pytest.Monke
     assert again.describe().code == Code.REQUEST_TOO_OLD
 
 
+def test_a_watermark_in_the_future_does_not_block_revocations(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "CACHED_REQUESTS_MAX", 2)
+    machine = StateMachine()
+    run(machine, register("ann"))
+
+    def is_too_old(command: c.Command, created_ms: int) -> bool:
+        outcome = run(
+            machine, command, caller="ann", request_id=request_id(created_ms), request_hash=request_hash("a")
+        )
+        return isinstance(outcome, RuleRejection) and outcome.describe().code == Code.REQUEST_TOO_OLD
+
+    for number in range(3):
+        assert not is_too_old(register("ann"), NOW + 500_000 + number)
+    assert is_too_old(register("bob"), NOW)
+    assert not is_too_old(c.RemovePeer("a" * 52, "ann", NOW, NOW, NOW), NOW + 1)
+    assert not is_too_old(c.ChangePassword("ann", "h", NOW), NOW + 2)
+    assert not is_too_old(c.RemoveMember("crew", "mal", "ann", NOW), NOW + 3)
+    assert not is_too_old(c.RevokeInvite("key", "ci", "crew", "ann", NOW), NOW + 4)
+
+
 def test_outcomes_are_bounded_by_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "CACHED_REQUESTS_BYTES_MAX", 5_000)
     machine = StateMachine()
