@@ -8,7 +8,7 @@ full, the result is `Busy` with a retry estimate, except for a user who has no w
 Fairness is per user, so running more peers gains no bandwidth: while other users compete, all peers of a user
 share one slot. An access key (one credential for a whole fleet of servers) gets half of the slots. A user
 who took more slots while alone can be preempted; see `ticket_to_preempt`. An admin can create any number of
-users, so a group without a slot is served first, and can preempt another group.
+users, so the group with the fewest slots is served first, and can preempt another group.
 """
 
 from __future__ import annotations
@@ -114,7 +114,7 @@ class UploadSlots:
     def ticket_to_preempt(self, user: str, group: str) -> int | None:
         """Return the upload to abort for a waiting `user`: the oldest upload of the user with the most slots.
 
-        If no user has several and `group` has none, return the oldest upload of a group that has several.
+        If no user has several, return the oldest upload of a group that has at least two more than `group`.
         Otherwise, or if `user` already has a slot, return None. The slot becomes free only when the aborted
         upload releases its ticket.
         """
@@ -125,9 +125,7 @@ class UploadSlots:
         if self._slot_counts[largest_holder] > 1:
             return next(ticket for ticket in sending if self._tickets[ticket][0] == largest_holder)
         counts = self._slots_by_group()
-        if counts[group]:
-            return None
-        return next((ticket for ticket in sending if counts[self._groups[ticket]] > 1), None)
+        return next((ticket for ticket in sending if counts[self._groups[ticket]] > counts[group] + 1), None)
 
     def _slots_by_group(self) -> Counter[str]:
         return Counter(self._groups[ticket] for ticket, _ in self._sending.values())
@@ -173,15 +171,14 @@ class UploadSlots:
         self._rate.busy(now)
 
     def _grant_free_slots(self, now: float) -> list[int]:
-        """Grant slots in turn, starting with the users who have the fewest in the groups that have none."""
+        """Grant slots in turn, starting with the users who have the fewest in the groups that have the fewest."""
         granted = []
         users = {downloader: self._tickets[queue[0]][0] for downloader, queue in self._waiting.items()}
-        served_groups = self._slots_by_group()
+        group_counts = self._slots_by_group()
 
-        def rank(downloader: str) -> tuple[bool, int]:
-            return self._groups[self._waiting[downloader][0]] in served_groups, self._slot_counts[
-                users[downloader]
-            ]
+        def rank(downloader: str) -> tuple[int, int]:
+            group = self._groups[self._waiting[downloader][0]]
+            return group_counts[group], self._slot_counts[users[downloader]]
 
         for downloader in sorted(users, key=rank):
             if len(self._sending) >= self._slots:

@@ -97,6 +97,7 @@ def test_devices_of_an_access_key_get_half_of_the_slots_under_contention() -> No
 
 def test_the_many_keys_of_one_group_cannot_lock_another_group_out() -> None:
     slots = UploadSlots()
+    slots.request("mal", 99, 0.0, group="crew")
     for ticket in range(20):
         slots.request(f"pod{ticket}", ticket, 0.0, user=f"key:{ticket}:1", group="hostile")
     for ticket in (20, 21):
