@@ -273,6 +273,7 @@ class Download:
             )
             while True:
                 await self.check_files(prepare)
+                await self._index_chunks(large)
                 self.done_bytes = self.size_bytes - staging.missing_bytes
                 if not staging.missing_bytes:
                     return True
@@ -284,6 +285,17 @@ class Download:
                     return is_complete
         except ChunkListError as error:
             raise errors.bad_manifest(self.version, error) from error
+
+    async def _index_chunks(self, large: list[FileEntry]) -> None:
+        """Let later downloads reuse the chunks of these files. This is slow, so reserve their disk space first."""
+
+        def work(on_read: OnRead) -> None:
+            file_hashes = {file.file_hash for file in large}
+            self._context.store.index.index_chunks(self.group, file_hashes, lambda: on_read(0))
+
+        if large:
+            async with self._context.lock(("index chunks", self.version.shared_by)):
+                await self.check_files(work)
 
     def _measure(self, manifest: Manifest, numbers: Sequence[int]) -> list[FileEntry]:
         """Record the space that these files need. Return those that have chunk lists. Blocks."""

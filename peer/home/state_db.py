@@ -10,6 +10,7 @@ import errno
 import os
 import sqlite3
 import threading
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -47,6 +48,7 @@ CREATE INDEX IF NOT EXISTS trash_by_share ON trash (group_key, share_id);
 CREATE TABLE IF NOT EXISTS lists (
     id INTEGER PRIMARY KEY AUTOINCREMENT, group_key TEXT, file_hash BLOB, used_at REAL, body BLOB,
     UNIQUE (group_key, file_hash));
+CREATE TABLE IF NOT EXISTS unindexed_lists (id INTEGER PRIMARY KEY);
 CREATE TABLE IF NOT EXISTS chunks (short_hash INT, list INT, offset INT, PRIMARY KEY (short_hash, list)) WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS manifest_charges (
     account TEXT, name TEXT, size INT, PRIMARY KEY (account, name)) WITHOUT ROWID;
@@ -67,6 +69,8 @@ class StateDatabase:
     def __init__(self, file: Path) -> None:
         self._file = file
         self.lock = threading.RLock()
+        self._bulk_lock = threading.Lock()
+        self._next_bulk_at = 0.0  # A monotonic time.
         check_home_format(file)
         with self._as_os_error():
             self._open(file)
@@ -184,6 +188,20 @@ class StateDatabase:
             with self.connection:
                 self.connection.execute("BEGIN")
                 yield self.connection
+
+    @contextmanager
+    def bulk_transaction(self) -> Iterator[sqlite3.Connection]:
+        """Run one step of a long job. Such steps together hold the lock for at most half of the time.
+
+        Locks are not fair, so without the pauses no other thread would get a turn. Do not call this in a transaction.
+        """
+        with self._bulk_lock:
+            time.sleep(max(0.0, self._next_bulk_at - time.monotonic()))
+            with self.transaction() as sql:
+                started_at = time.monotonic()
+                yield sql
+            ended_at = time.monotonic()
+            self._next_bulk_at = ended_at + (ended_at - started_at)
 
     @contextmanager
     def _as_os_error(self) -> Iterator[None]:

@@ -320,7 +320,7 @@ class Engine:
         """Return the manifest ids and the file hashes that the cleaner must keep."""
         manifest_ids, file_hashes = self.readings.cached_content()
         manifest_ids |= {download.version.manifest_id for download in self.downloads.active}
-        return manifest_ids | self.offers.needed_manifests() | self.replicas.needed_manifests(), file_hashes
+        return manifest_ids | self.replicas.needed_manifests(), file_hashes
 
     def _trash_deleted(self, rows: Sequence[TrashRow]) -> None:
         for group_key, share_id in {(row.group_key, row.share_id) for row in rows}:

@@ -20,7 +20,7 @@ class Cleaner:
     """Deletes unused manifests, unused chunk lists and expired trash.
 
     `find_needed` is called in the event loop, and returns the manifest ids and file hashes that reads,
-    downloads, offers and replicas still use. It must return a new set of ids, because the cleaner adds to it.
+    downloads and replicas still use. It must return a new set of ids, because the cleaner adds to it.
     """
 
     def __init__(
@@ -52,10 +52,11 @@ class Cleaner:
 
         Given the trackers' Unix time, also delete expired trash.
         """
-        await asyncio.to_thread(self._clean, trackers_seconds, *self._find_needed())
+        async with self._context.lock("cleanup"):
+            await asyncio.to_thread(self._clean, trackers_seconds, *self._find_needed())
 
     def _clean(self, trackers_seconds: float | None, manifest_ids: set[str], file_hashes: set[bytes]) -> None:
-        """Delete what neither the arguments nor a working copy needs.
+        """Delete what neither the arguments, an offer nor a working copy needs.
 
         This blocks, and only logs disk errors.
         """
@@ -63,6 +64,7 @@ class Cleaner:
         try:
             if trackers_seconds is not None:
                 self._context.trash.delete_expired(trackers_seconds)
+            manifest_ids |= self._context.offers.needed_manifests()
             for copy in self._context.database.copies():  # This includes those of other users of the home.
                 if copy.base is not None:
                     manifest_ids.add(copy.base.manifest_id)

@@ -284,11 +284,13 @@ class Fetcher:
             # The size limit allows for a full response plus the longest list, and for the MessagePack
             # framing.
             found = await self._from_any_peer("lists", body, LISTS_BYTES + longest + 8 * LISTS_MAX, decode)
-            await asyncio.to_thread(index.put_chunk_lists, group, found.values(), is_pinned=is_pinned)
-            await self._context.cleaner.note_fetched_lists(
-                sum(len(chunks.encoded) for chunks in found.values())
-            )
+            # One write at a time for each group, so that other users of the database get turns in between.
+            async with self._context.lock(("save lists", group)):
+                await asyncio.to_thread(index.save_chunk_lists, group, found.values(), is_pinned=is_pinned)
             remaining[: len(batch)] = [number for number in batch if number not in found]
+            fetched_bytes = sum(len(chunks.encoded) for chunks in found.values())
+            found.clear()  # The lists must not take memory during the cleanup and the next request.
+            await self._context.cleaner.note_fetched_lists(fetched_bytes)
 
     async def _from_any_peer(
         self, resource: str, body: bytes | None, bytes_max: int, decode: Callable[[memoryview], T | None]

@@ -4,6 +4,7 @@
   Rows marked pending are the write-ahead journal of an update.
 - `trash` has a row per trashed entry.
 - `lists` and `chunks` hold the chunk lists of large files, and a reverse index for deduplication.
+  `unindexed_lists` names the lists whose chunks are not all in that index.
 - `manifest_charges` records the usage for `ManifestQuota`.
 
 Content lookups are scoped to a group, because knowing a hash grants no access. Results are only hints:
@@ -24,6 +25,7 @@ import os
 import time
 from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping
 from enum import IntEnum, StrEnum
+from itertools import islice
 from typing import Any, Final
 
 from msgspec import Struct, convert, field
@@ -42,6 +44,7 @@ _LINK_PADDING: Final = bytes(32)
 
 BLOCK_BYTES: Final = 4096  # The assumed block size, and the minimum disk usage of an entry.
 _BATCH_SIZE: Final = 500  # The maximum number of values in one `IN` clause.
+_CHUNKS_PER_TRANSACTION: Final = 20_000
 _SORTED_CHUNKS_MAX: Final = 200_000  # Sorted rows are faster to insert, but each takes about 150 bytes.
 _PAGE_ROWS: Final = 5000
 # Grace period: a newer chunk list may belong to a share that is being hashed.
@@ -415,10 +418,15 @@ class Index:
         sql = "SELECT file_hash FROM lists WHERE group_key=?1 AND file_hash IN ({})"
         return {row[0] for row in self._in_batches(sql, group, file_hashes)}
 
-    def put_chunk_lists(
+    def put_chunk_lists(self, group: GroupKey, lists: Collection[ChunkList]) -> None:
+        """Save the chunk lists of local files, and index their chunks."""
+        self.save_chunk_lists(group, lists)
+        self.index_chunks(group, [chunks.file_hash for chunks in lists])
+
+    def save_chunk_lists(
         self, group: GroupKey, lists: Iterable[ChunkList], *, is_pinned: bool = False
     ) -> None:
-        """Save chunk lists, and index their chunks.
+        """Save chunk lists. `locate_chunks` finds their chunks only after `index_chunks`.
 
         `delete_unused_lists` spares a new list for a day. `is_pinned` means that the caller protects the lists
         through `Store.pinned_lists`. They then get no grace period, which is stored as `used_at=0`.
@@ -433,12 +441,40 @@ class Index:
                     "INSERT INTO lists (used_at, group_key, file_hash, body) VALUES (?, ?, ?, ?)",
                     (*key, chunks.encoded),
                 ).lastrowid
-                for start in range(0, len(chunks), _SORTED_CHUNKS_MAX):
-                    rows = (chunks[number] for number in range(start, len(chunks))[:_SORTED_CHUNKS_MAX])
+                sql.execute("INSERT INTO unindexed_lists VALUES (?)", (list_id,))
+
+    def index_chunks(
+        self, group: GroupKey, file_hashes: Iterable[bytes], before_step: Callable[[], object] = lambda: None
+    ) -> None:
+        """Add the chunks of saved lists to the reverse index, unless they are in it.
+
+        This takes minutes for the longest lists, so it uses short transactions. `before_step` can interrupt it by
+        raising an exception. A later call then starts over.
+        """
+        query = (
+            "SELECT id, file_hash FROM lists CROSS JOIN unindexed_lists USING (id) "
+            "WHERE group_key=?1 AND file_hash IN ({})"
+        )
+        unindexed = dict(self._in_batches(query, group, file_hashes))
+
+        def index_rows() -> Iterator[tuple[int, int, int]]:
+            for list_id, file_hash in unindexed.items():
+                chunks = ChunkList(self.chunk_list(group, file_hash) or b"")
+                for number in range(len(chunks)):
+                    chunk = chunks[number]
+                    yield _hash_prefix(chunk.digest), list_id, chunk.offset
+
+        remaining = index_rows()
+        while rows := sorted(islice(remaining, _SORTED_CHUNKS_MAX)):
+            for start in range(0, len(rows), _CHUNKS_PER_TRANSACTION):
+                before_step()
+                with self._database.bulk_transaction() as sql:
                     sql.executemany(
                         "INSERT OR IGNORE INTO chunks VALUES (?, ?, ?)",
-                        sorted((_hash_prefix(chunk.digest), list_id, chunk.offset) for chunk in rows),
+                        rows[start : start + _CHUNKS_PER_TRANSACTION],
                     )
+        with self._database.transaction() as sql:
+            sql.executemany("DELETE FROM unindexed_lists WHERE id=?", zip(unindexed))
 
     def locate_chunks(self, group: GroupKey, digests: Iterable[bytes]) -> Iterator[tuple[bytes, bytes, int]]:
         """Yield candidate locations of chunks as (chunk hash, file hash, offset in that file)."""
@@ -465,7 +501,25 @@ class Index:
             )
             if ids := [(list_id,) for list_id, file_hash in unused if file_hash not in needed]:
                 sql.executemany("DELETE FROM lists WHERE id=?", ids)
-                sql.execute("DELETE FROM chunks WHERE list NOT IN (SELECT id FROM lists)")
+                sql.executemany("DELETE FROM unindexed_lists WHERE id=?", ids)
+        if ids:
+            self._delete_orphaned_chunks()
+
+    def _delete_orphaned_chunks(self) -> None:
+        """Delete the index rows of deleted lists, in short transactions."""
+        after: int | None = -1
+        while after is not None:
+            with self._database.bulk_transaction() as sql:
+                (last,) = sql.execute(
+                    "SELECT max(short_hash) FROM "
+                    "(SELECT short_hash FROM chunks WHERE short_hash>? ORDER BY short_hash LIMIT ?)",
+                    (after, _CHUNKS_PER_TRANSACTION),
+                ).fetchone()
+                sql.execute(
+                    "DELETE FROM chunks WHERE short_hash>? AND short_hash<=? AND list NOT IN (SELECT id FROM lists)",
+                    (after, last),
+                )
+            after = last
 
     # --- Manifest quota ---
 

@@ -80,7 +80,7 @@ class Receiver:
         """Open the staging directory, and fill it with the chunks that are available locally."""
         staging = self.staging = self.staging or Staging(self.staging_path, self.copy.group, self.store)
         self.store.add_staging(self.staging_path, self.copy.group)
-        large = (chunks for chunks in shared.lists if chunks.size_bytes > SMALL_BYTES_MAX)
+        large = [chunks for chunks in shared.lists if chunks.size_bytes > SMALL_BYTES_MAX]
         self.store.index.put_chunk_lists(self.copy.group, large)
         needed = [step.new.number for step in plan.puts if step.new and step.new.is_file]
         staging.want(shared.manifest, needed, _ignore)

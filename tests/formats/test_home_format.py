@@ -181,7 +181,8 @@ def test_a_home_is_written_as_before(tmp_path: Path) -> None:
         index = Index(database)
         index.apply_row_changes(COPY, ROWS)
         index.write_journal(COPY, PENDING_ROWS, [TRASHED])
-        index.put_chunk_lists(GROUP, [CHUNKS], is_pinned=True)  # A pinned list is saved without the time.
+        index.save_chunk_lists(GROUP, [CHUNKS], is_pinned=True)  # A pinned list is saved without the time.
+        index.index_chunks(GROUP, [CHUNKS.file_hash])
         index.charge_manifest("ben", {MANIFEST.id: 300})
     assert_matches_golden("home.txt", archive(tmp_path))
 
