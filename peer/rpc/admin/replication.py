@@ -526,8 +526,12 @@ async def wait_for_replicas(
                 waiting = msgspec.structs.replace(waiting, message="no replica has it yet")
             while True:
                 with suppress(UnavailableError):
+                    # The holders omit this device if it uses an access key, whose copies do not count.
+                    is_here = engine.offers.is_whole(
+                        (engine.agent.credentials.require_group(group), shared.manifest_id)
+                    )
                     answer = await host.read(t.ListCopies(group, name, version=shared.version))
-                    if _is_replicated(shared, answer, engine.agent.announcer.machine):
+                    if _is_replicated(shared, answer, engine.agent.announcer.machine, is_here=is_here):
                         return msgspec.structs.replace(shared, replicas=answer.copies.replicas)
                     waiting = await _progress(host, shared, answer)
                 on_progress(waiting)
@@ -561,13 +565,13 @@ def _published(
     return outcome
 
 
-def _is_replicated(shared: r.ShareResult, answer: t.CopiesResponse, machine: str) -> bool:
+def _is_replicated(shared: r.ShareResult, answer: t.CopiesResponse, machine: str, *, is_here: bool) -> bool:
     """Return whether enough replicas hold the version. Raises `ConflictError` if waiting cannot help.
 
-    `machine` is the machine id of this device.
+    `machine` is the machine id of this device, and `is_here` says whether it still has the version.
     """
     name, copies = f"{shared.group}/{shared.name}", answer.copies
-    if not answer.holders:
+    if not answer.holders and not is_here:
         raise ConflictError(
             f"{name} changed before version {shared.version} was replicated.",
             code="source-changed",

@@ -7,6 +7,8 @@ import shutil
 
 import pytest
 
+from cluster.api.invite_links import InviteLink, new_secret
+from state_machine.schema.names import ANY_KEY
 from testkit.files import write
 from testkit.peers.devices import fails, fast
 from testkit.peers.replicas import DAY_MS, Crew
@@ -193,3 +195,26 @@ async def test_the_wait_outlasts_a_tracker_outage(crew: Crew) -> None:
     assert "secret" not in [
         file.name for file in await crew["ana"].ls("boats")
     ]  # They are published in order.
+
+
+@pytest.mark.parametrize("is_modified", [False, True])
+async def test_an_access_key_waits_although_its_own_copy_is_not_counted(
+    crew: Crew, is_modified: bool
+) -> None:
+    await crew.add_replica("ben")
+    await crew["ben"].stop()
+    key = InviteLink("key", "boats", "https://unused:1", new_secret(), new_secret())
+    await crew.trackers.access_key("boats", crew.devices.owner_session, key.secret, write=True)
+    runner = await crew.devices.sign_in(ANY_KEY, str(key), home=crew.directory / "ci", machine="ci")
+    events: list[Progress] = []
+    model = write(crew.directory / "model", weights=b"1")
+    waiting = asyncio.create_task(runner.share(model, "boats", wait=True, on_progress=events.append))
+    await until(lambda: waiting.done() or any("0 of 1 replica" in event.message for event in events))
+    if is_modified:
+        write(model, weights=b"22")
+    await crew["ben"].start()
+    if is_modified:
+        await fails("source-changed", waiting)
+    else:
+        assert (await waiting).replicas == 1
+        assert (crew.replica("ben") / "model/weights").read_bytes() == b"1"

@@ -83,7 +83,7 @@ def share(
     """Share files or folders with a group.
 
     Each path becomes its own share, which the daemon serves. If the group already has the same content under that name,
-    this device becomes another seeder. A missing group is created, after a confirmation if you have other groups. If some
+    this device becomes another seeder. A missing group is created; a terminal asks first if you have other groups. If some
     paths are rejected, the others are still shared, and the exit code is that of the first error.
 
     Temporary files (`.DS_Store`, `Thumbs.db`, `.~lock.*#`, `*.swp`) are ignored; `--exclude '!NAME'` includes them. If files
