@@ -139,7 +139,10 @@ def test_the_watermark_is_the_latest_evicted_timestamp(monkeypatch: pytest.Monke
     assert again.describe().code == Code.REQUEST_TOO_OLD
 
 
-def test_a_watermark_in_the_future_does_not_block_revocations(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("watermark_ms", [NOW - 300, NOW + 500_000])
+def test_a_forged_watermark_does_not_block_revocations(
+    monkeypatch: pytest.MonkeyPatch, watermark_ms: int
+) -> None:
     monkeypatch.setattr(limits, "CACHED_REQUESTS_MAX", 2)
     machine = StateMachine()
     run(machine, register("ann"))
@@ -151,12 +154,12 @@ def test_a_watermark_in_the_future_does_not_block_revocations(monkeypatch: pytes
         return isinstance(outcome, RuleRejection) and outcome.describe().code == Code.REQUEST_TOO_OLD
 
     for number in range(3):
-        assert not is_too_old(register("ann"), NOW + 500_000 + number)
-    assert is_too_old(register("bob"), NOW)
-    assert not is_too_old(c.RemovePeer("a" * 52, "ann", NOW, NOW, NOW), NOW + 1)
-    assert not is_too_old(c.ChangePassword("ann", "h", NOW), NOW + 2)
-    assert not is_too_old(c.RemoveMember("crew", "mal", "ann", NOW), NOW + 3)
-    assert not is_too_old(c.RevokeInvite("key", "ci", "crew", "ann", NOW), NOW + 4)
+        assert not is_too_old(register("ann"), watermark_ms + number)
+    assert is_too_old(register("bob"), NOW - 1000)
+    assert not is_too_old(c.RemovePeer("a" * 52, "ann", NOW, NOW, NOW), NOW - 1001)
+    assert not is_too_old(c.ChangePassword("ann", "h", NOW), NOW - 1002)
+    assert not is_too_old(c.RemoveMember("crew", "mal", "ann", NOW), NOW - 1003)
+    assert not is_too_old(c.RevokeInvite("key", "ci", "crew", "ann", NOW), NOW - 1004)
 
 
 def test_outcomes_are_bounded_by_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
