@@ -8,7 +8,7 @@ full, the result is `Busy` with a retry estimate, except for a user who has no w
 Fairness is per user, so running more peers gains no bandwidth: while other users compete, all peers of a user
 share one slot. An access key (one credential for a whole fleet of servers) gets half of the slots. A user
 who took more slots while alone can be preempted; see `ticket_to_preempt`. An admin can create any number of
-users, so the group with the fewest slots is served first, and can preempt another group.
+users, so groups are balanced too, once no user has several slots.
 """
 
 from __future__ import annotations
@@ -171,14 +171,14 @@ class UploadSlots:
         self._rate.busy(now)
 
     def _grant_free_slots(self, now: float) -> list[int]:
-        """Grant slots in turn, starting with the users who have the fewest in the groups that have the fewest."""
+        """Grant slots in turn, starting with the users who have the fewest, and among those by their groups' slots."""
         granted = []
         users = {downloader: self._tickets[queue[0]][0] for downloader, queue in self._waiting.items()}
         group_counts = self._slots_by_group()
 
         def rank(downloader: str) -> tuple[int, int]:
             group = self._groups[self._waiting[downloader][0]]
-            return group_counts[group], self._slot_counts[users[downloader]]
+            return self._slot_counts[users[downloader]], group_counts[group]
 
         for downloader in sorted(users, key=rank):
             if len(self._sending) >= self._slots:

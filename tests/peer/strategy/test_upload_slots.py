@@ -106,3 +106,13 @@ def test_the_many_keys_of_one_group_cannot_lock_another_group_out() -> None:
     assert slots.ticket_to_preempt("ben", "crew") == 0
     assert slots.release(0, 4.0) == [20]
     assert slots.release(20, 4.1) == [21]
+
+
+def test_a_preempted_key_of_another_group_does_not_get_its_slot_back() -> None:
+    slots = UploadSlots()
+    for ticket in range(16):
+        group = ("other", "crew")[ticket % 2]
+        slots.request(f"pod{ticket}", ticket, 0.0, user=f"key:{group}:1", group=group)
+    assert slots.request("ben", 20, 0.0, group="crew") is False
+    assert slots.ticket_to_preempt("ben", "crew") == 0
+    assert slots.release(0, 4.0) == [20]
