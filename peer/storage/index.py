@@ -44,6 +44,7 @@ _LINK_PADDING: Final = bytes(32)
 
 BLOCK_BYTES: Final = 4096  # The assumed block size, and the minimum disk usage of an entry.
 _BATCH_SIZE: Final = 500  # The maximum number of values in one `IN` clause.
+_CANDIDATES_MAX: Final = 16  # A member can put one chunk into any number of lists.
 _CHUNKS_PER_TRANSACTION: Final = 20_000
 _SORTED_CHUNKS_MAX: Final = 200_000  # Sorted rows are faster to insert, but each takes about 150 bytes.
 _PAGE_ROWS: Final = 5000
@@ -477,11 +478,14 @@ class Index:
             sql.executemany("DELETE FROM unindexed_lists WHERE id=?", zip(unindexed))
 
     def locate_chunks(self, group: GroupKey, digests: Iterable[bytes]) -> Iterator[tuple[bytes, bytes, int]]:
-        """Yield candidate locations of chunks as (chunk hash, file hash, offset in that file)."""
+        """Yield candidate locations of chunks as (chunk hash, file hash, offset in that file), from the newest lists."""
         by_prefix = {_hash_prefix(digest): digest for digest in digests}
         sql = (
-            "SELECT short_hash, file_hash, offset FROM chunks CROSS JOIN lists ON lists.id=list "
-            "WHERE group_key=?1 AND short_hash IN ({})"
+            "WITH wanted (prefix) AS (VALUES {}) "  # noqa: S608 - only constants
+            "SELECT prefix, file_hash, offset FROM wanted CROSS JOIN chunks CROSS JOIN lists ON lists.id=list "
+            "WHERE short_hash=prefix AND list IN ("
+            "SELECT list FROM chunks CROSS JOIN lists ON lists.id=list WHERE short_hash=prefix AND group_key=?1 "
+            f"ORDER BY list DESC LIMIT {_CANDIDATES_MAX})"
         )
         for prefix, file_hash, offset in self._in_batches(sql, group, by_prefix):
             yield by_prefix[prefix], file_hash, offset
@@ -585,7 +589,7 @@ class Index:
         all_values = list(values)
         for start in range(0, len(all_values), _BATCH_SIZE):
             batch = all_values[start : start + _BATCH_SIZE]
-            placeholders = ",".join(f"?{number + 2}" for number in range(len(batch)))
+            placeholders = ",".join(f"(?{number + 2})" for number in range(len(batch)))
             yield from self._database.read(sql.replace("{}", placeholders), (str(owner), *batch))
 
 

@@ -52,3 +52,15 @@ def test_interrupted_indexing_is_completed_by_the_next_call(database: StateDatab
     assert len(list(index.locate_chunks(GROUP, DIGESTS))) == len(DIGESTS)
     index.index_chunks(GROUP, [CHUNKS.file_hash], step := Mock())
     step.assert_not_called()
+
+
+def test_the_cost_of_a_lookup_does_not_grow_with_the_lists_that_share_the_chunk(
+    database: StateDatabase,
+) -> None:
+    index, common = Index(database), CHUNKS.encoded[:36]
+    lists = [ChunkList(common + struct.pack(">I32s", 1, digest)) for digest in DIGESTS[1:3000]]
+    index.put_chunk_lists(GROUP, lists)
+    database.connection.set_progress_handler(instructions := Mock(return_value=0), 1)
+    found = [file_hash for _, file_hash, _ in index.locate_chunks(GROUP, DIGESTS[:1])]
+    assert lists[-1].file_hash in found
+    assert instructions.call_count < len(lists)
