@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from pathlib import Path
 from typing import Final, TypeVar
 
@@ -170,7 +170,9 @@ class Download:
             self._read_bytes += size_bytes
 
         self.set_state(State.VERIFYING)
-        return await read_in_thread(self._context.file_threads, work, count)
+        turn = self._context.automatic_threads.turn(self.version.shared_by) if self.account else nullcontext()
+        async with turn:
+            return await read_in_thread(self._context.file_threads, work, count)
 
     async def fetch_manifest(self, reservation: ManifestReservation | None = None) -> Manifest:
         """Fetch and save the manifest, and start offering the local pieces of the version to other peers.

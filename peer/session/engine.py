@@ -52,6 +52,7 @@ from peer.sharing.offers import Offers
 from peer.sharing.server import PieceServer
 from peer.storage.index import Index, TrashRow
 from peer.storage.store import Store
+from peer.storage.threads import ThreadQuota
 from peer.storage.trash import Trash
 from peer.strategy import events as ev
 from peer.strategy.bandwidth import RateLimiter
@@ -113,6 +114,7 @@ class Engine:
         threads = self.cores + 2  # Some threads are always waiting for the disk.
         self.piece_threads = ThreadPoolExecutor(threads, thread_name_prefix="pieces")
         self.file_threads = ThreadPoolExecutor(threads, thread_name_prefix="files")
+        self.automatic_threads = ThreadQuota(threads)
         self.response_budget = ResponseBudget()
         self.memory_budget = MemoryBudget()
         self.download_limiter = RateLimiter()

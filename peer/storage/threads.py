@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
 from concurrent.futures import Executor
+from contextlib import asynccontextmanager
 from typing import TypeAlias, TypeVar
+from weakref import WeakValueDictionary
 
 from cluster.api.tasks import finish_even_if_cancelled
 
@@ -16,6 +18,25 @@ OnRead: TypeAlias = Callable[[int], object]  # Takes the number of bytes that we
 
 class _StoppedError(Exception):
     """Ends the work in a thread whose caller was cancelled."""
+
+
+class ThreadQuota:
+    """Limits the work that other members cause in a pool of `threads`. Use it only on the event loop.
+
+    One author gets half of the threads, and one thread stays free for the user's own commands.
+    """
+
+    def __init__(self, threads: int) -> None:
+        self._total = asyncio.Semaphore(threads - 1)
+        self._per_author_max = threads // 2
+        # A semaphore exists only while a task holds it or waits for it.
+        self._by_author: WeakValueDictionary[str, asyncio.Semaphore] = WeakValueDictionary()
+
+    @asynccontextmanager
+    async def turn(self, author: str) -> AsyncIterator[None]:
+        """Wait until the author's work may take another thread inside the block."""
+        async with self._by_author.setdefault(author, asyncio.Semaphore(self._per_author_max)), self._total:
+            yield
 
 
 async def read_in_thread(

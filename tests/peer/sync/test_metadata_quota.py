@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import errno
 import os
 import secrets
@@ -534,3 +535,21 @@ async def test_plans_that_do_not_fit_into_memory_together_take_turns(
         else:
             await mal.trackers.remove_file("boats", "first")
         await until(lambda: planned() and len(downloads) == 1)
+
+
+async def test_one_authors_downloads_leave_file_threads_for_the_users_commands(
+    devices: Devices, mal: FakeSeeder, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ben, may_finish = await devices.add("ben"), threading.Event()
+    engine, count = ben.internals.engine, 8
+    monkeypatch.setattr(Staging, "reuse", lambda *_: may_finish.wait(600))
+    for number in range(count):
+        await mal.publish(f"bait{number}", Manifest.of("file", [FileEntry("", 1, os.urandom(32))]))
+    try:
+        await ben.sync.add("boats", tmp_path / "crew", mode="receive-only")
+        await until(
+            lambda: sum(download.manifest is not None for download in engine.downloads.active) == count
+        )
+        await asyncio.wait_for(ben.share(write(tmp_path, plan="honest") / "plan"), 60)
+    finally:
+        may_finish.set()
