@@ -45,7 +45,7 @@ resource of a group.
 **Writes** with "yes" in the *key* column need an `Idempotency-Key` header with a new UUIDv7. A retry with the same key, at any
 node, returns the original response and is never executed twice. Reusing a key for a different request fails with
 `request-mismatch`. The cluster caches the responses to the latest {cached_writes:,} writes, up to {cached_mib} MiB, and rejects
-older retries with `request-too-old`. There is one exception: while an evicted key of the caller is less than two minutes old,
+older retries with `request-too-old`. There is one exception: while its key is less than two minutes old,
 an evicted request that changes a password or removes a device, member, invite or access key is executed again.
 
 **Reads** accept `consistency=linearizable` (the default) or `stale`, and `min_revision`. Reads within a group are always

@@ -160,6 +160,7 @@ def test_a_forged_watermark_does_not_block_revocations(
     assert not is_too_old(c.ChangePassword("ann", "h", NOW), NOW - 1002)
     assert not is_too_old(c.RemoveMember("crew", "mal", "ann", NOW), NOW - 1003)
     assert not is_too_old(c.RevokeInvite("key", "ci", "crew", "ann", NOW), NOW - 1004)
+    assert is_too_old(c.RemoveMember("crew", "mal", "ann", NOW), NOW - 3_600_000)
 
 
 def test_outcomes_are_bounded_by_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
