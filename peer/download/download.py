@@ -206,8 +206,11 @@ class Download:
         """
         author, budget = self.version.shared_by, self._context.memory_budget
 
-        def on_waiting() -> None:
-            self.set_state(State.QUEUED, "other large folders are using this device's memory")
+        def on_waiting(is_waiting: bool) -> None:
+            if is_waiting:
+                self.set_state(State.QUEUED, "other large folders are using this device's memory")
+            else:
+                self.set_state(State.VERIFYING)
 
         async with ManifestReservation(budget, author, on_waiting) as reservation:
             manifest = await self.fetch_manifest(reservation)
@@ -296,7 +299,7 @@ class Download:
             self._context.store.index.index_chunks(self.group, file_hashes, lambda: on_read(0))
 
         if large:
-            async with self._context.lock(("index chunks", self.version.shared_by)):
+            async with self._context.lock(("index chunks", self.account, self.version.shared_by)):
                 await self.check_files(work)
 
     def _measure(self, manifest: Manifest, numbers: Sequence[int]) -> list[FileEntry]:

@@ -81,7 +81,7 @@ class ManifestReservation(AsyncExitStack):
     """The memory for one manifest of `author`. It stays reserved until the `async with` block ends."""
 
     def __init__(
-        self, budget: MemoryBudget, author: str, on_waiting: Callable[[], None] = lambda: None
+        self, budget: MemoryBudget, author: str, on_waiting: Callable[[bool], None] = lambda _: None
     ) -> None:
         super().__init__()
         self._budget, self._author, self._on_waiting = budget, author, on_waiting

@@ -29,19 +29,21 @@ class MemoryBudget:
 
     @asynccontextmanager
     async def reserve(
-        self, author: str, size_bytes: int, on_waiting: Callable[[], None] = lambda: None
+        self, author: str, size_bytes: int, on_waiting: Callable[[bool], None] = lambda _: None
     ) -> AsyncIterator[None]:
         """Wait until `size_bytes` are free, and hold them inside the block.
 
         The size must not exceed `author_bytes_max`. Do not nest reservations, because that can deadlock.
+        `on_waiting` is called with True before each wait, and with False once the memory is free.
         """
         while (
             self._reserved[author] + size_bytes > self.author_bytes_max
             or self._reserved.total() + size_bytes > self._total_bytes_max
         ):
-            on_waiting()
+            on_waiting(True)
             self._released.clear()
             await self._released.wait()
+        on_waiting(False)
         self._reserved[author] += size_bytes
         try:
             yield

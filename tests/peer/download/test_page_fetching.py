@@ -222,7 +222,13 @@ async def test_the_previous_manifest_counts_while_the_next_one_is_fetched(
         await mal.publish(name, small)
     downloads = ben.internals.engine.downloads.active
     await until(lambda: any("memory" in download.progress().message for download in downloads))
-    assert mal.page_requests.count(small.id) <= 1
+    await until(lambda: small.id in mal.page_requests)
+    assert mal.page_requests.count(small.id) == 1
+
+    running, waiting = sorted(downloads, key=lambda download: "memory" in download.progress().message)
+    await ben.sync.remove(f"boats/{running.version.name}")
+    await until(lambda: mal.page_requests.count(small.id) == 2)
+    assert "memory" not in waiting.progress().message
 
 
 async def test_a_small_device_stops_fetching_a_manifest_that_is_too_large_for_it(
