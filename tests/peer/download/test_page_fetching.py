@@ -217,10 +217,11 @@ async def test_the_previous_manifest_counts_while_the_next_one_is_fetched(
         await mal.publish(name, manifest_of(PATHS))
         await ben.sync.add(f"boats/{name}", tmp_path / name, mode="receive-only", include=[PATHS[-1]])
         await until((tmp_path / name / PATHS[-1]).exists)
+    downloads = ben.internals.engine.downloads.active
+    await until(lambda: not downloads)  # The plans of the first versions hold memory too.
     mal.trickled_manifests.add(small.id)
     for name in "ab":
         await mal.publish(name, small)
-    downloads = ben.internals.engine.downloads.active
     await until(lambda: any("memory" in download.progress().message for download in downloads))
     await until(lambda: small.id in mal.page_requests)
     assert mal.page_requests.count(small.id) == 1
