@@ -297,15 +297,17 @@ class WatchHub:
         """
         full_heartbeats_max = self._settings.unread_seconds / self._settings.heartbeat_seconds
         async for watcher in self._open_watchers():
-            watcher.full_heartbeats = watcher.full_heartbeats + 1 if self._is_full(watcher) else 0
+            is_due = watcher.rounds % watcher.heartbeat_rounds == 0
+            watcher.rounds += 1
+            # Measuring every send buffer in every round would take a tenth of an idle node's CPU time.
+            if is_due or watcher.full_heartbeats:
+                watcher.full_heartbeats = watcher.full_heartbeats + 1 if self._is_full(watcher) else 0
             if watcher.full_heartbeats > full_heartbeats_max:
                 self.end_stream(watcher, "slow")
-            elif watcher.rounds % watcher.heartbeat_rounds == 0:
+            elif is_due:
                 if watcher in self._synced:
                     watcher.revision = self._machine.revision
-                watcher.sink.write(b": hb\nid: %d\n\n" % watcher.revision)
-            watcher.rounds += 1
-        self._limit_unsent()
+                self._write(watcher, b": hb\nid: %d\n\n" % watcher.revision)
 
     def _count_unsent(self, size: int) -> None:
         self._unsent_bytes += size
