@@ -296,7 +296,7 @@ class Download:
 
         def work(on_read: OnRead) -> None:
             file_hashes = {file.file_hash for file in large}
-            self._context.store.index.index_chunks(self.group, file_hashes, lambda: on_read(0))
+            self._context.store.index.chunks.index_chunks(self.group, file_hashes, lambda: on_read(0))
 
         if large:
             async with self._context.lock(("index chunks", self.account, self.version.shared_by)):
@@ -318,7 +318,7 @@ class Download:
 
     def _unlisted_bytes(self, large: list[FileEntry]) -> int:
         """Return the least space that the files whose chunk lists are missing still need. Blocks."""
-        listed = self._context.store.index.hashes_with_chunk_lists(
+        listed = self._context.store.index.chunks.hashes_with_chunk_lists(
             self.group, {file.file_hash for file in large}
         )
         size_bytes = sum(file.size_bytes for file in large if file.file_hash not in listed)

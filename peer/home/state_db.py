@@ -11,7 +11,7 @@ import os
 import sqlite3
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from tempfile import TemporaryFile
@@ -53,6 +53,7 @@ CREATE TABLE IF NOT EXISTS chunks (short_hash INT, list INT, offset INT, PRIMARY
 CREATE TABLE IF NOT EXISTS manifest_charges (
     account TEXT, name TEXT, size INT, PRIMARY KEY (account, name)) WITHOUT ROWID;
 """
+_BATCH_SIZE = 500  # The maximum number of values in one `IN` clause.
 _FULL = (sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR_SHMSIZE)
 # Types that are decoded in threads need a decoder from the start: msgspec's first use of a type is not thread-safe.
 _copy_decoder = msgspec.msgpack.Decoder(WorkingCopy)
@@ -173,6 +174,14 @@ class StateDatabase:
     def read(self, sql: str, values: tuple[object, ...]) -> list[tuple[Any, ...]]:
         with self.lock:
             return self.connection.execute(sql, values).fetchall()
+
+    def read_in_batches(self, sql: str, owner: str, values: Iterable[object]) -> Iterator[tuple[Any, ...]]:
+        """Run a query in batches of `values`. In `sql`, `?1` is the owner and `{}` stands for the batch."""
+        all_values = list(values)
+        for start in range(0, len(all_values), _BATCH_SIZE):
+            batch = all_values[start : start + _BATCH_SIZE]
+            placeholders = ",".join(f"(?{number + 2})" for number in range(len(batch)))
+            yield from self.read(sql.replace("{}", placeholders), (owner, *batch))
 
     def write(self, sql: str, values: tuple[object, ...]) -> None:
         with self.lock, self._as_os_error():

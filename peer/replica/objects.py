@@ -128,7 +128,7 @@ class ObjectStore:
         large = {file_hash for file_hash, found in signatures.items() if found.size_bytes > SMALL_BYTES_MAX}
         # A large object cannot be served without its chunk list, which a new home lacks. A scrub recomputes
         # the list.
-        if without_list := large - self._store.index.hashes_with_chunk_lists(self._group, large):
+        if without_list := large - self._store.index.chunks.hashes_with_chunk_lists(self._group, large):
             record.damaged |= without_list
             record.scrubbed_at, record.scrub_position = 0.0, b""
         for file_hash, signature in signatures.items():
@@ -231,7 +231,7 @@ class ObjectStore:
                 size_bytes = os.fstat(descriptor).st_size
                 if size_bytes == 0:
                     return file_hash == blake3_digest(b"")
-                if size_bytes <= SMALL_BYTES_MAX or self._store.index.hashes_with_chunk_lists(
+                if size_bytes <= SMALL_BYTES_MAX or self._store.index.chunks.hashes_with_chunk_lists(
                     self._group, [file_hash]
                 ):
                     return self._store.has_content(self._group, descriptor, file_hash, size_bytes, on_read)
@@ -242,7 +242,7 @@ class ObjectStore:
                 raise
             return False
         if chunks.file_hash == file_hash:
-            self._store.index.put_chunk_lists(self._group, [chunks])
+            self._store.index.chunks.put_chunk_lists(self._group, [chunks])
         return chunks.file_hash == file_hash
 
     def repair_manifests(self, share: StoredShare) -> None:

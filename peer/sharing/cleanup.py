@@ -72,6 +72,6 @@ class Cleaner:
                     manifest_ids |= {copy.pending.manifest_id, copy.pending.parent_manifest_id}
             home.delete_unused_manifests(manifest_ids)
             store.index.refund_deleted_manifests(lambda manifest_id: home.manifest_file(manifest_id).exists())
-            store.index.delete_unused_lists(lambda: file_hashes | store.lists_of_downloads())
+            store.index.chunks.delete_unused_lists(lambda: file_hashes | store.lists_of_downloads())
         except (OSError, sqlite3.Error) as error:
             log.warning("cleaning up the home or a trash failed: %s", error)

@@ -261,7 +261,7 @@ class Fetcher:
             in_order = ((number, manifest.files[number]) for number in sorted(numbers))
             entries = {number: entry for number, entry in in_order if entry.size_bytes > SMALL_BYTES_MAX}
             large = {entry.file_hash: number for number, entry in entries.items()}
-            listed = index.hashes_with_chunk_lists(group, large) if large else set()
+            listed = index.chunks.hashes_with_chunk_lists(group, large) if large else set()
             return entries, sorted(number for file_hash, number in large.items() if file_hash not in listed)
 
         entries, remaining = await asyncio.to_thread(find_missing)
@@ -286,7 +286,9 @@ class Fetcher:
             found = await self._from_any_peer("lists", body, LISTS_BYTES + longest + 8 * LISTS_MAX, decode)
             # One write at a time for each group, so that other users of the database get turns in between.
             async with self._context.lock(("save lists", group)):
-                await asyncio.to_thread(index.save_chunk_lists, group, found.values(), is_pinned=is_pinned)
+                await asyncio.to_thread(
+                    index.chunks.save_chunk_lists, group, found.values(), is_pinned=is_pinned
+                )
             remaining[: len(batch)] = [number for number in batch if number not in found]
             fetched_bytes = sum(len(chunks.encoded) for chunks in found.values())
             found.clear()  # The lists must not take memory during the cleanup and the next request.

@@ -76,10 +76,10 @@ class Hasher:
                 unsaved.append(chunks)
                 unsaved_bytes += len(chunks.encoded)
                 if unsaved_bytes > _LIST_BATCH_BYTES:
-                    self._index.put_chunk_lists(self._group, unsaved)
+                    self._index.chunks.put_chunk_lists(self._group, unsaved)
                     unsaved, unsaved_bytes = [], 0
         if unsaved:
-            self._index.put_chunk_lists(self._group, unsaved)
+            self._index.chunks.put_chunk_lists(self._group, unsaved)
 
     def _hash(self, path: str, on_read: OnRead) -> ChunkList | None:
         seen, started_ns = self._scan.files[path], time.time_ns()

@@ -3,8 +3,6 @@
 - `files` has a row per file, link and folder of a working copy, as downloaded or shared, like Git's index.
   Rows marked pending are the write-ahead journal of an update.
 - `trash` has a row per trashed entry.
-- `lists` and `chunks` hold the chunk lists of large files, and a reverse index for deduplication.
-  `unindexed_lists` names the lists whose chunks are not all in that index.
 - `manifest_charges` records the usage for `ManifestQuota`.
 
 Content lookups are scoped to a group, because knowing a hash grants no access. Results are only hints:
@@ -15,26 +13,24 @@ All methods block.
 
 A *working copy* holds the files of one share, a named file or folder in a group. Its paths are
 relative to its parent folder, so they start with its own name, `top`. A *replica* stores a group's files and
-their old versions for redundancy. A *chunk list* gives the length and hash of each content-defined chunk of a
-file.
+their old versions for redundancy.
 """
 
 from __future__ import annotations
 
 import os
 import time
-from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from enum import IntEnum, StrEnum
-from itertools import islice
-from typing import Any, Final
+from typing import Final
 
 from msgspec import Struct, convert, field
 from msgspec.structs import astuple
 
-from peer.chunks import ChunkList
 from peer.home.records import GroupKey, WorkingCopy
 from peer.home.state_db import StateDatabase
 from peer.paths import with_ancestors
+from peer.storage.chunk_index import ChunkIndex
 
 # A row's `content` is a 32-byte file hash, `FOLDER`, or an encoded link target.
 FOLDER: Final = b"folder"
@@ -43,13 +39,7 @@ _LINK_PREFIX: Final = b"link to "
 _LINK_PADDING: Final = bytes(32)
 
 BLOCK_BYTES: Final = 4096  # The assumed block size, and the minimum disk usage of an entry.
-_BATCH_SIZE: Final = 500  # The maximum number of values in one `IN` clause.
-_CANDIDATES_MAX: Final = 16  # A member can put one chunk into any number of lists.
-_CHUNKS_PER_TRANSACTION: Final = 20_000
-_SORTED_CHUNKS_MAX: Final = 200_000  # Sorted rows are faster to insert, but each takes about 150 bytes.
 _PAGE_ROWS: Final = 5000
-# Grace period: a newer chunk list may belong to a share that is being hashed.
-_UNUSED_SECONDS: Final = 86_400
 
 
 def link_content(target: str) -> bytes:
@@ -184,6 +174,7 @@ class Index:
 
     def __init__(self, database: StateDatabase) -> None:
         self._database = database
+        self.chunks = ChunkIndex(database)
         self.lock = database.lock  # No other thread changes the index while this is held.
 
     # --- Files of working copies ---
@@ -341,7 +332,7 @@ class Index:
     def locations(self, group: GroupKey, file_hashes: Iterable[bytes]) -> dict[bytes, list[ContentLocation]]:
         """Return candidate locations by file hash, unmodified files first. Unknown hashes are omitted."""
         found: dict[bytes, list[ContentLocation]] = {}
-        rows = self._in_batches(_LOCATIONS_BY_HASH, group, file_hashes)
+        rows = self._database.read_in_batches(_LOCATIONS_BY_HASH, str(group), file_hashes)
         for file_hash, copy_id, path, status, size_bytes, is_dereferenced in rows:
             place = ContentLocation(copy_id, path, FileStatus(status), size_bytes, is_dereferenced > 0)
             found.setdefault(file_hash, []).append(place)
@@ -376,7 +367,9 @@ class Index:
     def statuses(self, group: GroupKey, file_hashes: Iterable[bytes]) -> dict[bytes, int]:
         """Return the best (lowest) `FileStatus` of each file that has a known location."""
         best: dict[bytes, int] = {}
-        for file_hash, _, _, status, _, _ in self._in_batches(_LOCATIONS_BY_HASH, group, file_hashes):
+        for file_hash, _, _, status, _, _ in self._database.read_in_batches(
+            _LOCATIONS_BY_HASH, str(group), file_hashes
+        ):
             best.setdefault(file_hash, status)  # The query returns the lowest status first.
         return best
 
@@ -402,129 +395,6 @@ class Index:
         sql = "UPDATE trash SET scope=0 WHERE group_key=? AND share_id=?"
         self._database.write(sql, (str(group), share_id))
 
-    # --- Chunk lists ---
-
-    def chunk_list(self, group: GroupKey, file_hash: bytes) -> bytes | None:
-        """Return the encoded chunk list of a file, or None if it is not stored."""
-        sql = "SELECT body FROM lists WHERE group_key=? AND file_hash=?"
-        return next((body for (body,) in self._database.read(sql, (str(group), file_hash))), None)
-
-    def chunk_list_bytes(self, group: GroupKey, file_hash: bytes) -> int:
-        """Return the length of a file's encoded chunk list without loading it, or 0 if it is not stored."""
-        sql = "SELECT length(body) FROM lists WHERE group_key=? AND file_hash=?"
-        return next((length for (length,) in self._database.read(sql, (str(group), file_hash))), 0)
-
-    def hashes_with_chunk_lists(self, group: GroupKey, file_hashes: Iterable[bytes]) -> set[bytes]:
-        """Return the subset of `file_hashes` whose chunk lists are stored."""
-        sql = "SELECT file_hash FROM lists WHERE group_key=?1 AND file_hash IN ({})"
-        return {row[0] for row in self._in_batches(sql, group, file_hashes)}
-
-    def put_chunk_lists(self, group: GroupKey, lists: Collection[ChunkList]) -> None:
-        """Save the chunk lists of local files, and index their chunks."""
-        self.save_chunk_lists(group, lists)
-        self.index_chunks(group, [chunks.file_hash for chunks in lists])
-
-    def save_chunk_lists(
-        self, group: GroupKey, lists: Iterable[ChunkList], *, is_pinned: bool = False
-    ) -> None:
-        """Save chunk lists. `locate_chunks` finds their chunks only after `index_chunks`.
-
-        `delete_unused_lists` spares a new list for a day. `is_pinned` means that the caller protects the lists
-        through `Store.pinned_lists`. They then get no grace period, which is stored as `used_at=0`.
-        """
-        with self._database.transaction() as sql:
-            for chunks in lists:
-                key = (0 if is_pinned else time.time(), str(group), chunks.file_hash)
-                touch = "UPDATE lists SET used_at=max(used_at, ?) WHERE group_key=? AND file_hash=?"
-                if sql.execute(touch, key).rowcount:
-                    continue
-                list_id = sql.execute(
-                    "INSERT INTO lists (used_at, group_key, file_hash, body) VALUES (?, ?, ?, ?)",
-                    (*key, chunks.encoded),
-                ).lastrowid
-                sql.execute("INSERT INTO unindexed_lists VALUES (?)", (list_id,))
-
-    def index_chunks(
-        self, group: GroupKey, file_hashes: Iterable[bytes], before_step: Callable[[], object] = lambda: None
-    ) -> None:
-        """Add the chunks of saved lists to the reverse index, unless they are in it.
-
-        This takes minutes for the longest lists, so it uses short transactions. `before_step` can interrupt it by
-        raising an exception. A later call then starts over.
-        """
-        query = (
-            "SELECT id, file_hash FROM lists CROSS JOIN unindexed_lists USING (id) "
-            "WHERE group_key=?1 AND file_hash IN ({})"
-        )
-        unindexed = dict(self._in_batches(query, group, file_hashes))
-
-        def index_rows() -> Iterator[tuple[int, int, int]]:
-            for list_id, file_hash in unindexed.items():
-                chunks = ChunkList(self.chunk_list(group, file_hash) or b"")
-                for number in range(len(chunks)):
-                    chunk = chunks[number]
-                    yield _hash_prefix(chunk.digest), list_id, chunk.offset
-
-        remaining = index_rows()
-        while rows := sorted(islice(remaining, _SORTED_CHUNKS_MAX)):
-            for start in range(0, len(rows), _CHUNKS_PER_TRANSACTION):
-                before_step()
-                with self._database.bulk_transaction() as sql:
-                    sql.executemany(
-                        "INSERT OR IGNORE INTO chunks VALUES (?, ?, ?)",
-                        rows[start : start + _CHUNKS_PER_TRANSACTION],
-                    )
-        with self._database.transaction() as sql:
-            sql.executemany("DELETE FROM unindexed_lists WHERE id=?", zip(unindexed))
-
-    def locate_chunks(self, group: GroupKey, digests: Iterable[bytes]) -> Iterator[tuple[bytes, bytes, int]]:
-        """Yield candidate locations of chunks as (chunk hash, file hash, offset in that file), from the newest lists."""
-        by_prefix = {_hash_prefix(digest): digest for digest in digests}
-        sql = (
-            "WITH wanted (prefix) AS (VALUES {}) "  # noqa: S608 - only constants
-            "SELECT prefix, file_hash, offset FROM wanted CROSS JOIN chunks CROSS JOIN lists ON lists.id=list "
-            "WHERE short_hash=prefix AND list IN ("
-            "SELECT list FROM chunks CROSS JOIN lists ON lists.id=list WHERE short_hash=prefix AND group_key=?1 "
-            f"ORDER BY list DESC LIMIT {_CANDIDATES_MAX})"
-        )
-        for prefix, file_hash, offset in self._in_batches(sql, group, by_prefix):
-            yield by_prefix[prefix], file_hash, offset
-
-    def delete_unused_lists(self, find_needed: Callable[[], Container[bytes]]) -> None:
-        """Garbage-collect the chunk lists that no working copy, trash entry or `find_needed` refers to.
-
-        `find_needed` runs inside the transaction, so a download that pins a list and then finds it stored can
-        rely on it.
-        """
-        with self._database.transaction() as sql:
-            needed = find_needed()
-            unused = sql.execute(
-                "SELECT id, file_hash FROM lists WHERE used_at<? AND file_hash NOT IN (SELECT content FROM files) "
-                "AND file_hash NOT IN (SELECT content FROM trash)",
-                (time.time() - _UNUSED_SECONDS,),
-            )
-            if ids := [(list_id,) for list_id, file_hash in unused if file_hash not in needed]:
-                sql.executemany("DELETE FROM lists WHERE id=?", ids)
-                sql.executemany("DELETE FROM unindexed_lists WHERE id=?", ids)
-        if ids:
-            self._delete_orphaned_chunks()
-
-    def _delete_orphaned_chunks(self) -> None:
-        """Delete the index rows of deleted lists, in short transactions."""
-        after: int | None = -1
-        while after is not None:
-            with self._database.bulk_transaction() as sql:
-                (last,) = sql.execute(
-                    "SELECT max(short_hash) FROM "
-                    "(SELECT short_hash FROM chunks WHERE short_hash>? ORDER BY short_hash LIMIT ?)",
-                    (after, _CHUNKS_PER_TRANSACTION),
-                ).fetchone()
-                sql.execute(
-                    "DELETE FROM chunks WHERE short_hash>? AND short_hash<=? AND list NOT IN (SELECT id FROM lists)",
-                    (after, last),
-                )
-            after = last
-
     # --- Manifest quota ---
 
     def charge_manifest(self, account: str, sizes: Mapping[str, int]) -> None:
@@ -536,7 +406,7 @@ class Index:
     def uncharged(self, account: str, names: Collection[str]) -> set[str]:
         """Return those of the named manifest files that are not charged to an account."""
         sql = "SELECT name FROM manifest_charges WHERE account=?1 AND name IN ({})"
-        return set(names).difference(name for (name,) in self._in_batches(sql, account, names))
+        return set(names).difference(name for (name,) in self._database.read_in_batches(sql, account, names))
 
     def charged_bytes(self, account: str) -> int:
         sql = "SELECT total(size) FROM manifest_charges WHERE account=?"
@@ -582,16 +452,6 @@ class Index:
         with self._database.transaction() as sql:
             sql.executemany("DELETE FROM trash WHERE stored=?", ((row.stored,) for row in rows))
 
-    def _in_batches(
-        self, sql: str, owner: GroupKey | str, values: Iterable[object]
-    ) -> Iterator[tuple[Any, ...]]:
-        """Run a query in batches of `values`. In `sql`, `?1` is the owner and `{}` stands for the batch."""
-        all_values = list(values)
-        for start in range(0, len(all_values), _BATCH_SIZE):
-            batch = all_values[start : start + _BATCH_SIZE]
-            placeholders = ",".join(f"(?{number + 2})" for number in range(len(batch)))
-            yield from self._database.read(sql.replace("{}", placeholders), (str(owner), *batch))
-
 
 _PUT_ROW: Final = "INSERT OR REPLACE INTO files VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
 # Selects a file hash and the fields of `ContentLocation` for the files of `GROUP` scope, lowest status first. The first
@@ -615,8 +475,3 @@ def _values(
         if row is not None:
             flags = row.executable, row.status, row.scope, row.is_dereferenced, row.is_published
             yield copy.id, is_pending, path, row.content, *astuple(row.signature), row.ctime_ns, *flags
-
-
-def _hash_prefix(digest: bytes) -> int:
-    """Return a 7-byte hash prefix, which keeps the `chunks` table small. A false match costs one read."""
-    return int.from_bytes(digest[:7])

@@ -203,9 +203,11 @@ class Store:
 
         def load() -> ChunkList | None:
             # A member can list a huge file's hash with a small size, in hundreds of entries of one piece.
-            if (list_bytes := self.index.chunk_list_bytes(group, file_hash)) > list_bytes_max(size_bytes):
+            if (list_bytes := self.index.chunks.chunk_list_bytes(group, file_hash)) > list_bytes_max(
+                size_bytes
+            ):
                 raise ChunkListError(f"a chunk list of {list_bytes} bytes")
-            encoded = self.index.chunk_list(group, file_hash)
+            encoded = self.index.chunks.chunk_list(group, file_hash)
             is_valid = encoded is not None and hash_chunk_list(encoded) == file_hash
             return ChunkList.decode(encoded, size_bytes) if encoded and is_valid else None
 
@@ -311,7 +313,7 @@ class Store:
 
         Raises OSError as `read` does.
         """
-        matches = self.index.locate_chunks(group, (chunk.digest for chunk in chunks))
+        matches = self.index.chunks.locate_chunks(group, (chunk.digest for chunk in chunks))
         found = [(digest, other, offset) for digest, other, offset in matches if other != file_hash]
         by_file = self._locations_of_hashes(group, {other for _, other, _ in found})
         places = {other: existing_locations(all_places) for other, all_places in by_file.items()}

@@ -191,6 +191,6 @@ def _encoded_list(store: Store, group: GroupKey, entry: FileEntry) -> bytes:
     if entry.size_bytes <= SMALL_BYTES_MAX:
         return b""
     # A member can list a huge file's hash with a small size.
-    if store.index.chunk_list_bytes(group, entry.file_hash) > list_bytes_max(entry.size_bytes):
+    if store.index.chunks.chunk_list_bytes(group, entry.file_hash) > list_bytes_max(entry.size_bytes):
         return b""
-    return store.index.chunk_list(group, entry.file_hash) or b""
+    return store.index.chunks.chunk_list(group, entry.file_hash) or b""

@@ -81,7 +81,7 @@ class Receiver:
         staging = self.staging = self.staging or Staging(self.staging_path, self.copy.group, self.store)
         self.store.add_staging(self.staging_path, self.copy.group)
         large = [chunks for chunks in shared.lists if chunks.size_bytes > SMALL_BYTES_MAX]
-        self.store.index.put_chunk_lists(self.copy.group, large)
+        self.store.index.chunks.put_chunk_lists(self.copy.group, large)
         needed = [step.new.number for step in plan.puts if step.new and step.new.is_file]
         staging.want(shared.manifest, needed, _ignore)
         staging.reserve()

@@ -181,8 +181,10 @@ def test_a_home_is_written_as_before(tmp_path: Path) -> None:
         index = Index(database)
         index.apply_row_changes(COPY, ROWS)
         index.write_journal(COPY, PENDING_ROWS, [TRASHED])
-        index.save_chunk_lists(GROUP, [CHUNKS], is_pinned=True)  # A pinned list is saved without the time.
-        index.index_chunks(GROUP, [CHUNKS.file_hash])
+        index.chunks.save_chunk_lists(
+            GROUP, [CHUNKS], is_pinned=True
+        )  # A pinned list is saved without the time.
+        index.chunks.index_chunks(GROUP, [CHUNKS.file_hash])
         index.charge_manifest("ben", {MANIFEST.id: 300})
     assert_matches_golden("home.txt", archive(tmp_path))
 
@@ -214,7 +216,7 @@ def test_the_database_of_the_golden_home_is_read(tmp_path: Path) -> None:
         pending = index.rows(COPY, pending=True)
         assert pending == PENDING_ROWS and link_target(pending["plans/start"].content) == "bin/run"
         assert index.trash() == [TRASHED]
-        assert index.chunk_list(GROUP, CHUNKS.file_hash) == CHUNKS.encoded
+        assert index.chunks.chunk_list(GROUP, CHUNKS.file_hash) == CHUNKS.encoded
         offset, _, digest = CHUNKS[1]
-        assert list(index.locate_chunks(GROUP, [digest])) == [(digest, CHUNKS.file_hash, offset)]
+        assert list(index.chunks.locate_chunks(GROUP, [digest])) == [(digest, CHUNKS.file_hash, offset)]
         assert index.charged_bytes("ben") == 300

@@ -52,7 +52,7 @@ def responses(folder: Path) -> dict[str, bytes]:
     with open_store(folder / "home", copy) as store:
         store.save_manifest(manifest)
         store.index.apply_row_changes(copy, rows, saves_copy=True)
-        store.index.put_chunk_lists(GROUP, [chunks_of(LARGE_FILE)])
+        store.index.chunks.put_chunk_lists(GROUP, [chunks_of(LARGE_FILE)])
         piece = read_piece(store, (GROUP, manifest.id), 0, [(0, 11)], compresses=False)
         return {
             "lists response": read_lists(store, GROUP, manifest.id, [0, 3]),

@@ -238,7 +238,7 @@ async def test_content_can_be_read_while_any_share_has_it(devices: Devices, tmp_
 async def test_cached_reads_are_evicted_and_are_reused_by_a_download(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("peer.storage.index._UNUSED_SECONDS", -60)
+    monkeypatch.setattr("peer.storage.chunk_index._UNUSED_SECONDS", -60)
     monkeypatch.setattr("peer.home.home.UNUSED_SECONDS", -60)
     ada, ben = await devices.add("ada"), await devices.add("ben", timings=fast(rescan_seconds=3600))
     for name in ("old", "daily", "seen"):

@@ -15,7 +15,7 @@ import pytest
 from peer.chunks import ChunkList
 from peer.home.records import GroupKey
 from peer.home.state_db import StateDatabase
-from peer.storage.index import Index
+from peer.storage.chunk_index import ChunkIndex
 
 GROUP = GroupKey("crew", 1)
 DIGESTS = [os.urandom(32) for _ in range(50_000)]
@@ -29,7 +29,7 @@ def database(tmp_path: Path) -> Iterator[StateDatabase]:
 
 
 def test_no_transaction_changes_all_rows_of_a_long_list(database: StateDatabase) -> None:
-    index, changes_at_commit = Index(database), [0]
+    index, changes_at_commit = ChunkIndex(database), [0]
 
     def trace(statement: str) -> None:
         if statement == "COMMIT":
@@ -44,7 +44,7 @@ def test_no_transaction_changes_all_rows_of_a_long_list(database: StateDatabase)
 
 
 def test_interrupted_indexing_is_completed_by_the_next_call(database: StateDatabase) -> None:
-    index = Index(database)
+    index = ChunkIndex(database)
     index.save_chunk_lists(GROUP, [CHUNKS])
     with pytest.raises(InterruptedError):
         index.index_chunks(GROUP, [CHUNKS.file_hash], Mock(side_effect=[None, InterruptedError]))
@@ -57,7 +57,7 @@ def test_interrupted_indexing_is_completed_by_the_next_call(database: StateDatab
 def test_the_cost_of_a_lookup_does_not_grow_with_the_lists_that_share_the_chunk(
     database: StateDatabase,
 ) -> None:
-    index, common = Index(database), CHUNKS.encoded[:36]
+    index, common = ChunkIndex(database), CHUNKS.encoded[:36]
     lists = [ChunkList(common + struct.pack(">I32s", 1, digest)) for digest in DIGESTS[1:3000]]
     index.put_chunk_lists(GROUP, lists)
     database.connection.set_progress_handler(instructions := Mock(return_value=0), 1)

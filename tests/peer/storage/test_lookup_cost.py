@@ -54,7 +54,9 @@ def test_a_long_chunk_list_is_not_loaded_for_entries_with_a_false_size(
     file_hash = Shared({"large": content}).manifest.files[0].file_hash
     entries = [FileEntry(str(number), SMALL_BYTES_MAX + 1, file_hash) for number in range(COPIES)]
     ben.store.save_manifest(forged := Manifest.of("folder", entries))
-    monkeypatch.setattr(ben.store.index, "chunk_list", loads := Mock(wraps=ben.store.index.chunk_list))
+    monkeypatch.setattr(
+        ben.store.index.chunks, "chunk_list", loads := Mock(wraps=ben.store.index.chunks.chunk_list)
+    )
     assert read_piece(ben.store, (CREW, forged.id), 0, None, compresses=False).lacks_chunks
     assert loads.call_count == 0
 

@@ -119,7 +119,7 @@ def test_content_of_another_group_is_never_reused(ben: Receiver, tmp_path: Path,
     begin(ben, unfinished := Shared({"staged": FILM[1_000_000:]}))
     ben.fetch(unfinished)
     shared = Shared({"a": FILM, "b": b"small", "c": FILM[:500_000], "d": FILM[1_000_000:]})
-    ben.store.index.put_chunk_lists(group, shared.lists)
+    ben.store.index.chunks.put_chunk_lists(group, shared.lists)
     staging = Staging(tmp_path / "other", group, ben.store)
     staging.want(shared.manifest, range(4), int)
     staging.reserve()

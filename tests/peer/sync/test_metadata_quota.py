@@ -200,7 +200,7 @@ async def test_chunk_lists_of_abandoned_versions_are_deleted_while_a_download_is
         )
         await until(lambda: staged_names() == [hashes[-1].hex()])
     engine = ben.internals.engine
-    stored = engine.store.index.hashes_with_chunk_lists(
+    stored = engine.store.index.chunks.hashes_with_chunk_lists(
         engine.agent.credentials.require_group("boats"), hashes
     )
     assert hashes[-1] in stored
