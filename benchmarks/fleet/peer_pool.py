@@ -18,7 +18,8 @@ from typing import Any, Concatenate, ParamSpec, TypeVar
 
 from benchmarks.fleet.simulated_peer import SimulatedPeer, count_received_traffic
 from cluster.api.network.descriptors import raise_descriptor_limit
-from cluster.node.process import raised_gc_thresholds, use_small_tls_buffers
+from cluster.api.network.tls_buffers import use_small_tls_buffers
+from cluster.node.process import raised_gc_thresholds
 from peer.home.records import ShareKey
 from peer.settings import PeerSettings
 

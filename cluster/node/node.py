@@ -35,6 +35,7 @@ from cluster.api.certificates import CertificateError
 from cluster.api.durable_files import write_durably
 from cluster.api.network import event_loop
 from cluster.api.network.descriptors import raise_descriptor_limit
+from cluster.api.network.tls_buffers import use_small_tls_buffers
 from cluster.api.tasks import cancel_and_wait
 from cluster.consensus import AddressTakenError, Consensus, ConsensusStartError, MembershipError, NodeInfo
 from cluster.http.server import LimitedSite, make_runner
@@ -57,7 +58,6 @@ from cluster.node.process import (
     lock_folder,
     notify_service_manager,
     raised_gc_thresholds,
-    use_small_tls_buffers,
 )
 from cluster.node.roaming import AddressMonitor, is_roaming
 from cluster.raft.node import open_node as open_raft_node

@@ -16,7 +16,6 @@ import os
 import signal
 import socket
 import sys
-from asyncio.sslproto import SSLProtocol
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass
@@ -133,11 +132,6 @@ def raised_gc_thresholds() -> Iterator[None]:
         yield
     finally:
         gc.set_threshold(*before)
-
-
-def use_small_tls_buffers() -> None:
-    """Reduce asyncio's TLS buffer from 256 KiB to 64 KiB, because a node has thousands of connections."""
-    SSLProtocol.max_size = 64 * 1024
 
 
 def freeze_restored_state(notify: Callable[[], None]) -> None:

@@ -24,6 +24,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from cluster.api.network.abort import abort
+from cluster.api.network.tls_buffers import use_large_tls_buffer
 from cluster.consensus import NodeInfo
 from cluster.raft.messages import Message
 from cluster.raft.transport.codec import (
@@ -113,6 +114,7 @@ class Connection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.Transport)
         self._transport = transport
+        use_large_tls_buffer(transport)
         if self._has_ended:
             transport.abort()
             return
