@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from contextlib import asynccontextmanager, nullcontext
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
 from pathlib import Path
 from typing import Final, TypeVar
 
@@ -170,9 +170,12 @@ class Download:
             self._read_bytes += size_bytes
 
         self.set_state(State.VERIFYING)
-        turn = self._context.automatic_threads.turn(self.version.shared_by) if self.account else nullcontext()
-        async with turn:
+        async with self.thread_turn():
             return await read_in_thread(self._context.file_threads, work, count)
+
+    def thread_turn(self) -> AbstractAsyncContextManager[None]:
+        """Return a block in which this download may use one file thread. Only automatic downloads wait for it."""
+        return self._context.automatic_threads.turn(self.version.shared_by) if self.account else nullcontext()
 
     async def fetch_manifest(self, reservation: ManifestReservation | None = None) -> Manifest:
         """Fetch and save the manifest, and start offering the local pieces of the version to other peers.

@@ -763,7 +763,7 @@ class _Updating:
             context.store.index.apply_row_changes(copy, outcome.rows, saves_copy=True)
             return outcome
 
-        async with live.lock:
+        async with live.lock, self._result.download.thread_turn():
             copy.is_complete = False
             with context.trash.changing(copy.folder):
                 outcome = await asyncio.get_running_loop().run_in_executor(context.file_threads, apply_plan)

@@ -18,6 +18,7 @@ from peer.chunks import FILE_BYTES_MAX, ChunkList, blake3_digest
 from peer.manifest import MIB, FileEntry, LinkEntry, Manifest, Root
 from peer.sharing.held import load_offered
 from peer.storage.staging import Staging
+from peer.storage.update import Updater
 from testkit.files import arrives, disk_space, write
 from testkit.peers.devices import Devices, fast
 from testkit.peers.fake_seeder import FakeSeeder, fake_seeder
@@ -550,6 +551,28 @@ async def test_one_authors_downloads_leave_file_threads_for_the_users_commands(
         await until(
             lambda: sum(download.manifest is not None for download in engine.downloads.active) == count
         )
+        await asyncio.wait_for(ben.share(write(tmp_path, plan="honest") / "plan"), 60)
+    finally:
+        may_finish.set()
+
+
+async def test_one_authors_updates_leave_file_threads_for_the_users_commands(
+    devices: Devices, mal: FakeSeeder, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ben, may_finish = await devices.add("ben"), threading.Event()
+    downloads, apply_plan, applying = ben.internals.engine.downloads.active, Updater.apply_plan, []
+
+    def apply_slowly(updater: Updater, *arguments: Any, **options: Any) -> Any:
+        applying.append(updater)
+        may_finish.wait(600)
+        return apply_plan(updater, *arguments, **options)
+
+    monkeypatch.setattr(Updater, "apply_plan", apply_slowly)
+    for number in range(8):
+        await mal.publish(f"bait{number}", Manifest.of("folder", [], [f"empty{number}"]))
+    try:
+        await ben.sync.add("boats", tmp_path / "crew", mode="receive-only")
+        await until(lambda: sum(download.manifest is not None for download in downloads) == 8 and applying)
         await asyncio.wait_for(ben.share(write(tmp_path, plan="honest") / "plan"), 60)
     finally:
         may_finish.set()
