@@ -274,7 +274,7 @@ def _invite_noun(params: Any) -> str:
 def create_or_join_hint(group: str) -> str:
     """Return the hint for a user who is not a member. It does not reveal whether the group exists."""
     return (
-        f"Create a new group with `{command_line('group create', group)}`. "
+        f"If the group does not exist yet, create it with `{command_line('group create', group)}`. "
         f"If it exists, ask to join: {command_line('group join', group)}"
     )
 
