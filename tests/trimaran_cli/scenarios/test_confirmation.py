@@ -22,6 +22,7 @@ def groups_of(person: Person) -> set[str]:
         "member role crew ben owner",
         "group config crew public_links false",
         "rm crew/film",
+        "restore crew/film --orphaned",
         "transfer cancel crew/film",
         "unshare crew",
         "device remove abc",

@@ -204,6 +204,7 @@ def restore(
     ] = "",
     file_id: FileId = None,
     orphaned: Orphaned = False,
+    yes: Yes = False,
     common: CommonOptions = DEFAULTS,
 ) -> None:
     """Bring back an earlier version or a deleted share.
@@ -227,14 +228,18 @@ def restore(
         trimaran restore crew/dataset
     """
     out = Output.from_options(common)
+    if orphaned:
+        confirm(
+            f"They replace the current version, even if it is newer. Publish the orphaned versions of {shared}?",
+            yes=yes,
+        )
     with CommandClient(common) as client:
         share = client.restore(shared, previous=previous, message=message, file_id=file_id, orphaned=orphaned)
     if share.is_unchanged:
         summary = f"Nothing was changed, because {shared} already has the content of version {share.source_version}."
     elif share.source_version:
-        summary = (
-            f"Restored {shared} from version {share.source_version}, as the new version {share.version}."
-        )
+        source = f"@{share.source_version}" if previous else ""
+        summary = f"Restored {shared}{source} as the new version {share.version}."
     else:
         summary = f"Restored {shared}. Its current version is {share.version}."
     out.result(share, summary)
