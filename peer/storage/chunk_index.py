@@ -13,7 +13,7 @@ from collections.abc import Callable, Collection, Container, Iterable, Iterator
 from itertools import islice
 from typing import Final
 
-from peer.chunks import ChunkList
+from peer.chunks import ChunkList, blake3_digest
 from peer.home.records import GroupKey
 from peer.home.state_db import StateDatabase
 
@@ -84,12 +84,14 @@ class ChunkIndex:
         )
         unindexed = dict(self._database.read_in_batches(query, str(group), file_hashes))
 
+        group_name = str(group).encode()
+
         def index_rows() -> Iterator[tuple[int, int, int]]:
             for list_id, file_hash in unindexed.items():
                 chunks = ChunkList(self.chunk_list(group, file_hash) or b"")
                 for number in range(len(chunks)):
                     chunk = chunks[number]
-                    yield _hash_prefix(chunk.digest), list_id, chunk.offset
+                    yield _short_hash(group_name, chunk.digest), list_id, chunk.offset
 
         remaining = index_rows()
         while rows := sorted(islice(remaining, _SORTED_CHUNKS_MAX)):
@@ -105,16 +107,17 @@ class ChunkIndex:
 
     def locate_chunks(self, group: GroupKey, digests: Iterable[bytes]) -> Iterator[tuple[bytes, bytes, int]]:
         """Yield candidate locations of chunks as (chunk hash, file hash, offset in that file), from the newest lists."""
-        by_prefix = {_hash_prefix(digest): digest for digest in digests}
+        group_name = str(group).encode()
+        by_key = {_short_hash(group_name, digest): digest for digest in digests}
         sql = (
-            "WITH wanted (prefix) AS (VALUES {}) "  # noqa: S608 - only constants
-            "SELECT prefix, file_hash, offset FROM wanted CROSS JOIN chunks CROSS JOIN lists ON lists.id=list "
-            "WHERE short_hash=prefix AND list IN ("
-            "SELECT list FROM chunks CROSS JOIN lists ON lists.id=list WHERE short_hash=prefix AND group_key=?1 "
+            "WITH wanted (wanted_key) AS (VALUES {}) "  # noqa: S608 - only constants
+            "SELECT wanted_key, file_hash, offset FROM wanted CROSS JOIN chunks CROSS JOIN lists ON lists.id=list "
+            "WHERE short_hash=wanted_key AND list IN ("
+            "SELECT list FROM chunks CROSS JOIN lists ON lists.id=list WHERE short_hash=wanted_key AND group_key=?1 "
             f"ORDER BY list DESC LIMIT {_CANDIDATES_MAX})"
         )
-        for prefix, file_hash, offset in self._database.read_in_batches(sql, str(group), by_prefix):
-            yield by_prefix[prefix], file_hash, offset
+        for wanted_key, file_hash, offset in self._database.read_in_batches(sql, str(group), by_key):
+            yield by_key[wanted_key], file_hash, offset
 
     def delete_unused_lists(self, find_needed: Callable[[], Container[bytes]]) -> None:
         """Garbage-collect the chunk lists that no working copy, trash entry or `find_needed` refers to.
@@ -152,6 +155,9 @@ class ChunkIndex:
             after = last
 
 
-def _hash_prefix(digest: bytes) -> int:
-    """Return a 7-byte hash prefix, which keeps the `chunks` table small. A false match costs one read."""
-    return int.from_bytes(digest[:7])
+def _short_hash(group_name: bytes, digest: bytes) -> int:
+    """Return a chunk's key in the reverse index. Seven bytes keep the table small, and a false match costs one read.
+
+    The key depends on the group, so that a lookup does not have to skip the rows of other groups.
+    """
+    return int.from_bytes(blake3_digest(group_name + digest)[:7])

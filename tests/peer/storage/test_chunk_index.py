@@ -64,3 +64,5 @@ def test_the_cost_of_a_lookup_does_not_grow_with_the_lists_that_share_the_chunk(
     found = [file_hash for _, file_hash, _ in index.locate_chunks(GROUP, DIGESTS[:1])]
     assert lists[-1].file_hash in found
     assert instructions.call_count < len(lists)
+    assert not list(index.locate_chunks(GroupKey("other", 2), DIGESTS[:1]))
+    assert instructions.call_count < len(lists)
