@@ -35,6 +35,7 @@ from peer.chunks import (
     blake3_digest,
     chunk_file,
     hash_chunk_list,
+    is_hole,
     list_bytes_max,
 )
 from peer.home.home import Home
@@ -363,11 +364,23 @@ class Store:
                 file.seek(0)
                 return chunk_file(file, size_bytes, on_read).file_hash == file_hash
         for number in range(len(chunk_list)):
-            offset, length, digest = chunk_list[number]
+            offset, length, digest = chunk = chunk_list[number]
+            # A member can publish terabytes of holes without sending a byte, so they must be cheap to verify.
+            if is_hole(chunk, size_bytes) and _is_unallocated(descriptor, offset, length):
+                on_read(length)
+                continue
             if blake3_digest(os.pread(descriptor, length, offset)) != digest:
                 return False
             on_read(length)
         return True
+
+
+def _is_unallocated(descriptor: int, offset: int, length: int) -> bool:
+    """Return whether the file system stores no data for a range of a file. This moves the file position."""
+    try:
+        return os.lseek(descriptor, offset, os.SEEK_DATA) >= offset + length
+    except OSError as error:
+        return error.errno == errno.ENXIO and os.fstat(descriptor).st_size >= offset + length
 
 
 def existing_locations(places: Iterable[ContentLocation]) -> list[ContentLocation]:

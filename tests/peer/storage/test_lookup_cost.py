@@ -90,3 +90,19 @@ async def test_stalled_downloads_are_not_searched_for_each_file_of_another_downl
         )
     staged_lookups = [call for call in lookups.call_args_list if ".part/" in str(call.args[0])]
     assert len(staged_lookups) < files
+
+
+@pytest.mark.parametrize("written_at", [None, 0, (8 << 20) - 1, (16 << 20) - 1])
+def test_verifying_a_sparse_file_reads_only_its_allocated_chunks(
+    ben: Receiver, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, written_at: int | None
+) -> None:
+    (chunks,) = Shared({"zeros": bytes(16 << 20)}).lists
+    ben.store.index.chunks.put_chunk_lists(CREW, [chunks])
+    monkeypatch.setattr(os, "pread", reads := Mock(wraps=os.pread))
+    with (tmp_path / "sparse").open("w+b") as file:
+        file.truncate(chunks.size_bytes)
+        if written_at is not None:
+            os.pwrite(file.fileno(), b"x", written_at)
+        is_intact = ben.store.has_content(CREW, file.fileno(), chunks.file_hash, chunks.size_bytes)
+    assert is_intact == (written_at is None)
+    assert reads.call_count < len(chunks) / 4  # Some file systems allocate several chunks at once.
