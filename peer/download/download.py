@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Final, TypeVar
 
@@ -29,7 +29,7 @@ from peer.manifest import FileEntry, Manifest, ManifestError
 from peer.sharing.fetcher import NO_PEER_ONLINE, Fetcher, FetchRequest, ManifestReservation, Responders
 from peer.storage.index import ContentLocation
 from peer.storage.staging import RESERVE_BYTES_MIN, Staging, staged_bytes
-from peer.storage.threads import OnRead, read_in_thread
+from peer.storage.threads import Author, OnRead
 from peer.strategy.events import WaitReason
 from trimaran.errors import UnfinishedError
 from trimaran.reports import DownloadSource, Progress, State
@@ -170,12 +170,12 @@ class Download:
             self._read_bytes += size_bytes
 
         self.set_state(State.VERIFYING)
-        async with self.thread_turn():
-            return await read_in_thread(self._context.file_threads, work, count)
+        return await self._context.file_threads.run(work, count, author=self.author)
 
-    def thread_turn(self) -> AbstractAsyncContextManager[None]:
-        """Return a block in which this download may use one file thread. Only automatic downloads wait for it."""
-        return self._context.automatic_threads.turn(self.version.shared_by) if self.account else nullcontext()
+    @property
+    def author(self) -> Author | None:
+        """The member whose thread quota this download uses, or None if a command has requested it."""
+        return Author(self.group.name, self.version.shared_by) if self.account else None
 
     async def fetch_manifest(self, reservation: ManifestReservation | None = None) -> Manifest:
         """Fetch and save the manifest, and start offering the local pieces of the version to other peers.

@@ -14,6 +14,7 @@ import asyncio
 import hashlib
 import os
 import time
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -22,6 +23,7 @@ from peer.bencoding import bencode
 from peer.home.records import GroupKey
 from peer.manifest import Manifest
 from peer.public_links.links import PublicLink, PublicLinkContext, PublicLinks, link_path
+from peer.storage.threads import OnRead
 from trimaran.errors import ConflictError, IntegrityError, TrimaranError, UsageError
 from trimaran.hints import command_line
 from trimaran.reports import OnProgress, Progress, State
@@ -55,7 +57,7 @@ async def _hash_pieces(
 ) -> list[bytes]:
     """Return the SHA-1 of each piece. The store verifies what it reads, so damaged data is never hashed."""
 
-    def hash_piece(index: int) -> bytes:
+    def hash_piece(index: int, _: OnRead) -> bytes:
         digest = hashlib.sha1()  # noqa: S324 - BEP 3 requires SHA-1
         for number, start, end in manifest.files_in(*manifest.piece_range(index)):
             data = context.store.read_range(group, manifest.files[number], start, end)
@@ -67,9 +69,7 @@ async def _hash_pieces(
     hashes = []
     started_at = reported_at = time.monotonic()
     for index in range(manifest.pieces):
-        hashes.append(
-            await asyncio.get_running_loop().run_in_executor(context.file_threads, hash_piece, index)
-        )
+        hashes.append(await context.file_threads.run(partial(hash_piece, index), author=None))
         if time.monotonic() - reported_at > PROGRESS_SECONDS:
             reported_at = time.monotonic()
             on_progress(_progress(link, index * manifest.piece_bytes, reported_at - started_at))

@@ -20,7 +20,7 @@ from peer.replica.inventory import Inventory
 from peer.replica.objects import StoredShare
 from peer.sharing.context import SharingContext
 from peer.storage.index import Signature
-from peer.storage.threads import OnRead, read_in_thread
+from peer.storage.threads import Author, OnRead
 
 log = logging.getLogger("trimaran.peer.replica")
 
@@ -152,7 +152,8 @@ class Scrubber:
                     break
             return results
 
-        results = await read_in_thread(self._context.file_threads, verify, throttle)
+        author = Author(inventory.group.name, "")  # A share's objects can be from many members.
+        results = await self._context.file_threads.run(verify, throttle, author=author)
         if await inventory.on_disk(self._apply, share, results):
             await inventory.announce([share.id])
             self._on_change(share.record.name)

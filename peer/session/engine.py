@@ -52,7 +52,7 @@ from peer.sharing.offers import Offers
 from peer.sharing.server import PieceServer
 from peer.storage.index import Index, TrashRow
 from peer.storage.store import Store
-from peer.storage.threads import ThreadQuota
+from peer.storage.threads import FileThreads
 from peer.storage.trash import Trash
 from peer.strategy import events as ev
 from peer.strategy.bandwidth import RateLimiter
@@ -113,8 +113,7 @@ class Engine:
         self.cores = os.cpu_count() or 1
         threads = self.cores + 2  # Some threads are always waiting for the disk.
         self.piece_threads = ThreadPoolExecutor(threads, thread_name_prefix="pieces")
-        self.file_threads = ThreadPoolExecutor(threads, thread_name_prefix="files")
-        self.automatic_threads = ThreadQuota(threads)
+        self.file_threads = FileThreads(threads)
         self.response_budget = ResponseBudget()
         self.memory_budget = MemoryBudget()
         self.download_limiter = RateLimiter()
@@ -299,7 +298,7 @@ class Engine:
         if self.port_mapping is not None:
             await self.port_mapping.close()
         self.piece_threads.shutdown(wait=False, cancel_futures=True)
-        self.file_threads.shutdown(wait=False, cancel_futures=True)
+        self.file_threads.close()
 
     def run_in_background(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Start a task that is cancelled when the engine stops."""

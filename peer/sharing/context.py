@@ -13,7 +13,7 @@ from peer.settings import Timings
 from peer.sharing.memory_budget import MemoryBudget
 from peer.sharing.server import PieceServer
 from peer.storage.store import Store
-from peer.storage.threads import ThreadQuota
+from peer.storage.threads import FileThreads
 from peer.storage.trash import Trash
 from peer.swarm.authorization import Authorizer
 from peer.swarm.client import PeerClient
@@ -53,8 +53,7 @@ class SharingContext(Protocol):
     swarms: Swarms
     connections: SwarmConnections
     server: PieceServer
-    file_threads: ThreadPoolExecutor
-    automatic_threads: ThreadQuota  # The part of `file_threads` that automatic downloads may use.
+    file_threads: FileThreads
     piece_threads: ThreadPoolExecutor
 
     def run_in_background(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]: ...

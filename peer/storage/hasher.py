@@ -6,7 +6,6 @@ import asyncio
 import os
 import time
 from collections.abc import Iterable
-from concurrent.futures import Executor
 from typing import Final
 
 from cluster.api.tasks import cancel_and_wait
@@ -15,7 +14,7 @@ from peer.home.records import GroupKey, PathIssue
 from peer.storage.index import Index, Row, link_content
 from peer.storage.scanner import Scan, ScannedFile, unreadable_issue
 from peer.storage.store import open_regular_file
-from peer.storage.threads import OnRead, read_in_thread
+from peer.storage.threads import FileThreads, OnRead
 
 _LIST_BATCH_BYTES: Final = 4 << 20  # Each worker saves its chunk lists in batches of about this size.
 # A file that is rewritten within one timestamp tick keeps its timestamps (the "racy git" problem).
@@ -47,7 +46,7 @@ class Hasher:
         self.changed: list[str] = []  # Paths that changed while being read. They get no row.
         self.issues: dict[str, PathIssue] = {}  # Paths that could not be read. They get no row either.
 
-    async def run(self, executor: Executor, workers: int) -> None:
+    async def run(self, threads: FileThreads, workers: int) -> None:
         """Hash the files with up to `workers` threads. On cancellation, the threads stop at the next chunk.
 
         Raises OSError if the home's disk is full.
@@ -56,7 +55,7 @@ class Hasher:
         # Small files gain nothing from more threads, so scale the workers with the average file size.
         workers = min(workers, 1 + self.size_bytes // (SMALL_BYTES_MAX * len(self._remaining) or 1))
         jobs = [
-            asyncio.create_task(read_in_thread(executor, self._work, self._add_progress))
+            asyncio.create_task(threads.run(self._work, self._add_progress, author=None))
             for _ in range(workers)
         ]
         try:

@@ -1,13 +1,13 @@
-"""Runs long reads of local files in threads, so that they can be cancelled."""
+"""Runs long work on local files in threads, so that it can be cancelled and no member can take all threads."""
 
 from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import AsyncIterator, Callable
-from concurrent.futures import Executor
-from contextlib import asynccontextmanager
-from typing import TypeAlias, TypeVar
+from collections.abc import Callable, Hashable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import AsyncExitStack
+from typing import Final, NamedTuple, TypeAlias, TypeVar
 from weakref import WeakValueDictionary
 
 from cluster.api.tasks import finish_even_if_cancelled
@@ -15,40 +15,55 @@ from cluster.api.tasks import finish_even_if_cancelled
 T = TypeVar("T")
 OnRead: TypeAlias = Callable[[int], object]  # Takes the number of bytes that were just read.
 
+_THREADS_MAX: Final = 256  # Threads start only on demand, so the quotas determine their actual number.
+
 
 class _StoppedError(Exception):
     """Ends the work in a thread whose caller was cancelled."""
 
 
-class ThreadQuota:
-    """Limits the work that other members cause in a pool of `threads`. Use it only on the event loop.
+class Author(NamedTuple):
+    """The member whose version causes a job."""
 
-    One author gets half of the threads, and one thread stays free for the user's own commands.
+    group: str
+    user: str  # Empty for work that is charged to the group as a whole.
+
+
+class FileThreads:
+    """A thread pool with quotas. Use it only on the event loop.
+
+    Each group may run `quota` jobs at once, and one author half of them. The user's own work has a separate quota.
     """
 
-    def __init__(self, threads: int) -> None:
-        self._total = asyncio.Semaphore(threads - 1)
-        self._per_author_max = threads // 2
-        # A semaphore exists only while a task holds it or waits for it.
-        self._by_author: WeakValueDictionary[str, asyncio.Semaphore] = WeakValueDictionary()
+    def __init__(self, quota: int) -> None:
+        self._quota = quota
+        self._executor = ThreadPoolExecutor(_THREADS_MAX, thread_name_prefix="files")
+        # A semaphore exists only while a job holds it or waits for it.
+        self._semaphores: WeakValueDictionary[Hashable, asyncio.Semaphore] = WeakValueDictionary()
 
-    @asynccontextmanager
-    async def turn(self, author: str) -> AsyncIterator[None]:
-        """Wait until the author's work may take another thread inside the block."""
-        async with self._by_author.setdefault(author, asyncio.Semaphore(self._per_author_max)), self._total:
-            yield
+    async def run(
+        self, work: Callable[[OnRead], T], on_read: OnRead = lambda _: None, *, author: Author | None
+    ) -> T:
+        """Run blocking work that reports the bytes it reads. If the caller is cancelled, it ends at its next report.
 
+        `author` is None for the user's own work. Work that another member can trigger must have an author.
+        """
+        is_stopped = threading.Event()
 
-async def read_in_thread(
-    executor: Executor, work: Callable[[OnRead], T], on_read: OnRead = lambda _: None
-) -> T:
-    """Run blocking work that reports the bytes it reads. If the caller is cancelled, it ends at its next report."""
-    is_stopped = threading.Event()
+        def report(size_bytes: int) -> None:
+            if is_stopped.is_set():
+                raise _StoppedError
+            on_read(size_bytes)
 
-    def report(size_bytes: int) -> None:
-        if is_stopped.is_set():
-            raise _StoppedError
-        on_read(size_bytes)
+        limits: dict[Hashable, int] = (
+            {None: self._quota} if author is None else {author: self._quota // 2, author.group: self._quota}
+        )
+        async with AsyncExitStack() as turns:
+            for key, limit in limits.items():
+                await turns.enter_async_context(self._semaphores.setdefault(key, asyncio.Semaphore(limit)))
+            running = asyncio.get_running_loop().run_in_executor(self._executor, work, report)
+            return await finish_even_if_cancelled(running, is_stopped.set)
 
-    running = asyncio.get_running_loop().run_in_executor(executor, work, report)
-    return await finish_even_if_cancelled(running, is_stopped.set)
+    def close(self) -> None:
+        """Accept no more work. This does not wait for running jobs."""
+        self._executor.shutdown(wait=False, cancel_futures=True)

@@ -26,7 +26,7 @@ from peer.download.context import DownloadContext
 from peer.home.records import WorkingCopy
 from peer.paths import outermost_paths
 from peer.storage.index import Index, Row
-from peer.storage.threads import OnRead, read_in_thread
+from peer.storage.threads import Author, OnRead
 from peer.storage.update import unchanged_entries
 from peer.sync.changes import Comparison, Observation
 from peer.sync.copies import LiveCopy, WorkingCopies
@@ -131,7 +131,9 @@ class Scanner:
                     _save_file_states(context.store.index, copy, found.row_updates)
                 return found
 
-            found = await read_in_thread(context.file_threads, compare)
+            # `status` waits for scans without hashing, so they must not queue behind an author's long jobs.
+            user = copy.base.shared_by if may_hash and copy.base else ""
+            found = await context.file_threads.run(compare, author=Author(copy.group.name, user))
             if comparison.only is not None and found.presence is Presence.PRESENT:
                 # After a partial scan, the paths outside the scanned subtrees keep their previous results.
                 found = found.completed_by(local.observation, comparison.only)
@@ -224,7 +226,7 @@ class Scanner:
                 return comparison.run()
             return None
 
-        return await read_in_thread(self._context.file_threads, lambda _: list(map(compare, comparisons)))
+        return await self._context.file_threads.run(lambda _: list(map(compare, comparisons)), author=None)
 
     async def run(self, after_round: Callable[[], Awaitable[None]]) -> None:
         """Scan everything periodically, for the changes that no event has reported, until cancelled."""

@@ -100,7 +100,7 @@ async def scan_source(
         )
         return found, saved_options, result
 
-    return await asyncio.get_running_loop().run_in_executor(context.file_threads, run)
+    return await context.file_threads.run(lambda _: run(), author=None)
 
 
 async def _share(context: SyncContext, live: LiveCopy, request: ShareRequest) -> ShareResult:

@@ -749,7 +749,7 @@ class _Updating:
             )
             context.database.put_copy(copy)
 
-        def apply_plan() -> Outcome:
+        def apply_plan(_: OnRead) -> Outcome:
             umask = self.request.umask if self.request else None
             updater = Updater(copy, work.rows, context.store, staging, now, self.policy, umask)
             outcome = updater.apply_plan(
@@ -763,10 +763,10 @@ class _Updating:
             context.store.index.apply_row_changes(copy, outcome.rows, saves_copy=True)
             return outcome
 
-        async with live.lock, self._result.download.thread_turn():
+        async with live.lock:
             copy.is_complete = False
             with context.trash.changing(copy.folder):
-                outcome = await asyncio.get_running_loop().run_in_executor(context.file_threads, apply_plan)
+                outcome = await context.file_threads.run(apply_plan, author=self._result.download.author)
         self._result.trashed += outcome.trashed
         self._result.is_own_copy = not all(is_trusted(item.content) for item in _kept_files(work.plan))
         await context.offers.offer(copy.group, self.version, manifest)

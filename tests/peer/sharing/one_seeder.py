@@ -27,6 +27,7 @@ from peer.storage.hasher import Hasher
 from peer.storage.index import Index
 from peer.storage.scanner import ScanOptions, scan
 from peer.storage.store import Store
+from peer.storage.threads import FileThreads
 from peer.swarm.authorization import Authorizer
 from peer.swarm.messages import NextBody
 from peer.swarm.swarm import Swarm, Swarms
@@ -128,7 +129,8 @@ async def piece_server(
         store = Store(Home(tmp_path / "home"), Index(database), {1: copy}, lambda _, path: on_suspect(path))
         found = scan(source, ScanOptions())
         hasher = Hasher(found, found.files, copy.group, store.index)
-        await hasher.run(executor, 1)
+        with closing(FileThreads(2)) as threads:
+            await hasher.run(threads, 1)
         manifest = manifest_from_tree("folder", apply_changes({}, {}, hasher.rows)[0])
         store.index.apply_row_changes(copy, hasher.rows, saves_copy=True)
         store.save_manifest(manifest)

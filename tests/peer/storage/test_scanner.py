@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import shlex
 import shutil
-from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -19,6 +19,7 @@ from peer.storage.hasher import Hasher
 from peer.storage.plan import FOLDER_ROW
 from peer.storage.scanner import Scan, ScanOptions, raise_for_issues, scan
 from peer.storage.secret_files import _SECRET_FOLDERS
+from peer.storage.threads import FileThreads
 from peer.storage.unsafe_paths import first_unsafe_path
 from peer.sync.planning.merge import apply_changes, manifest_from_tree
 from testkit.peers.manifests import Content, Shared, write_content
@@ -309,8 +310,8 @@ async def test_manifest_of_a_folder_lists_all_its_entries(ben: Receiver, tmp_pat
     (root / "run.sh").chmod(0o755)
     found = scan(root, ScanOptions())
     hasher = Hasher(found, found.files, CREW, ben.store.index)
-    with ThreadPoolExecutor(2) as executor:
-        await hasher.run(executor, 2)
+    with closing(FileThreads(2)) as threads:
+        await hasher.run(threads, 2)
     tree, _ = apply_changes({}, {}, dict.fromkeys(found.folders, FOLDER_ROW) | hasher.rows)
     manifest = manifest_from_tree("folder", tree)
     assert manifest.has_content_of(Shared(content).manifest)
@@ -324,8 +325,8 @@ async def test_a_file_that_changes_while_it_is_hashed_gets_no_row(ben: Receiver,
     with (root / "grown").open("ab") as file:
         file.write(b"more")
     hasher = Hasher(found, found.files, CREW, ben.store.index)
-    with ThreadPoolExecutor(2) as executor:
-        await hasher.run(executor, 2)
+    with closing(FileThreads(2)) as threads:
+        await hasher.run(threads, 2)
     assert (sorted(hasher.changed), list(hasher.rows)) == (["boat/deleted", "boat/grown"], ["boat/same"])
 
 
@@ -335,6 +336,6 @@ async def test_an_unreadable_file_does_not_stop_the_hasher(ben: Receiver, tmp_pa
     (root / "replaced").unlink()
     (root / "replaced").symlink_to("replaced")  # Unlike a mode, a loop also stops root.
     hasher = Hasher(found, found.files, CREW, ben.store.index)
-    with ThreadPoolExecutor(1) as executor:
-        await hasher.run(executor, 1)
+    with closing(FileThreads(2)) as threads:
+        await hasher.run(threads, 1)
     assert (hasher.issues["boat/replaced"].code, list(hasher.rows)) == ("unreadable", ["boat/same"])

@@ -18,6 +18,7 @@ from peer.chunks import FILE_BYTES_MAX, ChunkList, blake3_digest
 from peer.manifest import MIB, FileEntry, LinkEntry, Manifest, Root
 from peer.sharing.held import load_offered
 from peer.storage.staging import Staging
+from peer.storage.store import Store
 from peer.storage.update import Updater
 from testkit.files import arrives, disk_space, write
 from testkit.peers.devices import Devices, fast
@@ -574,5 +575,32 @@ async def test_one_authors_updates_leave_file_threads_for_the_users_commands(
         await ben.sync.add("boats", tmp_path / "crew", mode="receive-only")
         await until(lambda: sum(download.manifest is not None for download in downloads) == 8 and applying)
         await asyncio.wait_for(ben.share(write(tmp_path, plan="honest") / "plan"), 60)
+    finally:
+        may_finish.set()
+
+
+async def test_rehashing_one_authors_renamed_files_blocks_no_other_work(
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ana, ben, eve = await devices.add("ana"), await devices.add("ben"), await devices.add("eve")
+    may_finish, has_content, bait = threading.Event(), Store.has_content, b"bait"
+    store = ben.internals.engine.store
+
+    def hash_slowly(self: Store, group: Any, descriptor: int, file_hash: bytes, *more: Any) -> bool:
+        if self is store and file_hash == blake3_digest(bait):
+            may_finish.wait(600)
+        return has_content(self, group, descriptor, file_hash, *more)
+
+    names = [f"bait{number}" for number in range(8)]
+    for name in names:
+        await eve.share(write(tmp_path / "eve", {name: bait}) / name)
+    await ben.sync.add("boats", tmp_path / "crew", mode="receive-only")
+    await ben.until_sync(lambda report: report.sync_state == "up-to-date")
+    monkeypatch.setattr(Store, "has_content", hash_slowly)
+    try:
+        await asyncio.gather(*(eve.mv(f"boats/{name}", f"new-{name}") for name in names))
+        await asyncio.wait_for(ben.share(write(tmp_path, plan="honest") / "plan"), 60)
+        await ana.share(write(tmp_path, notes="honest") / "notes")
+        await until((tmp_path / "crew/notes").exists)
     finally:
         may_finish.set()
