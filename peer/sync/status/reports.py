@@ -112,6 +112,14 @@ def transfer_row(context: SyncContext, live: LiveCopy) -> Transfer:
             row = replace(row, state=State.WAITING, reason_code=problem[0], reason=problem[1])
         if head is not None and copy.base is not None and not (copy.is_pinned or copy.pending):
             is_behind = head.manifest_id != copy.base.manifest_id or not copy.is_complete
+            is_restored = context.agent.views.get(copy.group).era != copy.base.era
+            is_head_older = (head.era, head.version_id) < (copy.base.era, copy.base.version_id)
+            if is_behind and is_restored and is_head_older and folder is None:
+                share = command_line(
+                    "share", copy.path, group=copy.group.name, name=head.name, replace=True, force=True
+                )
+                reason = f"the trackers have lost this newer version. To publish it again: {share}"
+                row, is_behind = replace(row, reason_code="ahead", reason=reason), False
             # If the user has shared the head from another folder, updating the old source would only
             # overwrite it.
             siblings = (other.copy for other in context.copies.for_share(copy.group, copy.share_id))

@@ -367,3 +367,24 @@ async def test_a_lost_share_stays_restricted_if_no_version_followed_the_restrict
     await ana.start()
     (share,) = await eventually(lambda: ana.ls("boats"), bool)
     assert share.editors == "owner"
+
+
+@pytest.mark.parametrize("is_source", [True, False])
+async def test_a_working_copy_of_a_lost_version_is_not_reported_as_outdated(
+    devices: Devices, tmp_path: Path, is_source: bool
+) -> None:
+    ana, ben = await devices.add("ana"), await devices.add("ben")
+    await devices.promote("ben")
+    await ana.share(write(tmp_path / "model", weights="old"))
+    snapshot = devices.trackers.snapshot()
+    await ana.share(write(tmp_path / "model", weights="newer"), replace=True)
+    await ben.get("boats/model", tmp_path / "got")
+    for device in (ana, ben):
+        await device.stop()
+    devices.trackers.restore(snapshot)
+    await (device := ana if is_source else ben).start()
+    (row,) = await eventually(device.transfers.list, lambda rows: rows[0].reason_code == "ahead")
+    assert not row.has_new_version and "--replace --force" in row.reason
+    await device.share(row.path, replace=True, force=True)
+    (row,) = await device.transfers.list()
+    assert not row.reason and not row.has_new_version
