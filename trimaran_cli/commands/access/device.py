@@ -146,6 +146,9 @@ def lost(
             "That revoked all access keys and unused invites, in every group. "
             f"Devices that used a key need a new one: {command_line('key create', 'GROUP', name='NAME')}"
         )
+        out.note(
+            f"Older snapshots have the old CA, so save a new one: {command_line('cluster snapshot', 'FILE')}"
+        )
     elif not report.node_ids:
         out.note("No tracker is recorded for it, so the CA was not rotated.")
     if report.expires_at:
