@@ -50,7 +50,7 @@ def begin_new_cluster(state: State, node_id: str, tokens_end_ms: int) -> None:
     state.revision += REVISIONS_AHEAD
     state.cluster_version = CLUSTER_VERSION_MAX  # The only node runs this release.
     # These invites may have been used or revoked since the state was saved.
-    for invite in state.all_invites("tracker", "account", "device"):
+    for invite in state.all_invites("tracker", "account", "device", "group"):
         state.invites.drop(invite.scope, invite.secret_hash)
     # Revisions form eras of `REVISIONS_AHEAD` each, and every recovery enters the next era. Its first
     # revision, `first_epoch`, exceeds the epoch of every old token, so a revocation there invalidates them
