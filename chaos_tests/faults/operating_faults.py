@@ -66,7 +66,7 @@ async def recovered(cluster: TrackerCluster, rng: random.Random, effect: FaultEf
     first = cluster.nodes[cluster.node_ids[0]]
     async with _new_cluster(cluster, effect):
         await _kill_all(cluster)
-        await recover(first.folder, {}, {})
+        await recover(first.folder, {}, {}, lambda _: None)
 
 
 async def restored(cluster: TrackerCluster, rng: random.Random, effect: FaultEffect) -> None:
@@ -81,7 +81,7 @@ async def restored(cluster: TrackerCluster, rng: random.Random, effect: FaultEff
         await _kill_all(cluster)
         operator.empty_folder(cluster, config.node_id)
         flags = {name: str(getattr(config, name)) for name in ("node_id", "http", "http_listen", "raft")}
-        await restore(file, config.data_dir, flags, {}, passphrase=PASSPHRASE)
+        await restore(file, config.data_dir, flags, {}, lambda _: None, passphrase=PASSPHRASE)
 
 
 @asynccontextmanager

@@ -222,7 +222,7 @@ class Deployment:
             self._destroy_tracker(slot)
         flags = self._tracker_flags(0)
         folder = self.folder / flags["node_id"]
-        await restore(self._snapshot, folder, flags, {}, passphrase=PASSPHRASE)
+        await restore(self._snapshot, folder, flags, {}, lambda _: None, passphrase=PASSPHRASE)
         config = parse_config(folder, flags=flags, environment={})
         self._start_tracker(0, config)
         self._save_operator_credentials(config)

@@ -246,7 +246,13 @@ class Deployment:
         self._tracker.kill()
         self._data = self._folder / "restored-tracker"
         self._operator.answer(
-            "tracker", "restore", str(self._snapshot), *self._node_options, "--data-dir", str(self._data)
+            "tracker",
+            "restore",
+            "--yes",
+            str(self._snapshot),
+            *self._node_options,
+            "--data-dir",
+            str(self._data),
         )
         self._start_tracker()
 

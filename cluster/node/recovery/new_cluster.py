@@ -18,10 +18,10 @@ import asyncio
 import secrets
 import shutil
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeAlias
 
 from cluster.api.certificates import CertificateError, key_fingerprint, load_certificate
 from cluster.api.durable_files import write_durably
@@ -43,6 +43,9 @@ from state_machine.recovery import begin_new_cluster, replace_operators_of_nodes
 from state_machine.state.rows import Operator
 from trimaran.hints import command_line
 
+# Receives the loaded state before anything is written. It may revoke access in it, or raise an error to abort.
+Review: TypeAlias = Callable[[SavedState], None]
+
 RESPONSE_SECONDS_MAX = 2.0
 _FIRST_INDEX = 2
 """The lowest index at which a restored log starts.
@@ -59,7 +62,9 @@ class NewCluster:
     state: SavedState  # The state from which the cluster was created.
 
 
-async def recover(data_dir: Path, flags: Mapping[str, Any], environment: Mapping[str, str]) -> NewCluster:
+async def recover(
+    data_dir: Path, flags: Mapping[str, Any], environment: Mapping[str, str], review: Review
+) -> NewCluster:
     """Turn a node whose cluster has lost its quorum into the only node of a new cluster.
 
     The old Raft log is kept next to the new one. Raises `NodeConflictError` if the old cluster can still form
@@ -69,6 +74,7 @@ async def recover(data_dir: Path, flags: Mapping[str, Any], environment: Mapping
     folder = config.folder
     old = read_node(folder.path)
     await _check_quorum_is_lost(config, old)
+    review(old)
     authority = None if config.insecure else load_cluster_authority(folder)
     with lock_folder(folder):
         # The steps are ordered so that the old log survives a crash at any point:
@@ -96,6 +102,7 @@ async def restore(
     data_dir: Path,
     flags: Mapping[str, Any],
     environment: Mapping[str, str],
+    review: Review,
     *,
     ca_key: Path | None = None,
     passphrase: str = "",
@@ -113,6 +120,7 @@ async def restore(
     )
     folder = config.folder
     check_is_new(folder)
+    review(state)
     authority = None
     if description.ca_pem and new_ca:
         authority = ClusterAuthority.make(secrets.token_hex(8))

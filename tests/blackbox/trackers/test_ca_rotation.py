@@ -64,7 +64,16 @@ def test_peers_keep_working_through_an_interrupted_and_a_second_rotation(tmp_pat
         shutil.rmtree(nodes.folder("n1"))
         addresses = ("--http", nodes.url("n1"), "--raft", f"127.0.0.1:{nodes.port + 100}")
         nodes.ok(
-            "tracker", "restore", snapshot, "--node-id", "n1", *addresses, "--data-dir", operator[1], **secret
+            "tracker",
+            "restore",
+            "--yes",
+            snapshot,
+            "--node-id",
+            "n1",
+            *addresses,
+            "--data-dir",
+            operator[1],
+            **secret,
         )
         nodes.start("n1")
         (ana.home / "ca.pem").write_text(first_ca)  # This simulates a device that was offline throughout.

@@ -46,7 +46,7 @@ def test_surviving_node_becomes_a_new_cluster(nodes: Nodes, tmp_path: Path) -> N
     assert content["last_term"] >= 1
     elsewhere = nodes.run("tracker", "restore", n3, "--data-dir", str(tmp_path / "elsewhere"))
     assert elsewhere.code == 2, "a node is restored only in place"
-    recovered = nodes.ok("tracker", "restore", n3)
+    recovered = nodes.ok("tracker", "restore", "--yes", n3)
     assert recovered["old_cluster_id"] == old_cluster != recovered["cluster_id"]
     nodes.start("n3")
     nodes.wait_for_quorum("n3")
@@ -89,11 +89,11 @@ def test_running_peers_continue_after_a_repeated_recovery(nodes: Nodes, tmp_path
         folder = nodes.folder("n1")
         identity = folder / "cluster.json"
         old = identity.read_bytes()
-        nodes.ok("tracker", "restore", str(folder))
+        nodes.ok("tracker", "restore", "--yes", str(folder))
         identity.write_bytes(old)  # This file is written last, so a kill leaves the old one.
         content = nodes.run("tracker", "doctor", str(folder)).json
         assert (content["users"], content["damage"]) == (2, "")
-        nodes.ok("tracker", "restore", str(folder))
+        nodes.ok("tracker", "restore", "--yes", str(folder))
         nodes.start("n1")
         nodes.wait_for_quorum("n1")
         ben.ok("get", "crew/after", "-o", str(tmp_path / "got"))
@@ -134,7 +134,7 @@ def test_a_saved_snapshot_becomes_a_new_cluster(nodes: Nodes, tmp_path: Path) ->
         shutil.rmtree(nodes.folder(node_id))
 
     argv = ["tracker", "restore", str(file), "--data-dir", str(nodes.folder("n1")), "--http", nodes.url("n1")]
-    argv += ["--raft", f"127.0.0.1:{nodes.port + 100}"]
+    argv += ["--yes", "--raft", f"127.0.0.1:{nodes.port + 100}"]
     wrong = nodes.run(*argv, TRIMARAN_SNAPSHOT_PASSPHRASE="another")
     assert (wrong.code, "passphrase" in wrong.error["message"]) == (2, True)
     nodes.ok(*argv, **secret)
@@ -185,3 +185,28 @@ def test_a_damaged_snapshot_is_rejected(nodes: Nodes, tmp_path: Path) -> None:
     assert nodes.run("tracker", "doctor", str(file)).code != 0
     file.write_bytes(data[:-100])
     assert nodes.run("tracker", "doctor", str(file)).code != 0
+
+
+def test_a_removal_is_repeated_before_the_restored_cluster_starts(nodes: Nodes, tmp_path: Path) -> None:
+    ana, ben = nodes.person("ana"), nodes.person("ben")
+    ana.ok("group", "create", "crew")
+    ben.ok("group", "join", "crew")
+    ana.ok("member", "accept", "crew", "ben")
+    snapshot, folder = str(tmp_path / "night.snapshot"), nodes.folder("n1")
+    secret = {"TRIMARAN_SNAPSHOT_PASSPHRASE": "a long passphrase"}
+    nodes.ok("cluster", "snapshot", snapshot, "--with-keys", "--operator", str(folder), **secret)
+    ana.ok("member", "remove", "crew", "ben")
+    nodes.kill(*nodes.running)
+    shutil.rmtree(folder)
+
+    argv = ["tracker", "restore", snapshot, "--data-dir", str(folder), "--http", nodes.url("n1")]
+    argv += ["--raft", f"127.0.0.1:{nodes.port + 100}"]
+    unconfirmed = nodes.run(*argv, "--quiet", **secret)
+    assert unconfirmed.code == 2 and "member:crew/ben" in unconfirmed.err
+    assert nodes.run(*argv, "--yes", "--revoke", "member:crew/typo", **secret).code == 2
+    assert not folder.exists()
+    nodes.ok(*argv, "--yes", "--revoke", "member:crew/ben", **secret)
+    nodes.start("n1")
+    nodes.wait_for_quorum("n1")
+    ana.ok("ls", "crew")
+    assert ben.run("ls", "crew").error["code"] == "denied"

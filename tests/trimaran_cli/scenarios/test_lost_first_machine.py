@@ -32,7 +32,7 @@ async def test_surviving_home_restores_the_cluster_and_members_continue(
     await until(lambda: "trimaran tracker restore" in ben.run("cluster", "status").stdout, 30, "the way out")
     assert ben.run("tracker", "restore").stderr.endswith("trimaran stop\n")
     ben.answer("stop")
-    done = ben.run("tracker", "restore")
+    done = ben.run("tracker", "restore", "--yes")
     assert done.returncode == 0, done.stderr
     assert "trimaran start\n" in done.stderr
     ben.answer("start")

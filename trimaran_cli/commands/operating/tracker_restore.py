@@ -9,6 +9,10 @@ from a snapshot. A home is the directory with this device's keys and state; its 
 from __future__ import annotations
 
 import os
+import sys
+import time
+from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 from typing import Annotated
 
@@ -17,7 +21,9 @@ from cyclopts import Parameter
 from cluster.node.data_folder import DataFolder
 from cluster.node.recovery import new_cluster
 from cluster.node.recovery.saved_snapshots import PASSPHRASE_VARIABLE, find_snapshot
+from cluster.node.recovery.saved_state import SavedState
 from peer.embedded_tracker.node import record_data_folder
+from state_machine.restored_access import list_access, revoke_access
 from state_machine.schema.timestamps import rfc3339
 from trimaran.daemon.connection import has_daemon
 from trimaran.errors import ConflictError, usage_error
@@ -52,6 +58,10 @@ async def restore(
     new_ca: Annotated[
         bool, Parameter(help="For a snapshot: create a new CA, because the old key is lost.")
     ] = False,
+    revoke: Annotated[
+        tuple[str, ...],
+        Parameter(metavar="ENTRY", help="Do not restore this entry of the access list. May be repeated."),
+    ] = (),
     yes: Yes = False,
     common: CommonOptions = DEFAULTS,
 ) -> None:
@@ -66,12 +76,18 @@ async def restore(
     A snapshot is restored into the new directory `--data-dir`. Given a directory of snapshots, the newest is used. The CA
     key comes from `--ca-key`, or from the snapshot, decrypted with TRIMARAN_SNAPSHOT_PASSPHRASE.
 
+    Members, devices and keys that were removed after the state was saved would regain access as soon as the node starts.
+    The command therefore lists everything that has access, and asks. Pass each removed entry to `--revoke`. Without a
+    terminal, it only prints the list unless you add `--yes`.
+
     For example:
 
-        trimaran tracker restore /var/lib/trimaran
+        trimaran tracker restore /var/lib/trimaran --revoke member:crew/ben
         trimaran tracker restore backups --data-dir /var/lib/trimaran --http host1:7000 --raft host1:7100
     """
-    home = common.home_folder
+    home, out = common.home_folder, Output.from_options(common)
+    # `--quiet` must not hide a list that the operator has to confirm.
+    review = partial(_review_access, out if yes else Output(), revoke, yes=yes)
     # The source defaults to this home's tracker. `--data-dir` implies a snapshot, which has no default.
     if not source and (data_dir or not has_tracker(home)):
         raise usage_error("Name a stopped node's data directory, or a snapshot.", "Nothing was done.")
@@ -94,13 +110,14 @@ async def restore(
                 hint=f"Stop it first: {command_line('stop')}",
             )
         confirm("The other nodes will never be able to rejoin. Create a new cluster from this one?", yes=yes)
-        cluster = await new_cluster.recover(path, flags, os.environ)
+        cluster = await new_cluster.recover(path, flags, os.environ, review)
     elif data_dir:
         cluster = await new_cluster.restore(
             find_snapshot(path),
             target,
             flags | {"node_id": node_id or "n1"},
             os.environ,
+            review,
             ca_key=Path(ca_key).expanduser() if ca_key else None,
             passphrase=os.environ.get(PASSPHRASE_VARIABLE, ""),
             new_ca=new_ca,
@@ -115,7 +132,6 @@ async def restore(
     record_data_folder(home, config.data_dir)  # Later operator commands then default to this directory.
     # `state` is what was restored. Its `changed_at_ms` is the time of its last change, if that is known.
     lost_since = rfc3339(state.changed_at_ms) if state.changed_at_ms else None
-    out = Output.from_options(common)
     out.result(
         state.summary()
         | {
@@ -139,3 +155,27 @@ async def restore(
     )
     out.note(f"To start the node: {start}")
     out.note(f"Then add more nodes: {command_line('invite create', tracker=True)}")
+
+
+def _review_access(out: Output, revoked: Sequence[str], saved: SavedState, *, yes: bool) -> None:
+    """Revoke entries of the saved state, and have the operator confirm the others. Raises `UsageError`."""
+    state = saved.machine.state
+    if unknown := sorted(set(revoked).difference(list_access(state))):
+        raise usage_error(
+            f"The saved state has no entry {', '.join(unknown)}. Nothing was done.",
+            "To list the entries, run the command without --revoke and --yes. "
+            "A group's owner can be revoked only as user:NAME.",
+        )
+    revoke_access(state, revoked, round(time.time() * 1000))
+    if not (remaining := list_access(state)):
+        return
+    saved_at = format_time(rfc3339(saved.changed_at_ms)) if saved.changed_at_ms else "the state was saved"
+    out.note(f"These get access when the node starts, even if they were removed after {saved_at}:")
+    for name in remaining:
+        out.note(f"  {name}")
+    hint = "Pass each entry that must not have access to --revoke."
+    if not yes and not sys.stdin.isatty():
+        raise usage_error(
+            "The access list needs your confirmation. Nothing was done.", f"{hint} Then add --yes."
+        )
+    confirm(f"{hint} Restore the access of all entries above?", yes=yes)

@@ -1,0 +1,44 @@
+"""An operator can revoke any access in a saved state before it becomes a new cluster."""
+
+from __future__ import annotations
+
+from hypothesis import given
+from hypothesis import strategies as st
+from state_worlds import copy_of, derived
+from test_state_access_keys import World
+
+from state_machine import queries
+from state_machine.recovery import begin_new_cluster
+from state_machine.restored_access import list_access, revoke_access
+from state_machine.schema.invites import GroupGrant, Invite
+from state_machine.state.rows import Operator
+
+
+@given(st.data())
+def test_any_entries_can_be_revoked_in_any_order(data: st.DataObject) -> None:
+    world = World()
+    world.key("ci")
+    world.key("servers", by="cia")
+    world.state.operators.put("a" * 64, Operator("ops", "", 1, 99))
+    entries = list_access(world.state)
+    assert {entry.partition(":")[0] for entry in entries} == {"user", "member", "device", "key", "operator"}
+    revoked = data.draw(st.lists(st.sampled_from(entries)))
+    revoke_access(world.state, revoked, 50)
+    begin_new_cluster(world.state, "n1", 99)
+    assert set(list_access(world.state)) <= set(entries) - set(revoked)
+    assert derived(world.state) == derived(copy_of(world.machine).state)
+
+
+def test_revoking_a_device_ends_the_sessions_that_the_saved_state_does_not_know() -> None:
+    state = World().state
+    epoch = queries.session_epoch(state, "bob")
+    assert epoch is not None and queries.is_session_valid(state, "bob", "later", epoch, 99)
+    revoke_access(state, [entry for entry in list_access(state) if entry.startswith("device:bob/")], 50)
+    assert not any(queries.is_session_valid(state, "bob", "later", epoch + step, 99) for step in range(3))
+
+
+def test_a_group_invite_does_not_survive_a_restore() -> None:
+    state, invite = World().state, Invite("b" * 64, GroupGrant("g"), "ann", 1, 99, 1)
+    state.invites.put(invite.scope, invite.secret_hash, invite)
+    begin_new_cluster(state, "n1", 99)
+    assert not state.all_invites("group")
