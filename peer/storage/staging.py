@@ -29,7 +29,7 @@ from peer.home.records import GroupKey
 from peer.manifest import FileEntry, Manifest
 from peer.storage.atomic import HAS_SYNCFS, remove_tree, reserve, sync_file_system
 from peer.storage.index import BLOCK_BYTES, ContentLocation
-from peer.storage.store import Store, existing_locations, open_regular_file
+from peer.storage.store import Store, existing_locations, has_chunk, open_regular_file
 from peer.storage.threads import OnRead
 from trimaran.ownership import is_owned_by_user
 
@@ -200,9 +200,8 @@ class Staging:
                 sync_data(file)
             drop_cache(file)  # The page cache may hold bytes that a failed write never stored.
             for number in range(len(chunks)):
-                offset, length, digest = chunks[number]
-                missing[number] = blake3_digest(os.pread(file, length, offset)) != digest
-                on_read(length)
+                missing[number] = not has_chunk(file, chunk := chunks[number], entry.size_bytes)
+                on_read(chunk.length)
         return missing
 
     def _path_of(self, file_hash: bytes) -> str:

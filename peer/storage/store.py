@@ -364,15 +364,19 @@ class Store:
                 file.seek(0)
                 return chunk_file(file, size_bytes, on_read).file_hash == file_hash
         for number in range(len(chunk_list)):
-            offset, length, digest = chunk = chunk_list[number]
-            # A member can publish terabytes of holes without sending a byte, so they must be cheap to verify.
-            if is_hole(chunk, size_bytes) and _is_unallocated(descriptor, offset, length):
-                on_read(length)
-                continue
-            if blake3_digest(os.pread(descriptor, length, offset)) != digest:
+            if not has_chunk(descriptor, chunk := chunk_list[number], size_bytes):
                 return False
-            on_read(length)
+            on_read(chunk.length)
         return True
+
+
+def has_chunk(descriptor: int, chunk: Chunk, file_bytes: int) -> bool:
+    """Return whether an open file has a chunk at its offset. This may move the file position. Raises OSError."""
+    offset, length, digest = chunk
+    # A member can publish terabytes of holes without sending a byte, so they must be cheap to verify.
+    if is_hole(chunk, file_bytes) and _is_unallocated(descriptor, offset, length):
+        return True
+    return blake3_digest(os.pread(descriptor, length, offset)) == digest
 
 
 def _is_unallocated(descriptor: int, offset: int, length: int) -> bool:
