@@ -114,6 +114,7 @@ class Engine:
         threads = self.cores + 2  # Some threads are always waiting for the disk.
         self.piece_threads = ThreadPoolExecutor(threads, thread_name_prefix="pieces")
         self.file_threads = FileThreads(threads)
+        self.scan_threads = FileThreads(threads)
         self.response_budget = ResponseBudget()
         self.memory_budget = MemoryBudget()
         self.download_limiter = RateLimiter()
@@ -299,6 +300,7 @@ class Engine:
             await self.port_mapping.close()
         self.piece_threads.shutdown(wait=False, cancel_futures=True)
         self.file_threads.close()
+        self.scan_threads.close()
 
     def run_in_background(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Start a task that is cancelled when the engine stops."""

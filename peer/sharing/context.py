@@ -54,6 +54,7 @@ class SharingContext(Protocol):
     connections: SwarmConnections
     server: PieceServer
     file_threads: FileThreads
+    scan_threads: FileThreads  # Scans find local edits, so they must not queue behind downloads.
     piece_threads: ThreadPoolExecutor
 
     def run_in_background(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]: ...

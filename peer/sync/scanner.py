@@ -131,9 +131,10 @@ class Scanner:
                     _save_file_states(context.store.index, copy, found.row_updates)
                 return found
 
-            # `status` waits for scans without hashing, so they must not queue behind an author's long jobs.
+            # A scan that does not hash is short, and must not queue behind an author's long ones.
             user = copy.base.shared_by if may_hash and copy.base else ""
-            found = await context.file_threads.run(compare, author=Author(copy.group.name, user))
+            author = Author(copy.group.name, user)
+            found = await context.scan_threads.run(compare, author=author)
             if comparison.only is not None and found.presence is Presence.PRESENT:
                 # After a partial scan, the paths outside the scanned subtrees keep their previous results.
                 found = found.completed_by(local.observation, comparison.only)
@@ -211,11 +212,14 @@ class Scanner:
         for start in range(0, len(wanted), COPIES_PER_JOB):
             batch = wanted[start : start + COPIES_PER_JOB]
             for live, found in zip(batch, await self._compare_without_locks(batch), strict=True):
-                if found != live.local.observation:  # Also true after an error, which gives None.
+                if found == live.local.observation:  # An error gives None, which counts as a change.
+                    if live.local.disk.presence is Presence.UNKNOWN:  # This is the first scan.
+                        self._record(live, found)
+                elif live.lock.locked() and copies is None:
+                    self.schedule(live, [live.copy.top])  # One busy working copy must not delay all others.
+                else:
                     with suppress(OSError):  # The next round tries again.
                         await self.scan(live, may_hash=False)
-                elif live.local.disk.presence is Presence.UNKNOWN:  # The first scan, and it found no changes.
-                    self._record(live, found)
 
     async def _compare_without_locks(self, batch: Sequence[LiveCopy]) -> list[Observation | None]:
         """Compare many working copies in one job. The results only show which ones need a real scan."""
@@ -226,7 +230,7 @@ class Scanner:
                 return comparison.run()
             return None
 
-        return await self._context.file_threads.run(lambda _: list(map(compare, comparisons)), author=None)
+        return await self._context.scan_threads.run(lambda _: list(map(compare, comparisons)), author=None)
 
     async def run(self, after_round: Callable[[], Awaitable[None]]) -> None:
         """Scan everything periodically, for the changes that no event has reported, until cancelled."""

@@ -604,3 +604,23 @@ async def test_rehashing_one_authors_renamed_files_blocks_no_other_work(
         await until((tmp_path / "crew/notes").exists)
     finally:
         may_finish.set()
+
+
+async def test_an_authors_downloads_do_not_delay_scanning_the_authors_other_shares(
+    devices: Devices, mal: FakeSeeder, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ben, may_finish = await devices.add("ben"), threading.Event()
+    await devices.promote("ben")
+    await mal.publish("notes", Manifest.of("folder", [], ["empty"]))
+    await ben.sync.add("boats", tmp_path / "crew", mode="two-way")
+    await ben.until_sync(lambda report: report.sync_state == "up-to-date")
+    downloads = ben.internals.engine.downloads.active
+    monkeypatch.setattr(Staging, "reuse", lambda *_: may_finish.wait(600))
+    try:
+        for number in range(8):
+            await mal.publish(f"bait{number}", Manifest.of("file", [FileEntry("", 1, os.urandom(32))]))
+        await until(lambda: sum(download.manifest is not None for download in downloads) == 8)
+        write(tmp_path / "crew/notes", plan="honest")
+        await eventually(lambda: ben.log("boats/notes"), lambda versions: len(versions) == 2)
+    finally:
+        may_finish.set()
