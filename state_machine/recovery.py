@@ -24,6 +24,9 @@ REVISIONS_AHEAD: Final = 1_000_000_000
 """More revisions than the old cluster can have committed after the recovered state, so that no revision is reused.
 """
 
+INHERITED_SUFFIX: Final = "/inherited"
+"""Ends the `node_id` of the old cluster's signing keys, so that no node of the new cluster owns them."""
+
 NUMBERS_AHEAD_MIN: Final = 1_000_000
 """More version numbers than the old cluster can have assigned to one file name after the recovered state."""
 _NUMBERS_SINCE_MS: Final = 1_767_225_600_000  # 2026-01-01T00:00:00Z
@@ -41,11 +44,11 @@ def replace_operators_of_nodes(state: State, new_key: str, new: Operator) -> Non
 
 
 def begin_new_cluster(state: State, node_id: str, tokens_end_ms: int) -> None:
-    """Advance the revision, revoke all tokens, and assign the old signing keys to the first node, `node_id`.
+    """Advance the revision, revoke all tokens, and mark the signing keys as inherited. `node_id` is the first node.
 
     The old cluster may have revoked permissions after the state was saved, and its tokens are valid until
-    `tokens_end_ms`. Members get new tokens. Sessions stay valid: the leader retires the signing keys of
-    former nodes within minutes, but keeps those of a current node until the last session has expired.
+    `tokens_end_ms`. Members get new tokens. Sessions stay valid: the leader keeps the inherited keys
+    until the last session has expired, or the CA is rotated.
     """
     state.revision += REVISIONS_AHEAD
     state.cluster_version = CLUSTER_VERSION_MAX  # The only node runs this release.
@@ -78,7 +81,9 @@ def begin_new_cluster(state: State, node_id: str, tokens_end_ms: int) -> None:
     state.new_cas.drop_where(lambda _key, _noted_ms: True)
     state.tracker_devices.discard(node_id)  # The first node may have moved to another device.
     for key_id, key in list(state.signing_keys.items()):
-        state.signing_keys.put(key_id, replace(key, node_id=node_id))
+        state.signing_keys.put(
+            key_id, replace(key, node_id=key.node_id.removesuffix(INHERITED_SUFFIX) + INHERITED_SUFFIX)
+        )
 
 
 def _skip_version_numbers(state: State, at_ms: int) -> None:

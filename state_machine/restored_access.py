@@ -6,21 +6,31 @@ within seconds, so those removals must be repeated before the new cluster starts
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection, Iterator
+from functools import partial
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from . import commands as c
 from .draft import Draft
-from .recovery import REVISIONS_AHEAD
+from .recovery import INHERITED_SUFFIX, REVISIONS_AHEAD
+from .rules.invites import remove_lost_peer
 from .rules.registry import RULES
 from .schema.invites import KeyGrant
 from .state.state import State
 
 
+class _Entry(NamedTuple):
+    name: str  # Such as `member:crew/ben`.
+    revoke: Callable[[Draft], object]
+    user: str = ""  # The account that the access depends on, if any.
+
+
 def list_access(state: State) -> list[str]:
-    """Return everything that can be revoked, as names such as `member:crew/ben`, sorted."""
-    return sorted(_revocations(state, now_ms=0))
+    """Return the sorted names of everything that has access."""
+    disabled = {user for user, account in state.users.items() if account.is_disabled}
+    return sorted(entry.name for entry in _entries(state, now_ms=0) if entry.user not in disabled)
 
 
 def revoke_access(state: State, names: Collection[str], now_ms: int) -> None:
@@ -29,41 +39,54 @@ def revoke_access(state: State, names: Collection[str], now_ms: int) -> None:
     The caller must then call `begin_new_cluster`, which revokes all tokens.
     """
     for name in names:
-        if (command := _revocations(state, now_ms).get(name)) is None:
-            continue
-        state.begin()
-        RULES[type(command)](state, command, Draft(state.revision + 1, has_subscriber=False))
-        state.undo.commit()
-        state.revision += 1
-        if isinstance(command, c.DisableUser):
-            _end_sessions(state, command.user)
-        elif isinstance(command, c.RemovePeer):
-            _end_sessions(state, command.actor)
+        for entry in [entry for entry in _entries(state, now_ms) if entry.name == name]:
+            state.begin()
+            entry.revoke(Draft(state.revision + 1, has_subscriber=False))
+            state.undo.commit()
+            state.revision += 1
 
 
-def _revocations(state: State, now_ms: int) -> dict[str, c.Command]:
-    """Return the command that revokes each entry. Groups act through their owners, who cannot be removed."""
-    found: dict[str, c.Command] = {}
-    for user, account in state.users.items():
-        if not account.is_disabled:
-            found[f"user:{user}"] = c.DisableUser(user, now_ms, now_ms)
+def _entries(state: State, now_ms: int) -> Iterator[_Entry]:
+    """Yield all access. Groups act through their owners, who cannot be removed."""
+
+    def rule_for(command: c.Command) -> Callable[[Draft], object]:
+        return partial(RULES[type(command)], state, command)
+
+    for user, _ in state.users.items():
+        yield _Entry(f"user:{user}", partial(_revoke_user, state, user, "", now_ms), user)
         for peer_id, peer in state.user_peers(user).items():
-            found[f"device:{user}/{peer.name or peer_id}"] = c.RemovePeer(
-                peer_id, user, now_ms, now_ms, now_ms
-            )
+            device = peer.name or f"unnamed/{peer_id}"  # No name contains a slash.
+            yield _Entry(f"device:{user}/{device}", partial(_revoke_user, state, user, peer_id, now_ms), user)
     for group, row in state.groups.items():
         for user in state.human_members(group).keys() - {row.owner}:
-            found[f"member:{group}/{user}"] = c.RemoveMember(group, user, row.owner, now_ms, now_ms)
+            removal = c.RemoveMember(group, user, row.owner, now_ms, now_ms)
+            yield _Entry(f"member:{group}/{user}", rule_for(removal), user)
         for key in state.invites_in_scope(KeyGrant, group).values():
-            found[f"key:{group}/{key.id}"] = c.RevokeInvite("key", key.id, group, row.owner, now_ms, now_ms)
+            revocation = c.RevokeInvite("key", key.id, group, row.owner, now_ms, now_ms)
+            yield _Entry(f"key:{group}/{key.id}", rule_for(revocation))
     for fingerprint, operator in state.operators.items():
         if not (operator.node_id or operator.revoked_ms):  # The operators of nodes are always revoked.
-            found[f"operator:{operator.name}/{fingerprint[:16]}"] = c.RevokeOperator(fingerprint, now_ms)
-    return found
+            name = f"operator:{operator.name}/{fingerprint[:16]}"
+            yield _Entry(name, rule_for(c.RevokeOperator(fingerprint, now_ms)))
+    for node_id in {key.node_id.removesuffix(INHERITED_SUFFIX) for _, key in state.signing_keys.items()}:
+        yield _Entry(f"tracker:{node_id}", partial(_revoke_tracker, state, node_id))
 
 
-def _end_sessions(state: State, user: str) -> None:
-    """End all sessions of a user, including those that the old cluster issued after the state was saved."""
+def _revoke_user(state: State, user: str, peer_id: str, now_ms: int, draft: Draft) -> None:
+    """Remove one device as `device lost` does or, without `peer_id`, disable the account."""
+    if peer_id:
+        remove_lost_peer(state, draft, c.RecoverUser(user, "", now_ms, now_ms, now_ms, peer_id, now_ms))
+    else:
+        RULES[c.DisableUser](state, c.DisableUser(user, now_ms, now_ms), draft)
+    for node_id, device in state.tracker_devices.items():
+        if device.user == user and peer_id in ("", device.peer_id):
+            _revoke_tracker(state, node_id, draft)
+    # This also ends the sessions that the old cluster issued after the state was saved.
     account = state.users.get(user)
     assert account is not None
     state.users.put(user, replace(account, session_epoch=account.session_epoch + REVISIONS_AHEAD))
+
+
+def _revoke_tracker(state: State, node_id: str, _draft: Draft) -> None:
+    """Drop a node's signing keys, with which its disk can forge any user's session."""
+    state.signing_keys.drop_where(lambda _, key: key.node_id.removesuffix(INHERITED_SUFFIX) == node_id)

@@ -208,7 +208,7 @@ def recover_user(state: State, command: RecoverUser, draft: Draft) -> Any:
     """
     user = find_user(state, command.user)
     if command.peer_id:
-        _remove_lost_peer(state, draft, command)
+        remove_lost_peer(state, draft, command)
     else:
         replace_password(state, draft, command.user, user, NO_PASSWORD, command.token_expiry_ms)
         lock_out_peers(state, command.user, command.at_ms)
@@ -224,7 +224,7 @@ def recover_user(state: State, command: RecoverUser, draft: Draft) -> Any:
     return _store(state, invite)
 
 
-def _remove_lost_peer(state: State, draft: Draft, command: RecoverUser) -> None:
+def remove_lost_peer(state: State, draft: Draft, command: RecoverUser) -> None:
     """Remove a device as its user would, and revoke every password that it may store."""
     peer_id = command.peer_id
     peer = find_own_peer(state, peer_id, command.user)

@@ -38,6 +38,7 @@ from cluster.node.recovery.saved_state import SavedState, interrupted_recovery, 
 from cluster.node.recovery.sealed_key import unseal
 from cluster.raft.recovery.stopped_folder import write_folder
 from cluster.raft.storage.journal_format import Identity
+from cluster.service.auth.signing_keys import KEYS_FOLDER
 from state_machine.limits import TOKEN_LIFETIME_SECONDS_MAX
 from state_machine.recovery import begin_new_cluster, replace_operators_of_nodes
 from state_machine.state.rows import Operator
@@ -120,6 +121,8 @@ async def restore(
     )
     folder = config.folder
     check_is_new(folder)
+    if new_ca:  # Whoever has the old CA's key has a node's disk, and so its signing key too.
+        state.machine.state.signing_keys.drop_where(lambda _key_id, _key: True)
     review(state)
     authority = None
     if description.ca_pem and new_ca:
@@ -176,6 +179,9 @@ async def _bootstrap(
     tokens_end_ms = round(time.time() * 1000 + (token_seconds + settings.skew_seconds) * 1000)
     # The revocation of the old cluster's tokens is kept until `tokens_end_ms`, when all of them have expired.
     begin_new_cluster(state.machine.state, config.node_id, tokens_end_ms)
+    shutil.rmtree(
+        config.data_dir / KEYS_FOLDER, ignore_errors=True
+    )  # The node must not sign with inherited keys.
     try:
         await write_folder(
             raft,

@@ -39,6 +39,7 @@ from state_machine.rules.token_lifetime import longest_token_lifetime_seconds
 
 log = logging.getLogger("cluster.keys")
 
+KEYS_FOLDER: Final = "signing"
 OVERLAP_SECONDS: Final = 60.0
 
 Propose = Callable[[AnyCommand], Awaitable[bool]]  # Returns whether the command was applied.
@@ -79,7 +80,7 @@ class NodeKeys:
         self._node_id = node_id
         self._propose = propose
         self._wall_ms = wall_ms
-        self._folder = settings.data_dir / "signing"
+        self._folder = settings.data_dir / KEYS_FOLDER
         self._private: dict[str, Ed25519PrivateKey] = {}
         self._current: str | None = None  # The id of the key that signs.
 

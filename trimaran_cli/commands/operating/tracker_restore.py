@@ -56,7 +56,10 @@ async def restore(
         Parameter(metavar="FILE", help="For a snapshot without keys: a copy of the old cluster's ca/ca.key."),
     ] = "",
     new_ca: Annotated[
-        bool, Parameter(help="For a snapshot: create a new CA, because the old key is lost.")
+        bool,
+        Parameter(
+            help="For a snapshot: create a new CA, and end all sessions, because the old key is lost or stolen."
+        ),
     ] = False,
     revoke: Annotated[
         tuple[str, ...],
@@ -149,7 +152,13 @@ async def restore(
     if state.damage:
         out.note(f"Entries that could not be read or applied are lost too. {state.damage}")
     if new_ca:
-        out.note(f"Each user must copy {config.folder.ca} into their home, and restart their daemon.")
+        out.note(
+            f"Each user must copy {config.folder.ca} into their home, restart their daemon, and log in if asked."
+        )
+    else:
+        out.note(
+            f"If an old tracker's disk was lost or stolen, run this once the node has started: {command_line('cluster rotate-ca')}"
+        )
     start = (
         command_line("start") if is_home_tracker else command_line("tracker run", data_dir=config.data_dir)
     )
