@@ -65,6 +65,9 @@ class VerifyingKey(Struct, frozen=True):
     public_key: bytes  # The 32 raw bytes of an Ed25519 key.
     valid_until_ms: int | None = None
 
+    def is_valid_at(self, now_ms: int) -> bool:
+        return self.valid_until_ms is None or now_ms < self.valid_until_ms
+
     @classmethod
     def from_raw(cls, key_id: str, raw: bytes, valid_until_ms: int | None = None) -> VerifyingKey:
         """Create a key from its 32 raw bytes. Raises `ValueError` if the bytes are invalid."""
@@ -216,7 +219,7 @@ def _verify(token: str, keys: Mapping[str, VerifyingKey], now_ms: int) -> tuple[
     key = keys.get(key_id) if isinstance(key_id, str) else None
     if key is None or not isinstance(key_id, str):
         raise TokenError(TokenFault.KEY_UNKNOWN, "the token is signed with an unknown key")
-    if key.valid_until_ms is not None and now_ms >= key.valid_until_ms:
+    if not key.is_valid_at(now_ms):
         raise TokenError(TokenFault.KEY_RETIRED, "the token is signed with a retired key")
     return key_id, _signed_payload(token, key.public_key)
 

@@ -134,8 +134,7 @@ def may_use_relay(service: Service, session: SessionClaims, peer_id: str) -> boo
     """Return whether a peer may use the relay now. The relay repeats this check while it serves the peer."""
     state, user = service.machine.state, session.user
     return (
-        service.sessions.is_valid(session)
-        and service.wall_ms() < session.expires_at_ms
+        service.sessions.is_active(session)
         and peer_id in state.peers_by_user.get(user, ())
         and any(state.members.get(group, user) for group in state.groups_by_user.get(user, ()))
         and not is_uninvited(state, user)

@@ -108,7 +108,7 @@ class Authorizer:
                 self._verified.popitem(last=False)
         # The cache saves only the signature check. Everything below can change, and is checked on each call.
         key = self.keys.get(claims.key_id)
-        if claims.expires_at_ms <= now_ms or key is None or not _is_valid(key, now_ms):
+        if claims.expires_at_ms <= now_ms or key is None or not key.is_valid_at(now_ms):
             raise AccessRejectedError(401, "token-expired", "The token has expired.")
         if peer_id is not None and claims.peer_id != peer_id:
             raise AccessRejectedError(403, "token-other_peer", "The token was issued to another peer.")
@@ -123,6 +123,7 @@ class Authorizer:
         return (
             claims.expires_at_ms > self._wall_ms()
             and claims.key_id in self.keys
+            and self.keys[claims.key_id].is_valid_at(self._wall_ms())
             and not self.revocations.is_revoked(claims, manifest_id)
             and not self.is_banned(claims.group, claims.peer_id)
         )
@@ -133,7 +134,3 @@ class Authorizer:
     def seconds_left(self, claims: Claims) -> float:
         """Return how long the claims remain valid; 0 if they have expired."""
         return max(0.0, (claims.expires_at_ms - self._wall_ms()) / 1000)
-
-
-def _is_valid(key: VerifyingKey, now_ms: int) -> bool:
-    return key.valid_until_ms is None or now_ms < key.valid_until_ms

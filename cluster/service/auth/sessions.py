@@ -236,8 +236,10 @@ class Sessions:
             raise _unauthenticated(detail) from None
 
     def is_active(self, claims: SessionClaims) -> bool:
-        """Return whether the session is neither expired nor revoked."""
-        return self._wall_ms() < claims.expires_at_ms and self.is_valid(claims)
+        """Return whether the session is neither expired nor revoked, and its signing key is still valid."""
+        now_ms, key = self._wall_ms(), self._keys.get(claims.key_id)
+        is_key_valid = key is not None and key.is_valid_at(now_ms)
+        return is_key_valid and now_ms < claims.expires_at_ms and self.is_valid(claims)
 
     def is_valid(self, claims: SessionClaims) -> bool:
         """Return whether the session is not revoked, for example by a sign-out. Ignores the expiry."""

@@ -9,6 +9,7 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any
 
+import aiohttp
 import orjson
 import pytest
 
@@ -26,6 +27,7 @@ from cluster.client.idempotency import new_idempotency_key
 from cluster.consensus import MembershipError, MembershipUnknownError
 from state_machine import commands as c
 from state_machine import limits
+from state_machine.recovery import INHERITED_SUFFIX
 from testkit.trackers.in_memory import PASSWORD, Trackers, file_body, manifest_id, peer_id, running
 from testkit.waiting import until
 
@@ -354,6 +356,26 @@ async def test_the_leader_retires_leftover_keys_of_removed_nodes(tmp_path: Path)
         signing_keys = trackers[0].machine.state.signing_keys
         await until(lambda: signing_keys.get(left).valid_until_ms is not None)
         assert signing_keys.get(own).valid_until_ms is None
+
+
+async def test_inherited_keys_stay_valid_for_as_long_as_their_sessions(tmp_path: Path) -> None:
+    async with running(tmp_path, 1, changes={"prune_seconds": 0.05}) as trackers:
+        service, signing_keys = trackers[0].service, trackers[0].machine.state.signing_keys
+        now_ms = service.wall_ms()
+        await service.write_idempotent(c.PutSigningKey("old", f"n1{INHERITED_SUFFIX}", bytes(32), now_ms))
+        await until(lambda: signing_keys.get("old").valid_until_ms is not None)
+        assert signing_keys.get("old").valid_until_ms >= now_ms + service.settings.session_seconds * 1000
+
+
+async def test_an_open_watch_ends_with_its_signing_key(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("cluster.service.service._SESSION_ROUND_SECONDS", 0.05)
+    async with running(tmp_path, 1) as trackers, aiohttp.ClientSession() as http:
+        service, headers = trackers[0].service, {"Authorization": f"Bearer {await trackers.user('ben')}"}
+        async with http.get(f"{trackers[0].url}/v1/watch?prefix=/groups", headers=headers) as stream:
+            await service.write_idempotent(c.RetireSigningKey(service.keys.key_id, service.wall_ms() - 1))
+            assert b"session-ended" in await asyncio.wait_for(stream.read(), 60)
 
 
 async def test_failed_membership_changes_report_whether_they_may_have_taken_effect(
