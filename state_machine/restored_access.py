@@ -79,7 +79,8 @@ def _revoke_user(state: State, user: str, peer_id: str, now_ms: int, draft: Draf
     else:
         RULES[c.DisableUser](state, c.DisableUser(user, now_ms, now_ms), draft)
     for node_id, device in state.tracker_devices.items():
-        if device.user == user and peer_id in ("", device.peer_id):
+        # Removing a device also removes its clones, which may have run trackers of their own.
+        if device.user == user and not (peer_id and device.peer_id in state.peers):
             _revoke_tracker(state, node_id, draft)
     # This also ends the sessions that the old cluster issued after the state was saved.
     account = state.users.get(user)
