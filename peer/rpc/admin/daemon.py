@@ -45,7 +45,7 @@ from peer.rpc.host import Host, Port, call_daemon, handles
 from state_machine.limits import USER_NAME_CHARS_MAX
 from state_machine.schema.names import is_key_user, name_error
 from trimaran.client import Client
-from trimaran.errors import TrimaranError, usage_error
+from trimaran.errors import DeniedError, TrimaranError, usage_error
 from trimaran.hints import command_line
 from trimaran.home import (
     CHOSEN_ADDRESS,
@@ -100,7 +100,14 @@ async def start(
         options = options.with_flags(listen=_choose_address(home))
     if options != host.options:
         await host.reconfigure(options)
-    has_started = await host.serve()
+    try:
+        has_started = await host.serve()
+    except DeniedError:
+        # The other members need this home's tracker, and so does the command that restores the user's access.
+        if host.is_on_demand and has_tracker(home) and not has_no_account:
+            (home / KEEP_RUNNING).touch()
+            on_note("This device's tracker keeps running, although you are not logged in.")
+        raise
     if host.is_on_demand:  # A foreground daemon gets its flags at every start.
         (home / KEEP_RUNNING).touch()
         flags = {key: entry.value for key, entry in options.overrides.items() if entry.source == "flag"}
