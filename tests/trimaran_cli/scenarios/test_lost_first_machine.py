@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+import shutil
 from collections.abc import Callable
+from pathlib import Path
+
+import pytest
 
 from cluster.api.invite_links import parse_invite_link
+from cluster.node.config import load_config
 from peer.home.home import discovered_trackers
 from testkit.cli_users import Person
 from testkit.network.ports import free_base_port
@@ -40,3 +45,27 @@ async def test_surviving_home_restores_the_cluster_and_members_continue(
     for member, group in ((ben, "band"), (cho, "choir")):
         member.answer("group", "create", group)
         assert parse_invite_link(member.answer("invite", "create", group)["link"]).tracker == left
+
+
+@pytest.mark.parametrize("options", [["--new-ca"], ["--revoke", "user:ana"]])
+def test_a_snapshot_is_restored_into_a_home(
+    person: Callable[[str], Person], tmp_path: Path, options: list[str]
+) -> None:
+    ana = person("founder")
+    ana.answer("start", "--name", "ana", "--base-port", str(free_base_port(1)))
+    ana.variables = {**ana.variables, "TRIMARAN_SNAPSHOT_PASSPHRASE": "a long passphrase"}
+    ana.answer("group", "create", "crew")
+    ana.answer("cluster", "snapshot", snapshot := str(tmp_path / "saved"), "--with-keys")
+    ana.answer("stop")
+    config = load_config(folder := ana.home / "tracker", environment={})
+    shutil.rmtree(folder)
+    addresses = "--http", config.http, "--raft", str(config.raft)
+    ana.answer("tracker", "restore", snapshot, "--data-dir", str(folder), *addresses, "--yes", *options)
+    assert load_config(folder, environment={}).http_listen == config.http_listen
+    if "--revoke" in options:
+        assert "tracker keeps running" in ana.run("start").stderr
+        link = ana.answer("cluster", "user", "reset", "ana")["link"]
+        ana.answer("cluster", "user", "enable", "ana")
+        ana.answer("join", link)
+    ana.answer("start")
+    ana.answer("invite", "create", "crew")

@@ -11,25 +11,28 @@ from __future__ import annotations
 import os
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Any
 
 from cyclopts import Parameter
 
+from cluster.api.durable_files import write_durably
+from cluster.node.config import parse_config
 from cluster.node.data_folder import DataFolder
 from cluster.node.recovery import new_cluster
 from cluster.node.recovery.saved_snapshots import PASSPHRASE_VARIABLE, find_snapshot
 from cluster.node.recovery.saved_state import SavedState
 from peer.embedded_tracker.node import record_data_folder
+from peer.home.home import last_signed_in_user
 from state_machine.restored_access import list_access, revoke_access
 from state_machine.schema.timestamps import rfc3339
 from trimaran.daemon.connection import has_daemon
 from trimaran.errors import ConflictError, usage_error
 from trimaran.formatting import format_time
 from trimaran.hints import command_line
-from trimaran.home import has_tracker, tracker_folder
+from trimaran.home import has_tracker, saved_ca_path, tracker_folder
 from trimaran_cli.commands.common.arguments import DataDir, NodeHttp, NodeRaft, Yes
 from trimaran_cli.commands.common.prompts import confirm
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
@@ -99,6 +102,12 @@ async def restore(
     target = Path(data_dir).expanduser().absolute() if data_dir else path
     is_home_tracker = target.resolve() == tracker_folder(home).resolve()
     flags = given_flags(http=http, raft=raft)
+    if is_home_tracker and has_daemon(home):
+        raise ConflictError(
+            "This home's daemon is running. Nothing was done.",
+            code="conflict",
+            hint=f"Stop it first: {command_line('stop')}",
+        )
     is_node_folder = DataFolder(path).cluster.exists()
     if is_node_folder:
         if node_id or ca_key or new_ca or target.resolve() != path.resolve():
@@ -106,15 +115,11 @@ async def restore(
                 f"{path} is a node's data directory, which is restored in place. Nothing was done.",
                 "--data-dir, --node-id, --ca-key and --new-ca apply only to a snapshot.",
             )
-        if is_home_tracker and has_daemon(home):
-            raise ConflictError(
-                "This home's tracker is running. Nothing was done.",
-                code="conflict",
-                hint=f"Stop it first: {command_line('stop')}",
-            )
         confirm("The other nodes will never be able to rejoin. Create a new cluster from this one?", yes=yes)
         cluster = await new_cluster.recover(path, flags, os.environ, review)
     elif data_dir:
+        if is_home_tracker:
+            flags |= _embedded_tracker_flags(home, flags)
         cluster = await new_cluster.restore(
             find_snapshot(path),
             target,
@@ -125,6 +130,8 @@ async def restore(
             passphrase=os.environ.get(PASSPHRASE_VARIABLE, ""),
             new_ca=new_ca,
         )
+        if is_home_tracker and new_ca:
+            write_durably(saved_ca_path(home), cluster.config.folder.ca.read_bytes())
     else:
         raise usage_error(
             f"{path} is not a node's data directory.",
@@ -166,6 +173,17 @@ async def restore(
     out.note(f"Then add more nodes: {command_line('invite create', tracker=True)}")
 
 
+def _embedded_tracker_flags(home: Path, flags: Mapping[str, Any]) -> dict[str, str]:
+    """Return the listening addresses for a home's tracker, which its daemon reaches on loopback. Raises `UsageError`."""
+    if last_signed_in_user(home) is None:
+        raise usage_error(
+            "This home has never logged in, so its daemon cannot run the tracker. Nothing was done.",
+            f"Choose a --data-dir outside the home, and start it with `{command_line('tracker run')}`.",
+        )
+    config = parse_config(tracker_folder(home), flags={**flags, "node_id": "n1"}, environment=os.environ)
+    return {"http_listen": f"0.0.0.0:{config.http_listen.port}", "raft_listen": f"0.0.0.0:{config.raft.port}"}
+
+
 def _review_access(out: Output, revoked: Sequence[str], saved: SavedState, *, yes: bool) -> None:
     """Revoke entries of the saved state, and have the operator confirm the others. Raises `UsageError`."""
     state = saved.machine.state
@@ -182,7 +200,9 @@ def _review_access(out: Output, revoked: Sequence[str], saved: SavedState, *, ye
     out.note(f"These get access when the node starts, even if they were removed after {saved_at}:")
     for name in remaining:
         out.note(f"  {name}")
-    hint = "Pass each entry that must not have access to --revoke."
+    hint = (
+        "Pass each entry that must not have access to --revoke, including any tracker whose disk was stolen."
+    )
     if not yes and not sys.stdin.isatty():
         raise usage_error(
             "The access list needs your confirmation. Nothing was done.", f"{hint} Then add --yes."
