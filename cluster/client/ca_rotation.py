@@ -53,3 +53,13 @@ async def rotate_ca(client: TrackerClient, on_note: Callable[[str], None]) -> tu
         ) from error
     await client.status()  # This updates the operator's copy of the CA certificate.
     return ca_pin_from_pem(key_pem), [node.id for node in nodes]
+
+
+def stolen_tracker_warning() -> str:
+    """Return a message about the access that a thief can keep after a rotation."""
+    return (
+        "If a thief has used a tracker's disk, they could act as any user, without an entry in the operators' log. "
+        "The devices, passwords and memberships that they added stay valid, and no list shows all of them. "
+        f"Check every account with `{command_line('cluster user list')}`. "
+        f"To be certain, restore a snapshot from before the theft with `{command_line('tracker restore', 'SNAPSHOT', new_ca=True)}`."
+    )

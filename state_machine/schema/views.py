@@ -249,6 +249,7 @@ class UserView(Struct, frozen=True, kw_only=True):
     disabled: bool
     groups: dict[str, ROLE]  # The user's role, by group.
     peers: dict[str, bool]  # Whether the peer is online, by peer id.
+    newest_device_at: str | None = None  # When the newest device was added.
 
 
 class WeakVersion(Struct, frozen=True, kw_only=True):

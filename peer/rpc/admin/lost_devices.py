@@ -20,7 +20,7 @@ from typing import Final
 
 from cluster.api import types as t
 from cluster.api.invite_links import hash_secret
-from cluster.client.ca_rotation import rotate_ca
+from cluster.client.ca_rotation import rotate_ca, stolen_tracker_warning
 from cluster.client.link_addresses import new_invite_link
 from peer.embedded_tracker.operator import home_operator, require_operator
 from peer.errors import translated_errors
@@ -29,6 +29,7 @@ from peer.rpc.admin import devices, invites
 from peer.rpc.host import Host, handles
 from trimaran import reports as r
 from trimaran.errors import ConflictError, NotFoundError, TrimaranError, UnavailableError
+from trimaran.formatting import format_names, format_time
 from trimaran.hints import command_line
 from trimaran.home import has_tracker
 from trimaran.rpc.devices import Devices
@@ -74,6 +75,7 @@ async def lost(host: Host, device: str) -> r.LostDevice:
 
     if user != signed_in_user(home) or found.node_ids or has_tracker(home):
         warnings.append(await _who_has_control(host))
+        warnings.append(await _other_accounts(host))
     # The list is read again, because a thief may have added a device meanwhile.
     with suppress(TrimaranError):
         listed = await devices.list_devices(host, user)
@@ -132,6 +134,20 @@ async def _who_has_control(host: Host) -> str:
     except TrimaranError as error:
         return f"The trackers and operators could not be listed. {error.message} {advice}"
     return f"These trackers have the CA key: {', '.join(nodes)}. The operators are: {', '.join(operators)}. {advice}"
+
+
+async def _other_accounts(host: Host) -> str:
+    """Return a warning that names the accounts with the newest devices, which a tracker's thief may have added."""
+    newest = ""
+    with suppress(TrimaranError):
+        async with home_operator(host.options) as operator:
+            users = (await operator.list_users()).users
+        added = sorted(
+            ((row.newest_device_at, row.user) for row in users if row.newest_device_at), reverse=True
+        )
+        names = format_names([f"{user} ({format_time(added_at)})" for added_at, user in added], shown=10)
+        newest = f" These accounts added a device most recently: {names}."
+    return stolen_tracker_warning() + newest
 
 
 async def _remove_and_invite(

@@ -121,3 +121,13 @@ def test_a_device_of_a_disabled_user(studio: list[Person]) -> None:
     assert laptop.rejection("group", "create", "loot")[0] == Exit.DENIED
     spare.answer("join", lost["link"])
     assert [listed["name"] for listed in spare.answer("device", "list")] == ["spare"]
+
+
+def test_the_warning_names_other_accounts_with_new_devices(studio: list[Person]) -> None:
+    desktop, laptop, _, spare, other = studio
+    desktop.answer("group", "create", "crew")
+    other.answer("join", desktop.answer("invite", "create", "crew")["link"], "--name", "ben")
+    laptop.answer("join", desktop.answer("invite", "create", "--device")["link"])
+    spare.answer("join", other.answer("invite", "create", "--device")["link"])
+    warnings = " ".join(desktop.answer("device", "lost", "laptop")["warnings"])
+    assert "could act as any user" in warnings and "most recently: ben (" in warnings

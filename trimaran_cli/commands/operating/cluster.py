@@ -349,3 +349,4 @@ async def rotate_ca(
         {"pin": pin, "nodes": node_ids},
         f"The cluster has a new CA. Older snapshots have the old one, so save a new one: {command_line('cluster snapshot', 'FILE')}",
     )
+    out.note(ca_rotation.stolen_tracker_warning())

@@ -53,11 +53,12 @@ async def list_users(
             "DISABLED" if user.disabled else "enabled",
             # `peers` maps each of the user's devices to whether it is online.
             f"{sum(user.peers.values())} of {len(user.peers)}",
+            format_time(user.newest_device_at) if user.newest_device_at else "-",
             format_names([f"{group} ({role})" for group, role in user.groups.items()]) or "-",
         )
         for user in users
     ]
-    heads = ("USER", "REGISTERED", "STATE", "DEVICES ONLINE", "GROUPS")
+    heads = ("USER", "REGISTERED", "STATE", "DEVICES ONLINE", "NEWEST DEVICE", "GROUPS")
     Output.from_options(common).result_table(
         exported or users, heads, rows, empty="The cluster has no users."
     )
