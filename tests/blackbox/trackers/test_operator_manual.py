@@ -66,6 +66,8 @@ class Operator:
             self.nodes[self.host] = Process(argv, self._environment)
             wait_for(self._are_all_ready, "all nodes are ready")
         else:
+            if argv[:2] == ["tracker", "restore"]:
+                argv.append("--yes")  # The reader confirms the access list on a terminal.
             done = run(*argv, environment=self._environment, as_json=False)
             documented = re.search(r"# exits with (\d)", line)
             assert done.code == (int(documented[1]) if documented else 0), (line, done)
