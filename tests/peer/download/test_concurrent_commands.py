@@ -10,8 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from peer.chunks import blake3_digest
+from peer.chunks import Chunk
 from peer.storage.staging import Staging
+from peer.storage.store import has_chunk
 from testkit.peers.devices import Device, Devices, fails
 from testkit.waiting import until
 from trimaran.reports import DownloadResult, State
@@ -140,14 +141,14 @@ async def test_pause_interrupts_the_verification_of_downloaded_pieces(
     """Hashing a terabyte is slow, and `pause` must not wait for it. The corrupt pieces must still be found."""
     ben, getting = await begun(devices, source)
     await rotten(ben, getting, source.parent / "there")
-    hashed: list[bytes] = []
+    hashed: list[bool] = []
 
-    def hash_slowly(data: bytes) -> bytes:
+    def hash_slowly(descriptor: int, chunk: Chunk, file_bytes: int) -> bool:
         gate.pass_through()
-        hashed.append(blake3_digest(data))
+        hashed.append(has_chunk(descriptor, chunk, file_bytes))
         return hashed[-1]
 
-    monkeypatch.setattr("peer.storage.staging.blake3_digest", hash_slowly)
+    monkeypatch.setattr("peer.storage.staging.has_chunk", hash_slowly)
     gate.shut()
     await ben.transfers.resume(f"boats/{source.name}")
     await until(lambda: gate.waiting)
