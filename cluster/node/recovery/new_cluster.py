@@ -75,9 +75,11 @@ async def recover(
     folder = config.folder
     old = read_node(folder.path)
     await _check_quorum_is_lost(config, old)
-    review(old)
     authority = None if config.insecure else load_cluster_authority(folder)
     with lock_folder(folder):
+        # The review may wait for the operator. This node must not run meanwhile, and the others may return.
+        review(old)
+        await _check_quorum_is_lost(config, old)
         # The steps are ordered so that the old log survives a crash at any point:
         # 1. Build the new log in `raft.new`.
         # 2. Move the old log from `raft` to `old_log`. From then on, `read_node` reads it there.
@@ -121,9 +123,10 @@ async def restore(
     )
     folder = config.folder
     check_is_new(folder)
-    if new_ca:  # Whoever has the old CA's key has a node's disk, and so its signing key too.
+    if new_ca:  # A thief who has the old CA's key has a node's disk, and so its signing key too.
         state.machine.state.signing_keys.drop_where(lambda _key_id, _key: True)
     review(state)
+    check_is_new(folder)  # The review may have waited for the operator.
     authority = None
     if description.ca_pem and new_ca:
         authority = ClusterAuthority.make(secrets.token_hex(8))
@@ -179,9 +182,8 @@ async def _bootstrap(
     tokens_end_ms = round(time.time() * 1000 + (token_seconds + settings.skew_seconds) * 1000)
     # The revocation of the old cluster's tokens is kept until `tokens_end_ms`, when all of them have expired.
     begin_new_cluster(state.machine.state, config.node_id, tokens_end_ms)
-    shutil.rmtree(
-        config.data_dir / KEYS_FOLDER, ignore_errors=True
-    )  # The node must not sign with inherited keys.
+    # The node must not sign with inherited keys.
+    shutil.rmtree(config.data_dir / KEYS_FOLDER, ignore_errors=True)
     try:
         await write_folder(
             raft,

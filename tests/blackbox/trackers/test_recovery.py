@@ -12,6 +12,8 @@ from nodes import Nodes, three_nodes
 from rig import Process, wait_for
 
 from cluster.api.snapshot_file import SnapshotFile, encode
+from cluster.node.errors import ConfigError, NodeConflictError
+from cluster.node.recovery import new_cluster
 
 pytestmark = pytest.mark.slow
 
@@ -235,3 +237,20 @@ def test_replacing_the_ca_ends_the_old_trackers_signatures(
     if replacement == "rotate-ca":
         nodes.ok("cluster", "rotate-ca", "--operator", str(folder))
     assert ana.run("group", "create", "other").error["code"] == "unauthenticated"
+
+
+async def test_a_restore_checks_its_preconditions_again_after_the_confirmation(
+    nodes: Nodes, tmp_path: Path
+) -> None:
+    snapshot, folder, target = tmp_path / "night.snapshot", nodes.folder("n1"), tmp_path / "new"
+    nodes.ok("cluster", "snapshot", str(snapshot), "--operator", str(folder))
+    nodes.kill(*nodes.running)
+    with pytest.raises(NodeConflictError, match="has not lost its majority"):
+        await new_cluster.recover(folder, {}, {}, lambda _: nodes.start("n2", "n3"))
+
+    def occupy_target(_: object) -> None:
+        shutil.copytree(folder, target)
+
+    flags = {"node_id": "n1", "http": "localhost:1", "raft": "localhost:2"}
+    with pytest.raises(ConfigError, match="already is a node's data folder"):
+        await new_cluster.restore(snapshot, target, flags, {}, occupy_target, new_ca=True)
