@@ -4,8 +4,9 @@
 use it as their `SharingContext`, `DownloadContext` and `SyncContext`. The tracker agent
 reports to it through `TrackerEvents`, which documents the event methods.
 
-All components run in one event loop. Blocking work goes to two thread pools: `piece_threads` reads, hashes and writes
+All components run in one event loop. Blocking work goes to three thread pools: `piece_threads` reads, hashes and writes
 single pieces, and `file_threads` runs long jobs such as hashing a share, so that they do not delay pieces.
+`scan_threads` scans working copies, so that downloads do not delay the detection of local edits.
 
 The *home* is the directory with the device's keys and database. The trackers store groups and file versions,
 and issue a *token* per group, which other peers verify offline. `copies` holds this device's working copies,
