@@ -139,12 +139,7 @@ class Folders:
         context, copies = self._context, self._copies
         async with context.lock("folders"):
             names = {head.name for head in context.agent.views.get(folder.group).shares.values()}
-            own = (
-                live.copy for live in copies.within(folder.path) if live.copy.group.name == folder.group.name
-            )
-            await asyncio.to_thread(
-                _prepare_directory, folder, names, {copy.path for copy in own if copy.base}
-            )
+            await asyncio.to_thread(_prepare_directory, folder, names, self._own_copy_paths(folder))
             # `previous` is the same folder with its old options. A change between a group folder and a single
             # share counts as a new folder instead.
             previous = copies.folders.get((folder.group, folder.path))
@@ -172,6 +167,16 @@ class Folders:
         if scanned := copies.in_folder(folder):
             await context.scanner.scan_all(scanned)
         return folder
+
+    def _own_copy_paths(self, folder: FolderConfig) -> set[str]:
+        """Return the paths in a folder that are already working copies of the shares that it syncs."""
+        return {
+            live.copy.path
+            for live in self._copies.within(folder.path)
+            if live.copy.base
+            and live.copy.group.name == folder.group.name
+            and (not folder.name or folder.name in (self._copies.current_name(live), live.copy.synced_as))
+        }
 
     async def _review_records(self, folder: FolderConfig, *, is_new: bool) -> None:
         """Decide which existing working copies a folder takes over.

@@ -100,6 +100,24 @@ async def test_a_directory_with_other_files_does_not_become_a_mirror(
     assert read(mine) == {"model/thesis": "years", "letters": "dear"}
 
 
+async def test_a_mirror_of_one_share_does_not_take_over_the_working_copy_of_another(
+    devices: Devices, tmp_path: Path
+) -> None:
+    ana, ben = await devices.add("ana"), await devices.add("ben")
+    await ana.share(write(tmp_path / "model", MODEL))
+    await ana.share(write(tmp_path / "notes", {"todo": "sail"}))
+    await ben.get("boats/notes", tmp_path / "downloads")
+    notes = write(tmp_path / "downloads/notes", {"draft": "mine"})
+
+    for device, path in ((ben, notes), (ben, notes.parent), (ana, tmp_path / "notes")):
+        error = await fails("target-exists", device.sync.add("boats/model", path, mode="mirror"))
+        assert "do not belong to boats/model" in error.message
+    assert read(notes) == {"todo": "sail", "draft": "mine"}
+
+    await ben.sync.add("boats/notes", notes, mode="mirror")
+    await becomes(notes, {"todo": "sail"})
+
+
 async def test_a_mirror_does_not_start_publishing_when_an_option_is_added(
     devices: Devices, tmp_path: Path
 ) -> None:
