@@ -8,6 +8,7 @@ unmounted.
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import logging
 import os
 import time
@@ -169,14 +170,18 @@ class Folders:
         return folder
 
     def _own_copy_paths(self, folder: FolderConfig) -> set[str]:
-        """Return the paths in a folder that are already working copies of the shares that it syncs."""
-        return {
-            live.copy.path
-            for live in self._copies.within(folder.path)
-            if live.copy.base
-            and live.copy.group.name == folder.group.name
-            and (not folder.name or folder.name in (self._copies.current_name(live), live.copy.synced_as))
-        }
+        """Return the paths of the existing working copies that a new folder may take over."""
+        copies = self._copies
+
+        def is_wanted(live: LiveCopy) -> bool:
+            # Adding a folder again is how the user accepts the share that took a renamed share's name.
+            return folder.name in (copies.current_name(live), live.copy.synced_as)
+
+        if folder.name:
+            own = [live.copy for live in copies.at(folder.path) if is_wanted(live)]
+        else:
+            own = [live.copy for live in copies.within(folder.path) if str(live.copy.folder) == folder.path]
+        return {copy.path for copy in own if copy.base and copy.group.name == folder.group.name}
 
     async def _review_records(self, folder: FolderConfig, *, is_new: bool) -> None:
         """Decide which existing working copies a folder takes over.
@@ -424,7 +429,8 @@ def _mirror_marker(folder: FolderConfig) -> Path:
     """Return the path of the file that marks a directory as a mirror, whose contents may be replaced."""
     path = Path(folder.path)
     if folder.name:
-        return path.parent / METADATA_FOLDER / f"mirror-of-{folder.group.name}-in-{path.name[:100]}"
+        digest = hashlib.sha256(os.fsencode(path.name)).hexdigest()  # The name itself may be too long.
+        return path.parent / METADATA_FOLDER / f"mirror-of-{folder.group.name}-in-{digest}"
     return path / METADATA_FOLDER / f"mirror-of-{folder.group.name}"
 
 

@@ -100,7 +100,7 @@ async def test_a_directory_with_other_files_does_not_become_a_mirror(
     assert read(mine) == {"model/thesis": "years", "letters": "dear"}
 
 
-async def test_a_mirror_of_one_share_does_not_take_over_the_working_copy_of_another(
+async def test_a_mirror_does_not_take_over_an_unrelated_working_copy(
     devices: Devices, tmp_path: Path
 ) -> None:
     ana, ben = await devices.add("ana"), await devices.add("ben")
@@ -112,10 +112,19 @@ async def test_a_mirror_of_one_share_does_not_take_over_the_working_copy_of_anot
     for device, path in ((ben, notes), (ben, notes.parent), (ana, tmp_path / "notes")):
         error = await fails("target-exists", device.sync.add("boats/model", path, mode="mirror"))
         assert "do not belong to boats/model" in error.message
+    await fails("target-exists", ben.sync.add("boats", notes, mode="mirror"))
     assert read(notes) == {"todo": "sail", "draft": "mine"}
 
     await ben.sync.add("boats/notes", notes, mode="mirror")
     await becomes(notes, {"todo": "sail"})
+
+
+async def test_a_mirror_marks_only_its_own_directory(devices: Devices, tmp_path: Path) -> None:
+    ana, ben, prefix = await devices.add("ana"), await devices.add("ben"), "x" * 200
+    await ana.share(write(tmp_path / "model", MODEL))
+    await ben.sync.add("boats/model", tmp_path / f"{prefix}1", mode="mirror")
+    mine = write(tmp_path / f"{prefix}2", {"letters": "dear"})
+    await fails("target-exists", ben.sync.add("boats/model", mine, mode="mirror"))
 
 
 async def test_a_mirror_does_not_start_publishing_when_an_option_is_added(
