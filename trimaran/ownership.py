@@ -71,7 +71,7 @@ def reject_foreign_owner(path: Path) -> None:
         return
     for component in (path, *path.parents):
         with suppress(OSError):  # A missing or unreadable path is reported when it is used.
-            _reject_planted(component, component.lstat())
+            reject_planted(component, component.lstat())
 
 
 def resolve_trusted_links(path: Path) -> Path:
@@ -87,7 +87,7 @@ def resolve_trusted_links(path: Path) -> Path:
         with suppress(OSError):  # A missing or unreadable path is reported when it is used.
             status = resolved.lstat()
             if stat.S_ISLNK(status.st_mode):
-                _reject_planted(resolved, status)
+                reject_planted(resolved, status)
                 remaining[:0] = resolved.readlink().parts
                 resolved, links = resolved.parent, links + 1
         if links > _LINKS_MAX:
@@ -95,7 +95,7 @@ def resolve_trusted_links(path: Path) -> Path:
     return Path("/", *resolved.parts[1:])  # A root that is spelled "//" would evade comparisons of paths.
 
 
-def _reject_planted(entry: Path, status: os.stat_result) -> None:
+def reject_planted(entry: Path, status: os.stat_result) -> None:
     """Raise UsageError if an entry of a shared sticky directory belongs to another user. Raises OSError."""
     parent_status = entry.parent.stat()
     is_shared = parent_status.st_mode & stat.S_ISVTX and parent_status.st_mode & 0o022

@@ -25,6 +25,7 @@ from cluster.node.certificates.authority import ClusterAuthority
 from cluster.node.errors import NodeConflictError, NodeError, SnapshotError
 from cluster.node.recovery.sealed_key import seal
 from trimaran.hints import command_line
+from trimaran.ownership import reject_planted
 
 SUFFIX = ".snapshot"
 PASSPHRASE_VARIABLE = "TRIMARAN_SNAPSHOT_PASSPHRASE"  # noqa: S105 - the name of a variable
@@ -103,12 +104,16 @@ def find_snapshot(path: Path) -> Path:
     """Return `path` itself or, if it is a folder, the newest snapshot in it. Raises `SnapshotError`.
 
     Snapshots of one cluster are compared by revision, and different clusters by creation time. An unreadable
-    snapshot is an error, because it might be the newest.
+    snapshot is an error, because it might be the newest. Raises `UsageError` if another user has planted one
+    in a shared directory such as /tmp.
     """
     if not path.is_dir():
         return path
     try:
-        found = {file: SnapshotFile(file).description for file in path.iterdir() if file.suffix == SUFFIX}
+        files = [file for file in path.iterdir() if file.suffix == SUFFIX]
+        for file in files:
+            reject_planted(file, file.lstat())
+        found = {file: SnapshotFile(file).description for file in files}
     except (SnapshotFileError, OSError) as error:
         raise SnapshotError(str(error)) from error
     if not found:

@@ -11,6 +11,9 @@ from pathlib import Path
 
 import pytest
 
+from cluster.node.data_folder import DataFolder
+from cluster.node.errors import NodeError
+from cluster.node.process import lock_folder
 from peer.send_links.homes import home_for_sending
 from testkit.cli_users import Person
 from testkit.network.ports import free_base_port, free_ports
@@ -96,6 +99,8 @@ def test_a_file_that_another_user_put_into_the_home_is_rejected(tmp_path: Path, 
         # As in a container, into which another user's files are mounted.
         ("status --config other/config.toml", False),
         ("tracker run --data-dir other", False),
+        ("tracker restore tmp/other", True),
+        ("tracker restore saved.snapshot --data-dir new --ca-key tmp/other/ca.key", True),
     ],
 )
 def test_only_root_uses_a_home_of_another_user_or_what_that_user_put_into_tmp(
@@ -117,6 +122,32 @@ def test_only_root_uses_a_home_of_another_user_or_what_that_user_put_into_tmp(
         monkeypatch.setattr(os, "geteuid", lambda user=user: user)
         dispatch([*command.split(), "--json"])
         assert ("belongs to another user" in capsys.readouterr().err) == (is_rejected and user != 0)
+
+
+@needs_root
+def test_not_even_root_picks_a_planted_snapshot_from_a_shared_directory(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    (shared := tmp_path / "tmp").mkdir()
+    shared.chmod(0o1777)
+    (planted := shared / "newest.snapshot").touch()
+    os.chown(planted, 65534, 65534)
+    dispatch(
+        ["tracker", "restore", str(shared), f"--data-dir={tmp_path}/new", f"--home={tmp_path}/home", "--json"]
+    )
+    assert f"{planted} belongs to another user" in capsys.readouterr().err
+
+
+def test_tracker_lock_does_not_overwrite_the_target_of_a_link(tmp_path: Path) -> None:
+    folder = DataFolder(tmp_path / "node")
+    node = ["--node-id=n1", "--http=127.0.0.1:7000", "--raft=127.0.0.1:7100"]
+    assert dispatch(["tracker", "init", *node, f"--data-dir={folder.path}", f"--home={tmp_path}/home"]) == 0
+    (diary := tmp_path / "diary").write_text("private")
+    folder.lock.unlink(missing_ok=True)
+    folder.lock.symlink_to(diary)
+    with pytest.raises(NodeError), lock_folder(folder):
+        pass
+    assert diary.read_text() == "private"
 
 
 @needs_root

@@ -33,6 +33,7 @@ from trimaran.errors import ConflictError, usage_error
 from trimaran.formatting import format_time
 from trimaran.hints import command_line
 from trimaran.home import has_tracker, saved_ca_path, tracker_folder
+from trimaran.ownership import reject_foreign_owner
 from trimaran_cli.commands.common.arguments import DataDir, NodeHttp, NodeRaft, Yes
 from trimaran_cli.commands.common.prompts import confirm
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
@@ -100,6 +101,8 @@ async def restore(
     # `path` is what is restored, and `target` the new node's directory. For a node they must be the same.
     path = Path(source or tracker_folder(home)).expanduser().absolute()
     target = Path(data_dir).expanduser().absolute() if data_dir else path
+    for given in filter(None, (source, ca_key)):
+        reject_foreign_owner(Path(given))
     is_home_tracker = target.resolve() == tracker_folder(home).resolve()
     flags = given_flags(http=http, raft=raft)
     if is_home_tracker and has_daemon(home):
