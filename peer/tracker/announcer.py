@@ -110,7 +110,16 @@ class Announcer:
             goodbye = t.AnnounceBody(addresses=[], updates=[], whole=True, leaving=True)
             with contextlib.suppress(TrackerError, TimeoutError):
                 async with asyncio.timeout(GOODBYE_SECONDS_MAX):
+                    await self._send_last_changes()
                     await self._client.with_timeout(GOODBYE_SECONDS_MAX).announce(self._peer_id, goodbye)
+
+    async def _send_last_changes(self) -> None:
+        """Try to announce the pending changes, because the trackers keep counting an offline peer's copies."""
+        changed, self._changed = self._changed, set()
+        if changed:
+            with contextlib.suppress(TrackerError, TimeoutError):
+                async with asyncio.timeout(GOODBYE_SECONDS_MAX / 2):
+                    await self._send(list(changed), is_full_list=False)
 
     # --- addresses ------------------------------------------------------------------------------
 
@@ -242,7 +251,7 @@ class Announcer:
         try:
             keys = list(self._offered if is_full_list else changed)
             response = await self._send(keys, is_full_list=is_full_list)
-        except TrackerError:
+        except (TrackerError, asyncio.CancelledError):
             self._changed |= changed
             raise
         self.revision = max(self.revision, response.revision)

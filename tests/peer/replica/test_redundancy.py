@@ -58,6 +58,24 @@ async def test_status_asks_for_two_replicas_and_lists_the_pending_ones(crew: Cre
     assert [check.problem for check in report.checks] == ["", "", ""]
 
 
+async def test_a_copy_counts_although_its_daemon_stops_before_the_next_announcement(
+    crew: Crew, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """An on-demand daemon exits as soon as its `get` is done."""
+    await crew.share(write(crew.directory / "model", weights=b"1"), wait=False)
+    eve = await crew.start("eve")
+    await eve.get("boats/model", crew.directory / "eves")
+    await crew.share(write(crew.directory / "model", weights=b"22"), wait=False)
+    await until_seeders(crew, version=2, count=1)
+    with monkeypatch.context() as patch:
+        patch.setattr("peer.tracker.announcer.GATHER_SECONDS", 3600)
+        patch.setattr("peer.tracker.announcer.GOODBYE_SECONDS_MAX", 60)
+        await eve.get("boats/model", crew.directory / "eves", replace=True)
+        await eve.stop()
+    copies = (await (await crew.start("ben")).log("boats/model"))[1].copies
+    assert copies is not None and copies.all == 2
+
+
 async def test_status_looks_at_each_version_that_a_device_has(crew: Crew) -> None:
     ana, model = crew["ana"], crew.directory / "model"
     for content in (b"1", b"22"):  # The first version is lost before there is a replica.
