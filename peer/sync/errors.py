@@ -378,7 +378,7 @@ def mirror_not_empty(folder: FolderConfig, names: list[str]) -> TrimaranError:
     named = format_names(sorted(ascii(name)[1:-1] for name in names))
     shared = f"{folder.group.name}/{folder.name}".rstrip("/")
     return ConflictError(
-        f"{folder.path} contains files that do not belong to {shared} ({named}). Nothing was changed.",
+        f"{folder.path} contains files that are not a working copy of {shared} ({named}). Nothing was changed.",
         code="target-exists",
         hint="A mirror needs its own folder. Choose a new or empty one.",
     )

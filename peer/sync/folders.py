@@ -139,8 +139,7 @@ class Folders:
         """
         context, copies = self._context, self._copies
         async with context.lock("folders"):
-            names = {head.name for head in context.agent.views.get(folder.group).shares.values()}
-            await asyncio.to_thread(_prepare_directory, folder, names, self._own_copy_paths(folder))
+            await asyncio.to_thread(_prepare_directory, folder, self._own_copy_paths(folder))
             # `previous` is the same folder with its old options. A change between a group folder and a single
             # share counts as a new folder instead.
             previous = copies.folders.get((folder.group, folder.path))
@@ -434,14 +433,11 @@ def _mirror_marker(folder: FolderConfig) -> Path:
     return path / METADATA_FOLDER / f"mirror-of-{folder.group.name}"
 
 
-def _prepare_directory(
-    folder: FolderConfig, share_names: Collection[str], copy_paths: Collection[str]
-) -> None:
+def _prepare_directory(folder: FolderConfig, copy_paths: Collection[str]) -> None:
     """Create a folder's directory and metadata, and create or delete its mirror marker. Blocks.
 
     A mirror moves unknown files to the trash, so a new mirror is rejected if its directory contains the
-    user's files. Existing working copies (`copy_paths`) are allowed, and so are `share_names` in a group
-    folder.
+    user's files. Existing working copies (`copy_paths`) are allowed.
     """
     path, marker = Path(folder.path), _mirror_marker(folder)
     if folder.mode != "mirror":
@@ -449,15 +445,24 @@ def _prepare_directory(
             marker.unlink()
     elif not os.path.lexists(marker) and folder.path not in copy_paths and os.path.lexists(path):
         entries = list(path.iterdir()) if path.is_dir() else [path]
-        known = () if folder.name else share_names
-        others = [entry.name for entry in entries if entry.name not in known and str(entry) not in copy_paths]
-        if foreign := [name for name in others if name != "lost+found" and not is_internal_name(name)]:
+        others = [entry for entry in entries if str(entry) not in copy_paths]
+        if foreign := [entry.name for entry in others if _may_hold_user_data(entry)]:
             raise errors.mirror_not_empty(folder, foreign)
     marker.parent.parent.mkdir(parents=True, exist_ok=True)
     if not folder.name or folder.mode == "mirror":
         make_own_folder(marker.parent)
     if folder.mode == "mirror":
         marker.touch()
+
+
+def _may_hold_user_data(path: Path) -> bool:
+    """Whether an entry is anything but metadata or an empty directory. Blocks."""
+    if path.name == "lost+found" or is_internal_name(path.name):
+        return False
+    try:
+        return path.is_symlink() or any(path.iterdir())
+    except OSError:  # It is a file, or cannot be read.
+        return True
 
 
 def _list_top_level(folder: FolderConfig) -> set[str]:

@@ -57,6 +57,7 @@ async def until_conflicts(device: Device, *paths: Path) -> None:
 async def test_local_changes_are_reverted_and_none_is_lost(devices: Devices, tmp_path: Path) -> None:
     ana, ben, crew = await devices.add("ana"), await devices.add("ben", timings=RESCANNING), tmp_path / "crew"
     await ana.share(write(tmp_path / "model", MODEL))
+    await ben.get("boats/model", crew)
     model = write(crew / "model", {"config": "foreign"})
     await ben.sync.add("boats", crew, mode="mirror", exclude=["*.log"])
     await becomes(model, MODEL)
@@ -98,6 +99,8 @@ async def test_a_directory_with_other_files_does_not_become_a_mirror(
     mine = write(tmp_path / "mine", {"model/thesis": "years", "letters": "dear"})
     assert "letters" in (await fails("target-exists", ben.sync.add("boats", mine, mode="mirror"))).message
     assert read(mine) == {"model/thesis": "years", "letters": "dear"}
+    (mine / "letters").unlink()  # What remains has only its name in common with a share.
+    await fails("target-exists", ben.sync.add("boats", mine, mode="mirror"))
 
 
 async def test_a_mirror_does_not_take_over_an_unrelated_working_copy(
@@ -111,7 +114,7 @@ async def test_a_mirror_does_not_take_over_an_unrelated_working_copy(
 
     for device, path in ((ben, notes), (ben, notes.parent), (ana, tmp_path / "notes")):
         error = await fails("target-exists", device.sync.add("boats/model", path, mode="mirror"))
-        assert "do not belong to boats/model" in error.message
+        assert "not a working copy of boats/model" in error.message
     await fails("target-exists", ben.sync.add("boats", notes, mode="mirror"))
     assert read(notes) == {"todo": "sail", "draft": "mine"}
 
