@@ -24,6 +24,7 @@ from cluster.client.client import TrackerClient
 from cluster.node.certificates.authority import ClusterAuthority
 from cluster.node.errors import NodeConflictError, NodeError, SnapshotError
 from cluster.node.recovery.sealed_key import seal
+from trimaran.errors import UsageError
 from trimaran.hints import command_line
 from trimaran.ownership import reject_planted
 
@@ -110,10 +111,7 @@ def find_snapshot(path: Path) -> Path:
     if not path.is_dir():
         return path
     try:
-        files = [file for file in path.iterdir() if file.suffix == SUFFIX]
-        for file in files:
-            reject_planted(file, file.lstat())
-        found = {file: SnapshotFile(file).description for file in files}
+        found = {file: _describe(file) for file in path.iterdir() if file.suffix == SUFFIX}
     except (SnapshotFileError, OSError) as error:
         raise SnapshotError(str(error)) from error
     if not found:
@@ -122,6 +120,12 @@ def find_snapshot(path: Path) -> Path:
     # A later file overwrites an earlier one of the same cluster, so each cluster's newest file remains.
     newest_by_cluster = {found[file].cluster_id: file for file in oldest_first}
     return max(newest_by_cluster.values(), key=lambda file: (found[file].created_at_ms, file))
+
+
+def _describe(path: Path) -> SnapshotDescription:
+    """Read the description of a snapshot that was found in a folder. Raises `UsageError` if it was planted."""
+    reject_planted(path, path.lstat())
+    return SnapshotFile(path).description
 
 
 def _sort_key(description: SnapshotDescription) -> tuple[int, int]:
@@ -133,12 +137,12 @@ def remove_older(newest: Path, cluster_id: str, keep: int) -> list[Path]:
     """Delete all but the `keep` newest snapshots of the cluster in `newest`'s folder.
 
     `newest` is the file that was just saved. It is never deleted, even if `keep` other files have a higher
-    revision. Unreadable files and snapshots of other clusters stay too. Return the deleted paths.
+    revision. Unreadable or planted files and snapshots of other clusters stay too. Return the deleted paths.
     """
     found = []
     for path in newest.parent.glob(f"*{SUFFIX}"):
-        with suppress(SnapshotFileError, OSError):
-            description = SnapshotFile(path).description
+        with suppress(SnapshotFileError, OSError, UsageError):
+            description = _describe(path)
             if description.cluster_id == cluster_id:
                 found.append((_sort_key(description), path))
     older = [path for _, path in sorted(found, reverse=True)[keep:] if path != newest]

@@ -11,9 +11,11 @@ from pathlib import Path
 
 import pytest
 
+from cluster.api.snapshot_file import SnapshotDescription, encode
 from cluster.node.data_folder import DataFolder
 from cluster.node.errors import NodeError
 from cluster.node.process import lock_folder
+from cluster.node.recovery.saved_snapshots import remove_older
 from peer.send_links.homes import home_for_sending
 from testkit.cli_users import Person
 from testkit.network.ports import free_base_port, free_ports
@@ -136,6 +138,21 @@ def test_not_even_root_picks_a_planted_snapshot_from_a_shared_directory(
         ["tracker", "restore", str(shared), f"--data-dir={tmp_path}/new", f"--home={tmp_path}/home", "--json"]
     )
     assert f"{planted} belongs to another user" in capsys.readouterr().err
+
+
+@needs_root
+def test_planted_snapshots_do_not_displace_real_ones(tmp_path: Path) -> None:
+    (shared := tmp_path / "tmp").mkdir()
+    shared.chmod(0o1777)
+    paths = [shared / f"{name}.snapshot" for name in ("oldest", "older", "newest", "planted")]
+    for revision, path in enumerate(paths):
+        description = SnapshotDescription(
+            cluster_id="c", node="n1", created_at_ms=0, revision=revision, cluster_version=1, version=""
+        )
+        path.write_bytes(b"".join(encode(description, [])))
+    oldest, _, newest, planted = paths
+    os.chown(planted, 65534, 65534)
+    assert remove_older(newest, "c", keep=2) == [oldest]
 
 
 def test_tracker_lock_does_not_overwrite_the_target_of_a_link(tmp_path: Path) -> None:
