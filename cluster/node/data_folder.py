@@ -41,7 +41,7 @@ from trimaran.hints import command_line
 
 # The format of everything in a data directory, including the meaning of the commands in its log. A log of another
 # format must never be replayed, because the same commands could produce a different state.
-DATA_FORMAT: Final = 3
+DATA_FORMAT: Final = 4
 
 
 class DataFolder:
