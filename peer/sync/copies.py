@@ -80,7 +80,6 @@ class LiveCopy:
     # The result of `copy.request`, or its `TrimaranError`. It is cancelled if the request is withdrawn.
     outcome: asyncio.Future[Any] | None = None
     listeners: list[OnProgress] = field(default_factory=list)  # One for each command that waits.
-    bytes_per_second_max: int = 0  # The download rate limit of the latest `get`, or 0 for none.
 
     @property
     def has_unfinished_download(self) -> bool:

@@ -113,7 +113,11 @@ class Gets:
             on_progress(_waiting(version, "queued", "waiting for another download into this folder"))
             await asyncio.sleep(PROGRESS_SECONDS)
 
-        live.bytes_per_second_max = options.down_bytes_per_second
+        if options.down_bytes_per_second is not None:
+            live.copy.bytes_per_second_max = options.down_bytes_per_second
+            if live.download is not None:
+                live.download.set_limit(options.down_bytes_per_second)
+                self._context.run_in_background(self._copies.save_if_possible(live))
         # Join the running download if it does everything that this command asks for. Otherwise replace its
         # request.
         current_request = live.copy.request

@@ -451,3 +451,29 @@ async def test_a_download_ends_when_the_session_does(devices: Devices, tmp_path:
         await asyncio.wait_for(getting, 20)
     # Either the download or the tracker watch may notice first.
     assert ended.value.code in ("withdrawn", "unauthenticated")
+
+
+async def test_a_download_keeps_its_limit_until_a_command_changes_it(
+    devices: Devices, tmp_path: Path
+) -> None:
+    ada, ben, there = await devices.add("ada"), await devices.add("ben"), tmp_path / "there"
+    await ada.share(random_file(tmp_path / "hull.bin", 24 << 20))
+
+    async def running_limit() -> int:
+        await ben.until_transfers(lambda rows: rows and rows[0].state is State.DOWNLOADING)
+        (download,) = ben.internals.engine.downloads.active
+        return download.bytes_per_second_max
+
+    first = asyncio.create_task(ben.get("boats/hull.bin", there, down_bytes_per_second=20_000))
+    assert await running_limit() == 20_000
+    await ben.restart()
+    await fails("peer-stopped", first)
+    assert await running_limit() == 20_000
+
+    events: list[object] = []
+    repeated = asyncio.create_task(ben.get("boats/hull.bin", there, on_progress=events.append))
+    await until(lambda: events)
+    assert await running_limit() == 20_000
+    # Under its limit, the download would outlast the test's timeout.
+    await ben.get("boats/hull.bin", there, down_bytes_per_second=0)
+    await repeated

@@ -96,7 +96,8 @@ def get(
         trimaran get crew/dataset@3 --include 'train/*.parquet' --output data
         trimaran get crew/dataset --replace
     """
-    out, rate = Output.from_options(common), parse_rate(limit_download or "0")
+    out = Output.from_options(common)
+    rate = parse_rate(limit_download) if limit_download else None
     source, *others = {classify_source(name) for name in shared}
     if len(shared) > 1 and (others or source is not Source.IN_GROUP):
         raise usage_error("A link cannot be combined with other downloads.", "Run one command for each link.")
@@ -236,14 +237,14 @@ def _receive(
 
 
 def _get_torrent(
-    client: CommandClient, source: str, to: Path, rate: int, group: str | None, out: Output
+    client: CommandClient, source: str, to: Path, rate: int | None, group: str | None, out: Output
 ) -> None:
     """Download a magnet link or torrent file. With a group, share it there when it is complete."""
     if group:
         client.ls(group)  # Fail before the download if the user is not a member.
     out.note("BitTorrent is public: every peer in this swarm can see this device's address.")
     with ProgressDisplay(out) as display:
-        report = client.get_torrent(source, to, down_bytes_per_second=rate, on_progress=display.update)
+        report = client.get_torrent(source, to, down_bytes_per_second=rate or 0, on_progress=display.update)
     document = msgspec.to_builtins(report)
     lines = [
         f"{report.path}: {format_size(report.size_bytes)}, verified, in {format_duration(report.seconds)}"
