@@ -201,16 +201,30 @@ def unexpected(copy: WorkingCopy, error: Exception, log_file: Path) -> TrimaranE
     )
 
 
-def stale_copy(copy: WorkingCopy, head: t.FileView) -> TrimaranError:
-    """Return the error for publishing files that lack some or all of the changes in the head."""
+def stale_copy(copy: WorkingCopy, head: t.FileView, *, is_own_work: bool) -> TrimaranError:
+    """Return the error for publishing files that may lack changes in the head.
+
+    `is_own_work` means that those changes are the user's own, such as a rollback.
+    """
     is_part = copy.base is not None and copy.base.version_id == head.version_id
     why = "Your copy has only a part of version" if is_part else "The group now has version"
-    theirs = command_line("get", label(copy), output=copy.output, replace=True)
-    mine = command_line("share", copy.path, group=copy.group.name, force=True)
+    if copy.base is None:
+        download = command_line("get", label(copy), output="DIR")
+        merge = f"To keep both, run `{download}`, repeat your changes there, and share that."
+    else:
+        download = command_line("get", label(copy), output=copy.output, replace=True)
+        merge = f"To download it and move your changes to the trash, run `{download}`."
+    force = command_line("share", copy.path, group=copy.group.name, name=head.name, force=True)
+    remedies = [
+        merge,
+        f"To overwrite the group's version with yours, if you have permission, run `{force}`.",
+    ]
+    if is_own_work and not is_part:
+        remedies.reverse()
     return ConflictError(
-        f"{why} {head.version}, by {head.shared_by}. Nothing was shared, because your copy would undo it.",
+        f"{why} {head.version}, by {head.shared_by}. Nothing was shared, because your copy could undo changes in it.",
         code="stale-copy",
-        hint=f"To download it and move your changes to the trash: `{theirs}`. To overwrite it with yours, if you have permission: {mine}",
+        hint=" ".join(remedies),
     )
 
 
