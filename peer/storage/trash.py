@@ -34,6 +34,7 @@ from msgspec.structs import asdict, replace
 from cluster.api.durable_files import sync_folder, sync_open_folder
 from peer.home.records import GroupKey, WorkingCopy
 from peer.paths import METADATA_FOLDER, PART_BYTES_MAX, staging_name
+from peer.storage import sqlite_files
 from peer.storage.atomic import PROCESS_UMASK, DirEntryRef, Tree, remove_tree, rename_new, sync_file_system
 from peer.storage.index import (
     ContentScope,
@@ -194,7 +195,11 @@ class Trash:
             sync_folder(folder / TRASH)
 
     def put(self, copy: WorkingCopy, tree: Tree, path: str, known: Row | None = None) -> TrashRow:
-        """Move an entry of a working copy to the trash. It counts as a local change unless it matches `known`."""
+        """Move an entry of a working copy to the trash. It counts as a local change unless it matches `known`.
+
+        Raises `UnfinishedError` for a database that is in use.
+        """
+        sqlite_files.require_closed(str(copy.folder / path))
         make_trash(copy.folder)
         at = tree.at(path)
         row = Origin.of(copy).entry(

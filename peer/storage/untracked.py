@@ -7,9 +7,11 @@ from __future__ import annotations
 
 import os
 from collections.abc import Collection, Container
+from pathlib import Path
 from typing import Final
 
 from peer.paths import METADATA_FOLDER, covering_path, is_internal_name, with_ancestors
+from peer.storage import sqlite_files
 from peer.storage.atomic import Tree
 from peer.storage.plan import Selector
 
@@ -17,15 +19,16 @@ DEPTH_MAX: Final = 200  # Folders that are nested deeper are left alone.
 
 
 def untracked(
-    tree: Tree, top: str, known: Container[str], selector: Selector, only: Collection[str] | None = None
+    tree: Tree, root: Path, known: Container[str], selector: Selector, only: Collection[str] | None = None
 ) -> list[str]:
-    """Return the paths below `top` that are not in `known`, children before parents.
+    """Return the paths below the working copy at `root` that are not in `known`, children before parents.
 
-    These are omitted, together with their parent folders: unselected paths, Trimaran's internal files, nested
-    synced folders, mount points, unreadable folders, and non-UTF-8 names, which the index cannot store. With
-    `only`, the walk covers just these subtrees and their ancestors.
+    These are omitted, together with their parent folders: unselected paths, Trimaran's internal files, side files
+    of databases, nested synced folders, mount points, unreadable folders, and non-UTF-8 names, which the index
+    cannot store. With `only`, the walk covers just these subtrees and their ancestors.
     """
     ancestors = set(with_ancestors(only or ()))
+    parent = str(root.parent)
     found: list[str] = []
     device = os.fstat(tree.root).st_dev
 
@@ -46,6 +49,8 @@ def untracked(
                 continue
             if is_internal_name(name) or not _is_utf8(name) or selector.excludes(path, is_folder=is_folder):
                 continue
+            if sqlite_files.is_side_file(f"{parent}/{path}"):
+                continue
             if is_folder and (path.count("/") > DEPTH_MAX or not collect(path)):
                 continue
             if path not in known and selector.selects(path, is_folder=is_folder):
@@ -53,7 +58,7 @@ def untracked(
                 added += 1
         return added == len(names)
 
-    collect(top)
+    collect(root.name)
     return found
 
 

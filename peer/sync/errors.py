@@ -28,8 +28,8 @@ from trimaran.errors import (
 from trimaran.formatting import format_count, format_names
 from trimaran.hints import command_line
 
-# Errors of the trackers that go away without a change to the request.
-TRANSIENT_CODES: Final = ("unauthenticated", "rate-limited")
+# Errors that go away without a change to the request.
+TRANSIENT_CODES: Final = ("unauthenticated", "rate-limited", "in-use")
 
 
 def label(copy: WorkingCopy) -> str:

@@ -22,6 +22,7 @@ from cluster.api import types as t
 from peer.home.records import FolderConfig, GroupKey, PathIssue, WorkingCopy
 from peer.paths import METADATA_FOLDER, PathError, check_share_name, is_internal_name, may_overlap
 from peer.patterns import TOP_LEVEL_IGNORES, Patterns
+from peer.storage import sqlite_files
 from peer.storage.index import FOLDER
 from peer.storage.plan import Selector
 from peer.storage.secret_files import secret_reason
@@ -478,6 +479,8 @@ def _is_ignored(folder: FolderConfig, path: Path) -> bool:
     """Whether a new entry at the top of a two-way folder is left out without a report. Blocks."""
     is_folder = path.is_dir()
     if Patterns((*TOP_LEVEL_IGNORES, ".*", *folder.exclude)).match(path.name, is_folder=is_folder):
+        return True
+    if sqlite_files.is_side_file(str(path)):
         return True
     if is_folder:
         return not any(path.iterdir())  # A new, empty directory is usually about to be renamed.

@@ -188,7 +188,7 @@ class Shares:
         )
         await self._set_request(live, queued)
         await self._copies.save(live)
-        warnings = list(result.warnings)
+        warnings = []
         if head is not None and not request.replace:
             warnings.append(f"{head.group} has a file {head.name}. If yours differs, it needs --replace.")
         saved_at = live.copy.path if request.is_spooled else ""

@@ -20,6 +20,7 @@ from watchfiles import awatch
 from cluster.api.tasks import cancel_and_wait, wait_for_event
 from peer.home.records import FolderConfig, WorkingCopy
 from peer.paths import covering_path, is_internal_name
+from peer.storage import sqlite_files
 from peer.storage.plan import Selector
 from peer.sync.context import SyncContext
 from peer.sync.folders import Folders
@@ -76,7 +77,10 @@ class Watcher:
                 debounce=max(1, int(timings.debounce_seconds * 1000)),
                 ignore_permission_denied=True,
             ):
-                await self._dispatch(paths, {path for _, path in events})
+                changed = {path for _, path in events}
+                # A database is free again when its side files disappear.
+                changed |= {sqlite_files.database_of(path) for path in changed}
+                await self._dispatch(paths, changed)
         except (OSError, RuntimeError) as error:  # There are too many directories, or a name is not UTF-8.
             log.warning("file system notifications are unavailable, so watched folders are polled: %s", error)
         # Notifications have failed, so fall back to polling.

@@ -558,7 +558,8 @@ def _compare(situation: Situation) -> Status:
         return Status(SyncState.BLOCKED, "stale-copy", message)
     # Only the first issue is reported.
     for path, issue in (*copy.issues.items(), *disk.issues.items()):
-        return Status(SyncState.BLOCKED, issue.code, f"{path}: {issue.message}")
+        state = SyncState.WAITING if issue.code == "in-use" else SyncState.BLOCKED
+        return Status(state, issue.code, f"{path}: {issue.message}")
     if folder is None:
         return UP_TO_DATE
     if folder.publishes and (disk.busy or disk.changes):
