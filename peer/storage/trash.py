@@ -215,6 +215,19 @@ class Trash:
             sync_open_folder(target.folder)
         return row
 
+    def relocate(self, copy: WorkingCopy, folder: Path) -> None:
+        """Move a working copy's entries to the trash in `folder`. Those that cannot move stay available."""
+        rows = []
+        for row in self._index.trash(str(copy.folder)):
+            if row.group_key == str(copy.group) and row.path.partition("/")[0] == copy.top:
+                moved, stored = replace(row, folder=str(folder)), row.stored.partition("/")[0]
+                with suppress(OSError):  # It has moved with its parent, or is on another disk.
+                    make_trash(folder)
+                    (copy.folder / TRASH / stored).rename(folder / TRASH / stored)
+                if os.path.lexists(location(moved)):
+                    rows.append(moved)
+        self._index.put_trash(rows)
+
     def delete(self, rows: Iterable[TrashRow]) -> list[TrashRow]:
         """Permanently delete entries, and return them. Those that a running update has yet to move are skipped."""
         rows = [row for row in rows if not self._busy[row.folder] or os.path.lexists(location(row))]

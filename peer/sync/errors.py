@@ -49,7 +49,7 @@ def require_file_name(name: str) -> None:
 def unsafe_path_message(pattern: str) -> str:
     """Explain why an unsafe path was skipped, and how to accept it. `pattern` matches the path."""
     option = shlex.join(("--allow-unsafe", pattern))
-    return f"it can make other programs run code. If you trust the group, repeat your whole `sync add` command with {option}"
+    return f"it can make other programs run code. If you trust the group, repeat `sync add` with {option}"
 
 
 def nothing_selected(group: str, name: str) -> TrimaranError:
@@ -217,7 +217,7 @@ def stale_copy(copy: WorkingCopy, head: t.FileView, *, is_own_work: bool) -> Tri
     force = command_line("share", copy.path, group=copy.group.name, name=head.name, force=True)
     remedies = [
         merge,
-        f"To overwrite the group's version with yours, if you have permission, run `{force}`.",
+        f"To overwrite the group's version with yours, run `{force}`.",
     ]
     if is_own_work and not is_part:
         remedies.reverse()
@@ -234,7 +234,7 @@ def would_delete_excluded(copy: WorkingCopy, paths: list[str]) -> TrimaranError:
     return ConflictError(
         f"{label(copy)} has files that this folder's patterns leave out ({named}). Nothing was shared.",
         code="deletes-excluded",
-        hint="The folder publishes your other changes by itself. To delete those files for everyone, add --force.",
+        hint="A two-way folder publishes your other changes without them. To delete those files for everyone, add --force.",
     )
 
 
@@ -248,7 +248,7 @@ def mass_deletion(copy: WorkingCopy, loss: str, folder: FolderConfig | None = No
     is_filtered = folder is not None and is_two_way and folder.selection.has_patterns
     again = command_line("share", copy.path, group=copy.group.name, replace=True, allow_mass_deletion=True)
     if is_filtered or (not copy.is_whole and copy.base is not None):
-        again = "repeat your whole `sync add` command with --allow-mass-deletion"
+        again = "repeat `sync add` with --allow-mass-deletion"
     message = f"{label(copy)} was not published, because {loss}."
     if is_two_way:
         repair = command_line("get", label(copy), output=copy.output, replace=True)
@@ -346,39 +346,35 @@ def not_renamed(copy: WorkingCopy, error: OSError | TrimaranError) -> TrimaranEr
     return ConflictError(f"not renamed from {copy.top}: {why}", code="rename-blocked")
 
 
-def drops_patterns(folder: FolderConfig, dropped: list[tuple[str, str, str]]) -> TrimaranError:
-    """Return the error for omitted patterns. Each is given as its option, itself, and its opposite."""
-    options = " ".join(shlex.join((option, pattern)) for option, pattern, _ in dropped)
-    opposites = " ".join(dict.fromkeys(shlex.join((option, opposite)) for option, _, opposite in dropped))
-    return ConflictError(
-        f"{folder.path} was synced with patterns that amount to {options}. Without that, private files could be published. Nothing was changed.",
-        code="drops-patterns",
-        hint=f"Repeat these options. To publish those files, pass: {opposites}",
-    )
-
-
 def already_synced(path: Path, other: FolderConfig) -> TrimaranError:
-    shared = f"{other.group.name}/{other.name}".rstrip("/")
     return ConflictError(
-        f"{path} overlaps {other.path}, which is synced with {shared}. Nothing was changed.",
+        f"{path} overlaps {other.path}, which is synced with {other.target}. Nothing was changed.",
         code="already-synced",
-        hint=f"Choose another folder, or first stop syncing that one: {command_line('sync remove', shared)}",
+        hint=f"Choose another folder, or first stop syncing that one: {command_line('sync remove', other.target)}",
     )
 
 
-def synced_elsewhere(folder: FolderConfig, other: FolderConfig, *, is_gone: bool) -> TrimaranError:
-    shared = f"{other.group.name}/{other.name}".rstrip("/")
-    if is_gone:
-        return ConflictError(
-            f"{folder.group.name}/{folder.name} was synced in {other.path}, which is gone. Nothing was changed.",
-            code="folder-moved",
-            hint="If you moved it, move it back until it is up to date. Otherwise deleted files can return, and "
-            f"changed files become conflict copies. Before you add the new path, run: {command_line('sync remove', shared)}",
-        )
+def synced_elsewhere(folder: FolderConfig, other: FolderConfig) -> TrimaranError:
     return ConflictError(
-        f"{folder.group.name}/{folder.name} is already synced in {other.path}. Nothing was changed.",
+        f"{folder.target} is already synced in {other.path}. Nothing was changed.",
         code="already-synced",
-        hint=f"Work there, or first stop syncing that folder: {command_line('sync remove', shared)}",
+        hint=f"Work there, or move that folder: {command_line('sync move', other.target, 'DIR')}",
+    )
+
+
+def move_target_exists(folder: FolderConfig, path: str) -> TrimaranError:
+    return ConflictError(
+        f"{path} belongs to another share, or has other files than {folder.path}. Nothing was changed.",
+        code="target-exists",
+        hint=f"Choose another path. To merge the files, add that path after `{command_line('sync remove', folder.target)}`.",
+    )
+
+
+def cannot_move(folder: FolderConfig, path: str, reason: str | None) -> TrimaranError:
+    return ConflictError(
+        f"{folder.path} cannot be moved to {path}: {reason}. Nothing was changed.",
+        code="cannot-move",
+        hint="For another disk, copy the folder there with `cp -a`, and repeat this command.",
     )
 
 
@@ -390,9 +386,8 @@ def lost_share(copy: WorkingCopy) -> TrimaranError:
 
 def mirror_not_empty(folder: FolderConfig, names: list[str]) -> TrimaranError:
     named = format_names(sorted(ascii(name)[1:-1] for name in names))
-    shared = f"{folder.group.name}/{folder.name}".rstrip("/")
     return ConflictError(
-        f"{folder.path} contains files that are not a working copy of {shared} ({named}). Nothing was changed.",
+        f"{folder.path} contains files that are not a working copy of {folder.target} ({named}). Nothing was changed.",
         code="target-exists",
         hint="A mirror needs its own folder. Choose a new or empty one.",
     )

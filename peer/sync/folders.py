@@ -13,12 +13,15 @@ import logging
 import os
 import time
 from collections.abc import Collection, Iterable
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 
 from msgspec.structs import replace
 
 from cluster.api import types as t
+from cluster.api.durable_files import sync_folder
+from cluster.api.tasks import finish_even_if_cancelled
+from peer.errors import path_as_utf8
 from peer.home.records import FolderConfig, GroupKey, PathIssue, WorkingCopy
 from peer.paths import METADATA_FOLDER, PathError, check_share_name, is_internal_name, may_overlap
 from peer.patterns import TOP_LEVEL_IGNORES, Patterns
@@ -29,7 +32,7 @@ from peer.storage.secret_files import secret_reason
 from peer.storage.staging import file_system_id
 from peer.storage.unsafe_paths import reject_group_folder, reject_homes
 from peer.storage.update import unchanged_entries
-from peer.sync import errors, pattern_guard
+from peer.sync import errors, folder_settings, relocation
 from peer.sync.changes import LocalState, is_disk_unavailable, nearest_directory
 from peer.sync.context import SyncContext
 from peer.sync.copies import LiveCopy
@@ -38,7 +41,9 @@ from peer.sync.planning.situation import RunHook
 from peer.sync.steps.identity import forget_excluded_deletions, rename_on_disk
 from peer.sync.steps.update import discard_download
 from peer.tracker.group_view import GroupView
-from trimaran.ownership import make_own_folder
+from trimaran.errors import TrimaranError
+from trimaran.hints import command_line
+from trimaran.ownership import make_own_folder, resolve_trusted_links
 
 log = logging.getLogger("trimaran.peer.sync")
 
@@ -75,7 +80,29 @@ class Folders:
 
     # --- adding and removing --------------------------------------------------------------------
 
-    async def check(self, folder: FolderConfig) -> None:
+    async def settings_for(self, group: GroupKey, name: str, path: str) -> FolderConfig:
+        """Return the settings from which `sync add` starts. Their path is another one if that folder is replaced."""
+        for folder in self.all():
+            if (folder.group.name, folder.path, bool(folder.name)) == (group.name, path, bool(name)):
+                return folder
+        for folder in self.matching(group.name, name):
+            if not name or await self.has_moved(folder, path):
+                return folder
+        return await asyncio.to_thread(
+            folder_settings.for_new_folder, self._context.database, group, name, path
+        )
+
+    def matching(self, group: str, name: str) -> list[FolderConfig]:
+        """Return the group folder for the name "", and otherwise the folders of a share, by its old or new name."""
+
+        def has_name(folder: FolderConfig) -> bool:
+            if not (folder.name and name):
+                return folder.name == name
+            return name in (folder.name, *map(self._copies.current_name, self._copies.in_folder(folder)))
+
+        return [folder for folder in self.all() if folder.group.name == group and has_name(folder)]
+
+    async def check(self, folder: FolderConfig, moved_from: FolderConfig | None = None) -> None:
         """Reject a folder that cannot be synced. Nothing is changed."""
         context, path = self._context, Path(folder.path)
         Selector(folder.selection)  # These raise for an invalid pattern.
@@ -89,11 +116,10 @@ class Folders:
         for command in (folder.command, folder.check):
             await asyncio.to_thread(check_command, command, path)
         for other in self.all():
+            if other == moved_from:
+                continue
             is_same = (other.group.name, other.path) == (folder.group.name, folder.path)
             has_two_way = "two-way" in (folder.mode, other.mode)
-            # A detour through a mode that does not publish must not drop the patterns either.
-            if is_same and other.mode == "two-way":
-                pattern_guard.require_patterns(folder, other)
             if is_same and self._would_mix_shares(folder, other):
                 raise errors.already_synced(path, other)
             overlaps = path.is_relative_to(other.path) or Path(other.path).is_relative_to(path)
@@ -116,10 +142,7 @@ class Folders:
                     if live.is_saved and not live.copy.is_removed
                 ]
                 if folder.name in map(self._copies.current_name, members):
-                    exists = await asyncio.to_thread(os.path.lexists, other.path)
-                    raise errors.synced_elsewhere(folder, other, is_gone=not exists)
-        replaced = [self._as_earlier(other) for other in self.all() if _replaces(folder, other)]
-        await asyncio.to_thread(pattern_guard.require_earlier_patterns, context.database, folder, replaced)
+                    raise errors.synced_elsewhere(folder, other)
 
     def _would_mix_shares(self, folder: FolderConfig, previous: FolderConfig) -> bool:
         """Whether a two-way folder would publish the files of another share that is synced at its path."""
@@ -128,10 +151,35 @@ class Folders:
         heads = map(self._copies.current_version, self._copies.in_folder(previous))
         return any(head is not None and head.name != folder.name for head in heads)
 
-    def _as_earlier(self, folder: FolderConfig) -> pattern_guard.EarlierFolder:
+    def _as_stopped(self, folder: FolderConfig) -> FolderConfig:
         members = self._copies.in_folder(folder)
-        names = {*map(self._copies.current_name, members), *(live.copy.top for live in members), folder.name}
-        return pattern_guard.EarlierFolder(folder, frozenset(names))
+        names = {*map(self._copies.current_name, members), *(live.copy.top for live in members)}
+        return replace(folder, state="stopped", share_names=frozenset(names))
+
+    def _save(self, folder: FolderConfig, previous: FolderConfig | None) -> FolderConfig:
+        """Save a synced folder in place of `previous`, and return it as saved. Blocks."""
+        database, user = self._context.database, self._context.records_owner
+        file_system = file_system_id(nearest_directory(Path(folder.path))) if folder.name else ""
+        folder = replace(folder, state="synced", share_names=frozenset(), file_system=file_system)
+        with database.transaction():
+            if previous is not None:
+                database.delete_folder(user, previous)
+            database.put_folder(user, folder)
+        return folder
+
+    async def save_share_settings(self, copy: WorkingCopy, settings: FolderConfig) -> None:
+        """Save the settings with which `share` has published a working copy. They may be those of its folder."""
+        folder = self._copies.synced_folder(copy)
+        if folder is None or not folder.name:
+            # The folder may have been removed while the files were hashed.
+            settings = replace(settings, state="stopped") if settings.state == "synced" else settings
+            await asyncio.to_thread(folder_settings.save_for_copy, self._context.database, copy, settings)
+            return
+        # This runs within a step, for which a holder of the lock may be waiting.
+        options = {option: getattr(settings, option) for option in folder_settings.SHARE_OPTIONS}
+        if (changed := replace(folder, **options)) != folder:
+            self._activate(changed)
+            await asyncio.to_thread(self._context.database.put_folder, copy.user, changed)
 
     async def add(self, folder: FolderConfig) -> FolderConfig:
         """Start syncing a checked folder, and return it as saved.
@@ -152,11 +200,7 @@ class Folders:
             for other in self.all():
                 if other is not previous and _replaces(folder, other):
                     await self._remove(other)
-            if folder.name:
-                directory = await asyncio.to_thread(nearest_directory, Path(folder.path))
-                folder = replace(folder, file_system=await asyncio.to_thread(file_system_id, directory))
-            await asyncio.to_thread(context.database.put_folder, context.records_owner, folder)
-            await asyncio.to_thread(pattern_guard.forget_superseded, context.database, folder)
+            folder = await asyncio.to_thread(self._save, folder, previous)
             self.unavailable.pop(previous or folder, None)
             await self._review_records(folder, is_new=previous is None)
             self._activate(folder)
@@ -164,10 +208,14 @@ class Folders:
                 await context.hooks.end(previous)
             for live in copies.in_folder(folder):
                 await self._apply_new_options(live, folder, previous)
-        await self.scan_top_level(folder)
-        if scanned := copies.in_folder(folder):
-            await context.scanner.scan_all(scanned)
+        await self.scan(folder)
         return folder
+
+    async def scan(self, folder: FolderConfig) -> None:
+        """Scan a folder completely."""
+        await self.scan_top_level(folder)
+        if members := self._copies.in_folder(folder):
+            await self._context.scanner.scan_all(members)
 
     def _own_copy_paths(self, folder: FolderConfig) -> set[str]:
         """Return the paths of the existing working copies that a new folder may take over."""
@@ -245,13 +293,17 @@ class Folders:
 
         The caller must hold the "folders" lock.
         """
-        context, copies = self._context, self._copies
-        members = copies.in_folder(folder)
-        for live in members:
+        context = self._context
+        for live in self._copies.in_folder(folder):
             with suppress(FileNotFoundError):  # A folder whose disk is gone can still be removed.
                 await forget_excluded_deletions(context, live, folder)
-        await asyncio.to_thread(pattern_guard.remember, context.database, self._as_earlier(folder))
-        await asyncio.to_thread(context.database.delete_folder, context.records_owner, folder)
+        await asyncio.to_thread(context.database.put_folder, context.records_owner, self._as_stopped(folder))
+        await self._deactivate(folder)
+
+    async def _deactivate(self, folder: FolderConfig) -> None:
+        """Unregister a folder, and end its downloads and its hook."""
+        context, copies = self._context, self._copies
+        members = copies.in_folder(folder)
         del copies.folders[folder.group, folder.path]
         self.unavailable.pop(folder, None)
         self.changed.set()
@@ -283,6 +335,101 @@ class Folders:
         view = self._context.agent.views.get(folder.group)
         self._populate(folder, view, view.shares.values())
         self.changed.set()
+
+    # --- moving ---------------------------------------------------------------------------------
+
+    async def has_moved(self, folder: FolderConfig, path: str) -> bool:
+        """Whether a synced folder is gone, and its files are at `path`."""
+        if await asyncio.to_thread(os.path.lexists, folder.path):
+            return False
+        return await self._best_match(folder, path) is not relocation.Match.DIFFERENT
+
+    async def _best_match(self, folder: FolderConfig, path: str) -> relocation.Match:
+        members = [live.copy for live in self._copies.in_folder(folder)]
+        return await asyncio.to_thread(
+            relocation.best_match, self._context.store.index, members, folder, path
+        )
+
+    async def move(self, folder: FolderConfig, moved: FolderConfig) -> FolderConfig:
+        """Continue a synced folder as `moved`, which has another path, and return that as saved.
+
+        The directory is renamed, unless the user has already moved or copied it, or its link leads elsewhere now.
+        """
+        context, copies = self._context, self._copies
+        async with (
+            context.lock("folders"),
+            context.lock(("top level", folder.path)),
+            AsyncExitStack() as stack,
+        ):
+            if folder not in self.all():
+                raise errors.cannot_move(folder, moved.path, "another command has changed the folder")
+            await self.check(moved, moved_from=folder)
+            if (folder.group, moved.path) in copies.folders or await copies.vacate(copies.within(moved.path)):
+                raise errors.move_target_exists(folder, moved.path)
+            members = copies.in_folder(folder)
+            for live in members:
+                await stack.enter_async_context(copies.suspended(live))
+                await stack.enter_async_context(live.lock)
+            moved = await finish_even_if_cancelled(self._relocate(folder, moved, members))
+        await self.scan(moved)
+        return moved
+
+    async def _relocate(
+        self, folder: FolderConfig, moved: FolderConfig, members: list[LiveCopy]
+    ) -> FolderConfig:
+        """Move a folder whose working copies are suspended and locked."""
+        context, copies, is_copy = self._context, self._copies, False
+        if not moved.link:
+            is_copy = await self._move_directory(folder, moved.path)
+        records = {live: relocation.at_new_path(live.copy, folder, moved.path) for live in members}
+
+        def save() -> FolderConfig:
+            _prepare_directory(moved, {copy.path for copy in records.values() if copy.base})
+            with context.trash.changing(Path(folder.path).parent), context.database.transaction():
+                for live, copy in records.items():
+                    folder_settings.carry_over(context.database, live.copy, copy, folder)
+                    if live.is_saved:
+                        relocation.move_records(
+                            context.store, context.trash, live.copy, copy, is_copy=is_copy
+                        )
+                return self._save(moved, folder)
+
+        saved = await asyncio.to_thread(save)
+        for live, copy in records.items():
+            live.copy = copy
+            live.failures.clear()
+            if live.is_saved:
+                live.local = LocalState()
+            copies.add(live)
+        self._activate(saved)
+        await self._deactivate(folder)
+        return saved
+
+    async def _move_directory(self, folder: FolderConfig, path: str) -> bool:
+        """Rename a folder, unless its files are at `path` already. Return whether they must be merged as a copy."""
+        if not await asyncio.to_thread(folder_settings.has_content, path):
+            await asyncio.to_thread(_rename_directory, folder, path)
+            return False
+        match = await self._best_match(folder, path)
+        if match is relocation.Match.DIFFERENT:
+            raise errors.move_target_exists(folder, path)
+        return match is relocation.Match.COPIED and folder.receives
+
+    async def follow_link(self, folder: FolderConfig) -> None:
+        """Move a send-only folder to where its link leads now, if that exists."""
+        target = await asyncio.to_thread(resolve_trusted_links, Path(folder.link))
+        if str(target) == folder.path or not await asyncio.to_thread(target.exists):
+            return
+        # Inside another share, its editors would decide what this folder publishes.
+        if any(self._copies.at(str(parent)) for parent in target.parents):
+            raise errors.move_target_exists(folder, str(target))
+        await self.move(folder, replace(folder, path=path_as_utf8(target)))
+
+    async def follow_links(self) -> None:
+        for folder in self.all():
+            if folder.link:
+                with suppress(OSError, TrimaranError):  # `unavailable_reason` reports it.
+                    await self.follow_link(folder)
 
     # --- working copies for the group's shares --------------------------------------------------
 
@@ -331,12 +478,18 @@ class Folders:
             await self.scan_top_level(folder)
 
     async def unavailable_reason(self, folder: FolderConfig) -> str:
-        """Return why a group folder cannot be read, or "". This changes nothing."""
+        """Return why a folder is not where it is expected, or "". This changes nothing."""
+        if folder.link and (target := await asyncio.to_thread(os.path.realpath, folder.link)) != folder.path:
+            retry = command_line("sync add", folder.target)
+            return f"{folder.link} now leads to {target}, which is not published yet; if this lasts, run `{retry}`"
         try:
             if not folder.name:
                 await asyncio.to_thread(Path(folder.path, METADATA_FOLDER).stat)
         except OSError as error:
-            return error.strerror or "unknown error"
+            return (
+                f"{folder.path} is gone, or its disk is not connected ({error.strerror}). If you deleted {METADATA_FOLDER} "
+                f"in it, add the synced folder again. If you moved it: {command_line('sync move', folder.target, 'DIR')}"
+            )
         return ""
 
     async def scan_top_level(self, folder: FolderConfig) -> None:
@@ -454,6 +607,17 @@ def _prepare_directory(folder: FolderConfig, copy_paths: Collection[str]) -> Non
         make_own_folder(marker.parent)
     if folder.mode == "mirror":
         marker.touch()
+
+
+def _rename_directory(folder: FolderConfig, path: str) -> None:
+    """Rename a synced directory or file durably. Blocks. Raises `TrimaranError`."""
+    sqlite_files.require_closed(folder.path)
+    try:
+        Path(path).parent.mkdir(parents=True, exist_ok=True)
+        Path(folder.path).rename(path)
+    except OSError as error:
+        raise errors.cannot_move(folder, path, error.strerror) from error
+    sync_folder(Path(path).parent)
 
 
 def _may_hold_user_data(path: Path) -> bool:

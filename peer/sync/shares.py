@@ -27,6 +27,7 @@ from peer.sync.planning.situation import Publish, Resend, Share
 from peer.sync.steps.identity import move_to_trash
 from peer.sync.steps.share import scan_source
 from trimaran.errors import TrimaranError, UnavailableError
+from trimaran.hints import shell_line
 from trimaran.ownership import resolve_trusted_links
 from trimaran.reports import OnProgress, ShareResult
 
@@ -98,7 +99,7 @@ class Shares:
             warnings = await self._drop_queued(group, share_name, keep=live)
         has_other_name = name is None and share_name != unicodedata.normalize("NFC", path.name)
         inherited = (
-            (*result.inherited_options, f"--name={share_name}")
+            (*result.inherited_options, f"--name={shell_line(share_name)}")
             if has_other_name
             else result.inherited_options
         )

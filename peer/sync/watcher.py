@@ -46,6 +46,7 @@ class Watcher:
         tasks: list[asyncio.Task[None]] = []
         try:
             while True:
+                await self._folders.follow_links()
                 self._folders.changed.clear()
                 watched = [folder for folder in self._folders.all() if folder.mode != "receive-only"]
                 found = await asyncio.to_thread(_find_roots, watched) if watched else {}
@@ -125,9 +126,7 @@ class Watcher:
     async def _scan(self, folders: Iterable[FolderConfig]) -> None:
         """Scan these folders completely."""
         for folder in folders:
-            await self._folders.scan_top_level(folder)
-            if members := self._context.copies.in_folder(folder):
-                await self._context.scanner.scan_all(members)
+            await self._folders.scan(folder)
 
 
 def _may_need_repair(copy: WorkingCopy, folder: FolderConfig, paths: Iterable[str]) -> bool:

@@ -9,11 +9,11 @@ unlimited.
 
 from __future__ import annotations
 
-from typing import Literal
+from typing import Final, Literal
 
 from msgspec import Struct
 
-from trimaran.hints import command_line
+from trimaran.hints import command_line, shell_line
 
 from .common import Device
 from .transfers import (
@@ -22,6 +22,66 @@ from .transfers import (
 )
 
 SyncMode = Literal["two-way", "receive-only", "mirror", "send-only"]
+
+
+class FolderOptions(Struct, frozen=True, kw_only=True):
+    """The options that a shared or synced path keeps until they are changed. Patterns are as in `.gitignore`."""
+
+    include: tuple[str, ...] = ()  # If this is not empty, only the matching paths are synced.
+    exclude: tuple[str, ...] = ()  # The matching paths are neither received nor published.
+    max_size_bytes: int = 0  # Larger shares are skipped.
+    quota_bytes: int = 0  # The quota for the group's files in the folder, including their trash.
+    from_now: bool = False  # Versions that were published before this was set are skipped.
+    command: str = ""  # The hook: a shell command that runs after each version is complete.
+    check: str = ""  # A shell command that must accept each version before a mirror switches to it.
+    allow_secrets: tuple[str, ...] = ()  # The matching paths are published although they look like secrets.
+    allow_unsafe: tuple[str, ...] = ()  # The matching unsafe paths, such as `.vscode`, are received.
+    allow_mass_deletion: bool = False  # Publish a version even if it loses most of the share's content.
+    dereference: bool = False  # Publish the targets of symlinks that lead out of the share.
+    # A path that keeps changing for this long stops blocking hooks, and may be published without having settled.
+    busy_timeout_seconds: float = 60.0
+
+    def flags(self) -> list[str]:
+        """Return the options that differ from their defaults, quoted for a shell, like "--quota=50G"."""
+        words = []
+        for option, flag in OPTION_FLAGS.items():
+            value = getattr(self, option)
+            if value == getattr(FolderOptions(), option):
+                continue
+            if value is True:
+                words.append(f"--{flag}")
+            elif isinstance(value, int):
+                words.append(f"--{flag}={_exact_size(value)}")
+            elif isinstance(value, float):
+                words.append(f"--{flag}={value:g}s")
+            else:
+                items = value if isinstance(value, tuple) else [value]
+                words += [f"--{flag}={shell_line(item)}" for item in items]
+        return words
+
+
+def _exact_size(size_bytes: int) -> str:
+    for unit, shift in (("T", 40), ("G", 30), ("M", 20), ("K", 10)):
+        if size_bytes % (1 << shift) == 0:
+            return f"{size_bytes >> shift}{unit}"
+    return str(size_bytes)
+
+
+# The command line's name for each field of `FolderOptions`.
+OPTION_FLAGS: Final = {
+    "include": "include",
+    "exclude": "exclude",
+    "max_size_bytes": "max-size",
+    "quota_bytes": "quota",
+    "from_now": "from-now",
+    "command": "exec",
+    "check": "check",
+    "allow_secrets": "allow-secret",
+    "allow_unsafe": "allow-unsafe",
+    "allow_mass_deletion": "allow-mass-deletion",
+    "dereference": "dereference",
+    "busy_timeout_seconds": "busy-timeout",
+}
 
 
 class SkippedShare(Struct, frozen=True, kw_only=True):
@@ -41,17 +101,13 @@ class SkippedShare(Struct, frozen=True, kw_only=True):
     since: str | None = None  # When the version was shared. None if `is_intentional`.
 
 
-class SyncFolder(Struct, frozen=True, kw_only=True):
+class SyncFolder(FolderOptions, frozen=True, kw_only=True):
     """A synced folder: its options, how many shares are up to date or pending, and which are skipped."""
 
     group: str
     folder: str
     mode: SyncMode
     name: str = ""  # The share's name, if only one share is synced.
-    include: tuple[str, ...] = ()
-    exclude: tuple[str, ...] = ()
-    max_size_bytes: int = 0
-    quota_bytes: int = 0
     # The worst state among its shares that are not skipped by choice.
     sync_state: SyncState = SyncState.WAITING
     # The number of shares whose current version has arrived.
@@ -63,12 +119,11 @@ class SyncFolder(Struct, frozen=True, kw_only=True):
     conflicts: list[Conflict] = []  # Conflict copies, and paths that cannot be received or published.
     unpublished: list[str] = []  # Up to 100 paths with local changes that the group does not have.
     warnings: tuple[str, ...] = ()  # Set only by `sync.add`.
+    changes: tuple[str, ...] = ()  # What `sync.add` or `sync.move` has changed, one line each.
     old_versions: int = 0  # The number of files in the trash.
     old_versions_bytes: int = 0
     reason: str = ""  # Why syncing is stalled. Empty while it works.
     reason_code: str = ""  # For example "starting", "directory-missing", "access-lost" or "group-replaced".
-    command: str = ""  # The hook that runs after each version.
-    check: str = ""  # The command that must accept each version of a mirror.
     command_runs_for: str | None = None  # The share for which the hook is running.
     command_failures: list[SkippedShare] = []  # The shares for which the hook failed and will be retried.
     unlisted_reason: str = ""  # Why `rollout` does not list this device.

@@ -475,7 +475,9 @@ def _why_skipped(situation: Situation, folder: FolderConfig, head: t.FileView) -
     copy = situation.copy
     if copy.is_dismissed or (situation.disk.presence is Presence.DELETED and folder.mode != "mirror"):
         again = command_line("get", f"{copy.group.name}/{head.name}", output=copy.output)
-        message = f"it was deleted locally, so it is no longer synced. To sync it again: {again}"
+        move = command_line("sync move", folder.target, "DIR")
+        if_moved = f" If you moved it, run `{move}`." if folder.name else ""
+        message = f"it was deleted locally, so it is no longer synced.{if_moved} To sync it again: {again}"
         return Status(SyncState.SKIPPED, "deleted-locally", message)
     if situation.exclusion:
         return Status(SyncState.SKIPPED, situation.exclusion, "the patterns leave it out")

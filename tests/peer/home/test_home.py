@@ -29,7 +29,7 @@ def full(database: StateDatabase, is_full: bool) -> None:
 def test_the_database_keeps_its_content(tmp_path: Path) -> None:
     copy = WorkingCopy(id=1, user="u", group=GroupKey("g", 7), name="n", path="/x", is_paused=True)
     other = msgspec.structs.replace(copy, id=2, path="/y", hook_output=frozenset({"build"}))
-    folder = FolderConfig(group=copy.group, path="/", mode="mirror", exclude=("*.iso",))
+    folder = FolderConfig(group=copy.group, path="/", mode="mirror", state="synced", exclude=("*.iso",))
     database = StateDatabase(tmp_path / "state.db")
     database.put_copy(copy)
     database.put_copy(other)

@@ -194,7 +194,7 @@ async def test_the_old_version_stays_without_atomic_exchange(
     await ben.until_skipped("model", "cannot-switch")
     assert read(model) == FIRST
 
-    await ben.sync.add("boats", model.parent, mode="mirror")
+    await ben.sync.add("boats", model.parent, reset=["check"])
     await until(lambda: not (model / "weights/b").exists())
     await ben.until_sync(lambda report: report.present == 1)
     assert read(model) == SECOND

@@ -12,7 +12,7 @@ from peer.chunks import blake3_digest
 from peer.manifest import FileEntry, LinkEntry, Manifest
 from state_machine.commands import RevertFile
 from testkit.files import arrives, read, write
-from testkit.peers.devices import Devices, fails
+from testkit.peers.devices import Devices
 from testkit.peers.fake_seeder import fake_seeder
 from testkit.peers.manifests import Forged
 from testkit.waiting import eventually, until
@@ -142,7 +142,7 @@ async def test_a_members_rename_does_not_lift_the_patterns_of_a_moved_folder(
     moved = old.rename(tmp_path / "new")
     await mal.mv(PROJECT, "boats/other")
     await ana.until_cached("other")
-    await fails("drops-patterns", ana.sync.add("boats", moved))
+    assert (await ana.sync.add("boats", moved)).exclude == ("salaries",)
 
 
 async def test_directories_of_a_renamed_share_do_not_complete_a_git_repository(

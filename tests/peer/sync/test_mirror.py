@@ -78,7 +78,7 @@ async def test_local_changes_are_reverted_and_none_is_lost(devices: Devices, tmp
     (model / "weights").symlink_to(outside)
     assert "notes" in (await fails("target-exists", ben.sync.add("boats", crew, mode="mirror"))).message
     (crew / "notes").unlink()
-    await ben.sync.add("boats", crew, mode="mirror")
+    await ben.sync.add("boats", crew, mode="mirror", reset=["exclude"])
     write(crew, {"notes": "beside the shares"})
     await becomes(model, MODEL)
     await until_conflicts(ben)
@@ -165,7 +165,7 @@ async def test_what_this_device_shares_inside_a_mirror_stays(devices: Devices, t
     await ben.sync.add("boats", tmp_path / "crew", mode="mirror", exclude=["results"])
     await becomes(model := tmp_path / "crew/model", MODEL)
     await ben.share(write(model / "results", {"score": "9"}))
-    await ben.sync.add("boats", model.parent, mode="mirror")
+    await ben.sync.add("boats", model.parent, reset=["exclude"])
     await until_conflicts(ben, model)
     await ana.share(write(source, {"config": "two"}), replace=True)
     await becomes(model, MODEL | {"config": "two", "results/score": "9"})

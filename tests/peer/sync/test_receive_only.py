@@ -139,7 +139,7 @@ async def test_a_version_that_the_user_published_is_never_evicted(
     await ben.share(write(crew, {"plan.odt": "b" * size}) / "plan.odt")
     await ben.get("boats/plan.odt", crew)  # This finds it there, and it is still his own.
     plan.write_text("a" * size)
-    await ana.share(plan, replace=True)
+    await ana.share(plan, force=True)
     await arrives(crew / "plan.odt", "a" * size)
     await ana.share(random_file(tmp_path / "more", size))  # It would fit without the trash.
     await ben.until_skipped("more", "over-quota")
@@ -218,7 +218,7 @@ async def test_patterns_apply_inside_directories(devices: Devices, crew: Path, t
     await ben.until_sync(lambda report: report.present == 1)
     found = {str(path.relative_to(crew)) for path in crew.glob("[!.]*/**/*")}
     assert found == {"shoot/a.jpg", "shoot/day", "shoot/day/b.jpg"}
-    await ben.sync.add("boats", crew, mode="receive-only")
+    await ben.sync.add("boats", crew, reset=["include", "exclude"])
     await arrives(crew / "shoot/raw/c.raw", "raw/c.raw")
     await arrives(crew / "texts/a.txt", "a.txt")
 

@@ -252,13 +252,11 @@ async def test_repeating_sync_add_does_not_publish_excluded_files(devices: Devic
     ana, anas = await devices.add("ana"), write(tmp_path / "anas", brief="brief", salaries="private")
     await ana.sync.add("boats/campaign", anas, exclude=["salaries"])
     for exclude in ([], ["*.iso"]):
-        error = await fails("drops-patterns", ana.sync.add("boats/campaign", anas, exclude=exclude))
-        assert "--exclude salaries" in error.message
-    await ana.sync.add("boats/campaign", anas, exclude=["*.iso", "salaries"])
-    assert await ana.file_paths("boats/campaign") == ["brief"]
+        await ana.sync.add("boats/campaign", anas, exclude=exclude)
+    write(anas, last="last")
+    paths = await eventually(lambda: ana.file_paths("boats/campaign"), lambda paths: "last" in paths)
+    assert paths == ["brief", "last"]
 
-    error = await fails("drops-patterns", ana.sync.add("boats/campaign", anas, exclude=["*.iso"]))
-    assert error.hint.endswith("--exclude '!salaries'")
     await ana.sync.add("boats/campaign", anas, exclude=["*.iso", "!salaries"])
     await eventually(lambda: ana.file_paths("boats/campaign"), lambda paths: "salaries" in paths)
 
@@ -285,10 +283,7 @@ async def test_moving_a_folder_does_not_publish_excluded_files(
         await ana.sync.remove(before)
         await ana.restart()
 
-    await fails("drops-patterns", ana.sync.add(after, path))
-    if before != after:
-        await fails("drops-patterns", ana.sync.add(after, path, exclude=[anchored[before]]))
-    await ana.sync.add(after, path, exclude=[anchored[after]])
+    assert (await ana.sync.add(after, path)).exclude == (anchored[after],)
     write(moved / "campaign", last="last")
     paths = await eventually(lambda: ana.file_paths("boats/campaign"), lambda paths: "last" in paths)
     assert paths == ["brief", "last"]
@@ -313,8 +308,8 @@ async def test_the_patterns_of_a_removed_folder_do_not_concern_other_files(
     ana = await devices.add("ana")
     await ana.sync.add("boats/campaign", write(tmp_path / "anas", brief="brief"), exclude=["salaries"])
     await ana.sync.remove("boats/campaign")
-    await ana.sync.add("boats/other", write(tmp_path / "other", notes="notes"))
-    await ana.sync.add("boats/campaign", tmp_path / "empty")
+    assert not (await ana.sync.add("boats/other", write(tmp_path / "other", notes="notes"))).exclude
+    assert not (await ana.sync.add("boats/campaign", tmp_path / "empty")).exclude
 
 
 @pytest.mark.parametrize("mode", ["two-way", "mirror"])
@@ -376,13 +371,13 @@ async def test_repeating_sync_add_does_not_publish_files_that_were_not_included(
 ) -> None:
     ana, anas = await devices.add("ana"), write(tmp_path / "anas", brief="brief", salaries="private")
     await ana.sync.add("boats/campaign", anas, mode="receive-only", include=["brief"])
-    await fails("drops-patterns", ana.sync.add("boats/campaign", anas, mode="two-way"))
+    await ana.sync.add("boats/campaign", anas, mode="two-way")
     await ana.sync.remove("boats/campaign")
-    await fails("drops-patterns", ana.sync.add("boats/campaign", anas))
-    await ana.sync.add("boats/campaign", anas, mode="two-way", include=["*", "!salaries"])
-    await fails("drops-patterns", ana.sync.add("boats/campaign", anas, include=["*"]))
-    # A switch back to two-way mode would publish the file.
-    await fails("drops-patterns", ana.sync.add("boats/campaign", anas, mode="receive-only"))
+    await ana.sync.add("boats/campaign", anas, mode="receive-only")
+    await ana.sync.add("boats/campaign", anas, mode="two-way", include=["last"])
+    write(anas, last="last")
+    paths = await eventually(lambda: ana.file_paths("boats/campaign"), lambda paths: "last" in paths)
+    assert paths == ["brief", "last"]
 
 
 @pytest.mark.parametrize("mode", ["two-way", "receive-only"])

@@ -278,7 +278,6 @@ async def test_a_hook_for_a_share_that_every_member_can_edit_causes_a_warning(
 
 async def test_a_moved_folder_leaves_no_record_of_its_old_path(pair: Pair) -> None:
     moved = pair.bens.rename(pair.bens.with_name("moved"))
-    await fails("folder-moved", pair.ben.sync.add("boats/campaign", moved))
     await pair.ben.sync.remove("boats/campaign")
     await pair.ben.sync.add("boats/campaign", moved)
     await pair.ben.until_sync(lambda report: report.present == 1)
@@ -378,7 +377,7 @@ async def test_a_directory_without_a_base_does_not_replace_newer_work(
     ana, ben = await devices.add("ana"), await devices.add("ben")
     await devices.promote("ben")
     await ana.share(write(tmp_path / "first/site", page="1"))
-    await ben.share(write(tmp_path / "bens/site", page="ben's"), replace=True)
+    await ben.share(write(tmp_path / "bens/site", page="ben's"), force=True)
     await fails("stale-copy", ana.share(write(tmp_path / "second/site", page="ana's page"), replace=True))
 
 

@@ -54,6 +54,10 @@ MapPort = Annotated[
 UploadLimit = Annotated[
     str, Parameter(metavar="RATE", help="Send at most this much per second, like 20M; 0 is unlimited.")
 ]
+Reset = Annotated[
+    tuple[str, ...],
+    Parameter(metavar="OPTION", help="Clear a saved option, such as exclude, or all. May be repeated."),
+]
 DownloadLimit = Annotated[
     str, Parameter(metavar="RATE", help="Receive at most this much per second, like 20M; 0 is unlimited.")
 ]

@@ -1,0 +1,87 @@
+"""Moves the rows, the trash and the staging folder of a working copy to another path.
+
+A renamed directory is the same one, so its differences from the rows are the user's changes. A copy may be outdated
+or incomplete, so its differences are merged without a base, which deletes nothing. All functions block.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from enum import IntEnum
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from peer.home.records import FolderConfig, WorkingCopy
+from peer.paths import METADATA_FOLDER
+from peer.storage.atomic import remove_tree
+from peer.storage.index import FOLDER, Index, Row, Signature
+from peer.storage.store import Store
+from peer.storage.trash import Trash
+
+
+class Match(IntEnum):
+    """How an entry at the new path relates to its row."""
+
+    DIFFERENT = 0
+    COPIED = 1  # The size and the modification time are the same.
+    RENAMED = 2  # So is the inode.
+
+
+def at_new_path(copy: WorkingCopy, folder: FolderConfig, path: str) -> WorkingCopy:
+    """Return the record that a working copy has after its synced folder has moved to `path`."""
+    return replace(
+        copy,
+        path=path + copy.path.removeprefix(folder.path),
+        deleted_at=None,
+        # The next update finds the skipped paths again, and the hook runs for the new path.
+        is_complete=copy.is_complete and not copy.issues,
+        issues={},
+        hook_output=frozenset(),
+    )
+
+
+def best_match(index: Index, copies: Iterable[WorkingCopy], folder: FolderConfig, path: str) -> Match:
+    """Return how `path` relates to a synced folder with these working copies."""
+    matches = (
+        match
+        for copy in copies
+        for _, row, match in _compare(index, copy, at_new_path(copy, folder, path))
+        if row.content != FOLDER
+    )
+    # A group folder that has no files yet is recognized by its metadata.
+    has_metadata = not folder.name and Path(path, METADATA_FOLDER).is_dir()
+    best = max(matches, default=Match.COPIED if has_metadata else Match.DIFFERENT)
+    # A backup that is made of hard links has the same inodes too.
+    return min(best, Match.COPIED) if os.path.lexists(folder.path) else best
+
+
+def move_records(store: Store, trash: Trash, old: WorkingCopy, new: WorkingCopy, *, is_copy: bool) -> None:
+    """Save a working copy under its new path. Raises `OSError`."""
+    index = store.index
+    if old.folder != new.folder:
+        trash.relocate(old, new.folder)
+        if old.staging:
+            store.stagings.pop(str(old.folder / old.staging), None)
+            with suppress(OSError):  # It has moved with its parent, or its content is downloaded again.
+                (old.folder / old.staging).rename(new.folder / new.staging)
+            remove_tree(old.folder / old.staging)
+    if is_copy:
+        different = [path for path, _, match in _compare(index, old, new) if match is Match.DIFFERENT]
+        index.apply_row_changes(old, dict.fromkeys(different))
+        new.is_complete = False
+    index.move(new, old.top)
+
+
+def _compare(index: Index, old: WorkingCopy, new: WorkingCopy) -> Iterator[tuple[str, Row, Match]]:
+    for path, row in index.iter_rows(old):
+        match = Match.DIFFERENT
+        with suppress(OSError):
+            found = Signature.from_stat(Path(new.path + path.removeprefix(old.top)).lstat())
+            if found == row.signature:
+                match = Match.RENAMED
+            elif row.content == FOLDER or replace(found, inode=row.signature.inode) == row.signature:
+                match = Match.COPIED
+        yield path, row, match
