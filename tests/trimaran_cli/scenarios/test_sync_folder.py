@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from testkit.cli_users import Person
+from testkit.files import arrives, read, write
 from testkit.network.ports import free_ports
 from testkit.waiting import until
 
@@ -77,3 +78,26 @@ async def test_synced_folder_survives_updates_restarts_and_removal(
         "notes.txt",
         conflict_copy.name,
     }
+
+
+@pytest.mark.smoke
+async def test_two_daemons_sync_both_ways_through_a_change_of_options_and_a_move(
+    ana: Person, person: Callable[[str], Person], tmp_path: Path
+) -> None:
+    anas, bens = write(tmp_path / "anas", brief="first", draft="draft", logo="logo"), tmp_path / "bens"
+    ana.answer("group", "create", "studio")
+    ben = person("bea")
+    ben.answer("config", "listen", "127.0.0.1:0")
+    ben.answer("join", ana.answer("invite", "create", "studio", "--no-ask")["link"], "--name", "bea")
+    ana.answer("sync", "add", "studio/campaign", str(anas))
+    ben.answer("sync", "add", "studio/campaign", str(bens), "--exclude", "*.private", "--max-size", "2G")
+    await arrives(bens / "brief", "first")
+
+    report = ben.answer("sync", "add", "studio/campaign", "--quota", "50G", "--reset", "max-size")
+    assert report["changes"] == ["Removed --max-size=2G", "Set --quota=50G"]
+    bens = tmp_path / "work/campaign"
+    ben.answer("sync", "move", "studio/campaign", str(bens))
+    write(bens, {"notes.private": "private", "brief": "edited"})
+    write(anas, draft=None, budget="budget")
+    expected = {"brief": b"edited", "budget": b"budget", "logo": b"logo"}
+    await until(lambda: read(anas) == expected and read(bens) == expected | {"notes.private": b"private"})
