@@ -123,6 +123,14 @@ def parse_compression(text: str) -> str:
     return text
 
 
+def strip_scheme(path: object) -> str:
+    """Return a path in a group without `trimaran://` and leading slashes, which is the form that the daemon accepts.
+
+    The rest is literal, so `@`, `#`, `?` and `%` need no escaping. `path` is a string or a path object.
+    """
+    return str(path).removeprefix("trimaran://").lstrip("/")
+
+
 def parse_shared_name(text: str) -> tuple[str, str]:
     """Split `GROUP/NAME` into group and name, normalized to NFC as the trackers store them."""
     text = unicodedata.normalize("NFC", text)
@@ -174,7 +182,7 @@ def classify_source(text: str) -> Source:
             "That is a group invite, not a download link.",
             f"To get its files, first join the group: {command_line('join')}",
         )
-    if text.lstrip(" <\"'").startswith("trimaran:"):
+    if strip_scheme(text).lstrip(" <\"'").startswith("trimaran:"):
         return Source.SEND_LINK
     is_path = "/" not in text or text.startswith(("/", "./", "../", "~"))
     if text.startswith("magnet:") or (is_path and text.endswith(".torrent")):

@@ -3,7 +3,7 @@
     group/GROUP       The group with its `members` and, for admins, its join `requests`. Writers also get
                       its settings. `changes` counts the events that concern no file, `newest` is the
                       latest version as NAME@N, and `is_key` is true if an access key is signed in.
-    file/GROUP/NAME   A file as `client.ls` returns it, with `may_replace` and `may_manage`.
+    file/GROUP/NAME   A file as `client.files.shares` returns it, with `may_replace` and `may_manage`.
     trackers          The nodes and whether they have a quorum, or `error` while none is reachable.
     account           The signed-in user. `as_of` is present while the groups come from the offline cache.
 

@@ -31,7 +31,7 @@ import trimaran
 from testkit.cli_users import ROOT, Person
 from testkit.network.ports import free_base_port
 from testkit.peers.manifests import read_content, write_content
-from trimaran.errors import DeniedError, TrimaranError
+from trimaran.errors import DeniedError, TrimaranError, UsageError
 
 pytestmark = pytest.mark.slow
 LARGE = random.Random(1).randbytes(1_500_000)
@@ -443,3 +443,22 @@ def test_only_the_file_system_needs_fsspec() -> None:
     program = "import sys; sys.modules['fsspec'] = None; import trimaran.client, trimaran.filesystem"
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
     assert done.stderr.endswith("trimaran:// needs the package fsspec. Install it: pip install fsspec\n")
+
+
+@pytest.mark.parametrize("group", ["crew", "/crew", "trimaran://crew", "trimaran:///crew"])
+def test_the_library_accepts_the_same_paths(fs: Any, ben: Person, group: str, tmp_path: Path) -> None:
+    file = f"{group}/tree@1/sub/y"
+    assert Path(trimaran.get(file, tmp_path).path).read_bytes() == fs.cat(file)
+    assert trimaran.open(file, "rb").read() == b"yy"
+    with pytest.raises(UsageError, match="binary"):
+        trimaran.open(file, "w")
+    with trimaran.connect() as client:
+        assert "tree" in {share.name for share in client.ls(f"{group}/")}
+        entries = [client.files.stat(f"{group}/tree/sub/deep/x"), client.files.stat(file)]
+        assert client.ls(f"{group}/tree/sub/") == entries
+        assert client.ls(file) == entries[1:]
+        assert client.diff(f"{group}/tree@1", f"{group}/tree") == []
+        with pytest.raises(UsageError):  # An empty variable for PATH must not select the whole share.
+            client.rm(f"{group}/tree/")
+    assert ben.answer("ls", file) == [{"path": "sub/y", "size_bytes": 2}]
+    assert ben.answer("get", file, "-o", str(tmp_path))["verified"]

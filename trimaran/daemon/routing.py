@@ -6,7 +6,7 @@ or as its method's `Routing` says.
 A home is the directory with a device's keys, settings and state, and a cluster is an independent set of
 trackers with its own accounts and groups. Group names are unique only within a cluster. A nested home records
 the names that refer to it, and all other names refer to the primary cluster. Calls are routed by parameter
-name: `group`, `shared` (GROUP/NAME) or `entry`.
+name: `group`, `shared` (GROUP/NAME) or `entry`. The paths `shared` and `other` may also be `trimaran://` URLs.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ from trimaran.home import home_for_group, nested_homes
 from trimaran.rpc.groups import Groups
 from trimaran.rpc.method import Routing, RpcMethod
 from trimaran.settings import load_home_options
+from trimaran.values import strip_scheme
 
 
 class Clusters:
@@ -62,6 +63,9 @@ class Clusters:
 
     def call(self, method: RpcMethod, arguments: dict[str, Any]) -> Any:
         """Send a call to the cluster or clusters that its routing selects, and return the result."""
+        arguments = arguments | {
+            name: strip_scheme(arguments[name]) for name in ("shared", "other") if arguments.get(name)
+        }
         if method.routing is Routing.EACH_CLUSTER:
             connections = (self.first, *self.others())
             return [row for connection in connections for row in connection.call(method, arguments)]

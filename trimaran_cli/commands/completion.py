@@ -112,7 +112,7 @@ def names(command: str, previous: str, typed: str = "", /, *, common: CommonOpti
     group, slash, _ = typed.partition("/")
     with CommandClient(common) as client:
         if slash:
-            found = [f"{group}/{share.name}" for share in client.ls(group)]
+            found = [f"{group}/{share.name}" for share in client.files.shares(group)]
         else:
             # A group without a role is one that the user has only asked to join, and is left out.
             ending = "/" if command in _TAKE_SHARE and previous not in ("-g", "--group") else ""

@@ -22,7 +22,14 @@ from trimaran.errors import Exit, TrimaranError, usage_error
 from trimaran.formatting import format_count, format_duration, format_names, format_rate, format_size
 from trimaran.hints import command_line
 from trimaran.reports import Discovery, DownloadOptions, DownloadResult
-from trimaran.values import Source, classify_source, exact_pattern, parse_path_in_group, parse_rate
+from trimaran.values import (
+    Source,
+    classify_source,
+    exact_pattern,
+    parse_path_in_group,
+    parse_rate,
+    strip_scheme,
+)
 from trimaran_cli.client import CommandClient
 from trimaran_cli.commands.common.arguments import DownloadLimit, LocalPath, check_name
 from trimaran_cli.commands.common.discovery import NO_DISCOVERY_OPTIONS, DiscoveryOptions
@@ -167,7 +174,7 @@ def _selected(shared: Sequence[str], include: tuple[str, ...]) -> dict[str, tupl
     selected: dict[str, tuple[str, ...]] = {}
     whole = set()
     for argument in shared:
-        group, name, path = parse_path_in_group(argument)
+        group, name, path = parse_path_in_group(strip_scheme(argument))
         patterns = (exact_pattern(path),) if path else include
         key = f"{group}/{name}"
         if not patterns:
@@ -241,7 +248,7 @@ def _get_torrent(
 ) -> None:
     """Download a magnet link or torrent file. With a group, share it there when it is complete."""
     if group:
-        client.ls(group)  # Fail before the download if the user is not a member.
+        client.files.shares(group)  # Fail before the download if the user is not a member.
     out.note("BitTorrent is public: every peer in this swarm can see this device's address.")
     with ProgressDisplay(out) as display:
         report = client.get_torrent(source, to, down_bytes_per_second=rate or 0, on_progress=display.update)

@@ -18,6 +18,7 @@ from trimaran.errors import TrimaranError, usage_error
 from trimaran.formatting import format_count, format_size, format_time
 from trimaran.hints import command_line
 from trimaran.reports import CopyCount, Device, FileInfo
+from trimaran.values import strip_scheme
 from trimaran_cli.client import CommandClient
 from trimaran_cli.commands.common.arguments import check_name
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
@@ -32,7 +33,7 @@ def ls(
         Parameter(
             name="PATH",
             help="GROUP, GROUP/NAME, or a folder within a share. Defaults to your only group.",
-            validator=lambda kind, given: check_name(kind, given and given.partition("/")[0]),
+            validator=lambda kind, given: check_name(kind, given and strip_scheme(given).partition("/")[0]),
         ),
     ] = None,
     /,
@@ -57,7 +58,8 @@ def ls(
         trimaran ls crew/dataset --peers
         trimaran ls crew --deleted
     """
-    is_share = path is not None and "/" in path
+    path = strip_scheme(path or "").rstrip("/")
+    is_share = "/" in path
     if peers and not is_share:
         raise usage_error(
             "--peers needs a share.", f"For example: {command_line('ls', 'GROUP/NAME', peers=True)}"
@@ -82,7 +84,7 @@ def ls(
 
 
 def _list_shares(client: Client, out: Output, group: str) -> None:
-    shares = client.ls(group)
+    shares = client.files.shares(group)
     hint = f" To share one: {command_line('share', 'PATH', group=group)}"
     with suppress(TrimaranError):
         if not shares and not out.json and client.members.list(group).role == "reader":
@@ -106,9 +108,7 @@ def _list_shares(client: Client, out: Output, group: str) -> None:
 
 
 def _list_files(client: Client, out: Output, path: str) -> None:
-    top = client.files.stat(path)
-    entries = client.files.entries(top, recursive=True) if top.kind == "folder" else [top]
-    files = sorted((entry.path or entry.name, entry.size_bytes) for entry in entries if entry.kind == "file")
+    files = [(entry.path or entry.name, entry.size_bytes) for entry in client.files.walk(path)]
     out.result_table(
         [{"path": name, "size_bytes": size_bytes} for name, size_bytes in files],
         ("SIZE", "NAME"),
