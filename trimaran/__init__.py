@@ -18,13 +18,13 @@ The daemon is the background process that shares this device's files, and any ca
 """
 
 __version__ = "0.2.0"
-__all__ = ["Client", "TrimaranError", "connect", "errors", "get", "open", "reports", "share"]
+__all__ = ["Client", "TrimaranError", "connect", "errors", "get", "open", "reports", "share", "timeout"]
 
 # Type checkers treat this name as true. Defining it here avoids importing `typing`.
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from trimaran import errors, reports
-    from trimaran.client import Client, connect, get, open, share
+    from trimaran.client import Client, connect, get, open, share, timeout
     from trimaran.errors import TrimaranError
 else:
 
