@@ -24,7 +24,7 @@ from peer.download.reading import Reading
 from peer.errors import is_rejection, translate_tracker_error
 from peer.home.records import GroupKey
 from peer.manifest import ManifestError
-from peer.sharing.fetcher import Fetcher, FetchRequest, quick_client
+from peer.sharing.fetcher import Fetcher, FetchRequest
 from peer.strategy.bandwidth import DisplayRate
 from peer.swarm.swarm import SwarmKey
 from peer.tracker.group_view import GroupView
@@ -196,8 +196,8 @@ class Readings:
         if head is not None and head.manifest_id == manifest_id:
             return head.file_id, head.name
         try:
-            response = await quick_client(self._context).list_versions(
-                group.name, entry.name, file_id=entry.file_id
+            response = await self._context.agent.fail_fast(
+                self._context.client.list_versions(group.name, entry.name, file_id=entry.file_id)
             )
         except TrackerError as error:
             if error.code == "not-found":

@@ -10,12 +10,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from contextlib import closing
+from contextlib import closing, suppress
 from typing import NamedTuple, TypeVar
 
 import msgspec
 
 from cluster.api import types as t
+from cluster.client.errors import Unavailable
 from peer.home.account import stored_sign_in
 from peer.home.state_db import StateDatabase
 from peer.rpc.host import Host
@@ -97,9 +98,13 @@ async def query_or_cached(
     An empty result of `recall` counts as a cache miss. Raises `UnavailableError` if the trackers are
     unreachable and the cache has nothing.
     """
-    if await is_outage_confirmed(host) and (recalled := recall(await load_cached_state(host))):
-        return recalled
+    engine = host.running_engine
     try:
+        if engine and not engine.agent.trackers_unreachable:
+            with suppress(Unavailable):  # An outage that is detected during the request is handled below.
+                return await engine.agent.fail_fast(ask())
+        if await is_outage_confirmed(host) and (recalled := recall(await load_cached_state(host))):
+            return recalled
         return await ask()
     except UnavailableError:
         if recalled := recall(await load_cached_state(host)):

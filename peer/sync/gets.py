@@ -227,7 +227,7 @@ class Gets:
             context.agent.views.apply(key, version)
         elif not context.agent.trackers_unreachable:
             with suppress(TrackerError):
-                await context.agent.views.refresh(key, name)
+                await context.agent.fail_fast(context.agent.views.refresh(key, name))
         return version, key
 
     async def _working_copy(self, group: GroupKey, version: t.FileView, target: Path) -> LiveCopy:

@@ -22,10 +22,12 @@ from __future__ import annotations
 import asyncio
 import random
 import time
-from typing import Final
+from collections.abc import Awaitable
+from typing import Final, TypeVar
 
 from cluster.api import types as t
 from cluster.api.tasks import TaskSet, cancel_and_wait
+from cluster.client.errors import Unavailable
 from peer.home.identity import Identity
 from peer.home.records import GroupKey
 from peer.home.state_db import StateDatabase
@@ -44,8 +46,12 @@ from peer.tracker.saved_permissions import SavedPermissions
 from peer.tracker.swarm_listeners import SwarmListeners
 from peer.tracker.trackers import Trackers
 
+T = TypeVar("T")
+
 # Without a response or heartbeat for this long, the trackers count as unreachable.
 SILENCE_SECONDS_MAX: Final = 3.0
+# The interval at which `fail_fast` checks for an outage, and thus how long a read waits during one.
+UNREACHABLE_SECONDS_MAX: Final = 1.0
 GROUPS_MAX: Final = 100  # The limit on groups that are watched only because the user is a member.
 
 
@@ -166,6 +172,22 @@ class TrackerAgent:
             self._events.permissions_changed()  # Other peers' tokens may have expired too.
 
     # --- outage detection -----------------------------------------------------------------------
+
+    async def fail_fast(self, read: Awaitable[T]) -> T:
+        """Await a tracker read, but cancel it and raise `Unavailable` if the trackers are or become unreachable.
+
+        Use this only if the caller has a fallback, such as the cache, because the trackers may merely be slow.
+        """
+        task = asyncio.ensure_future(read)
+        try:
+            while True:
+                await asyncio.wait({task}, timeout=UNREACHABLE_SECONDS_MAX)
+                if task.done():
+                    return task.result()
+                if self.trackers_unreachable:
+                    raise Unavailable("no tracker is reachable")
+        finally:
+            await cancel_and_wait(task)
 
     def _on_tracker_response(self) -> None:
         self._last_contact, self._last_contact_ms = time.monotonic(), self.clock.now_ms()

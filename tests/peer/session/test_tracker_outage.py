@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from cluster.client.client import TrackerClient
 from testkit.files import random_file
 from testkit.peers.devices import Device, Devices, fails
 from testkit.trackers.in_memory import Trackers, reachable, unreachable
@@ -24,7 +25,11 @@ async def all_gone(trackers: Trackers) -> None:
         await node.runner.cleanup()
 
 
-async def test_a_new_download_starts_from_the_cache(devices: Devices, tmp_path: Path) -> None:
+async def test_a_new_download_starts_from_the_cache(
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # Reads never reach their own deadline, so only the detection of the outage can end them.
+    monkeypatch.setitem(TrackerClient.__init__.__kwdefaults__ or {}, "read_deadline_seconds", 3600.0)
     before, after, small = tmp_path / "before.bin", tmp_path / "after.bin", tmp_path / "small.bin"
     for path, size in ((before, 3 << 20), (after, 3 << 20), (small, 1000)):
         path.write_bytes(os.urandom(size))
@@ -35,13 +40,14 @@ async def test_a_new_download_starts_from_the_cache(devices: Devices, tmp_path: 
     for name in ("before.bin", "after.bin"):
         await ben.until_cached(name, seeder=ada)
     await all_gone(devices.trackers)
-    await ben.until_offline()
+    # The listing and the first download start before the daemon has detected the outage.
+    listing = asyncio.create_task(ben.ls("boats"))
     for path in (before, after):
         report = await ben.get(f"boats/{path.name}", tmp_path / "there")
         assert (tmp_path / "there" / path.name).read_bytes() == path.read_bytes()
         assert report.received_bytes == 3 << 20
     # The cache has only files that exist in the group.
-    assert {file.name for file in await ben.ls("boats")} == {"before.bin", "after.bin", "small.bin"}
+    assert {file.name for file in await listing} == {"before.bin", "after.bin", "small.bin"}
 
 
 async def test_a_slow_tracker_is_awaited_if_the_cache_cannot_answer(
@@ -51,7 +57,7 @@ async def test_a_slow_tracker_is_awaited_if_the_cache_cannot_answer(
     await ada.share(random_file(tmp_path / "hull.bin", 1000), "boats")
     # The daemon takes the trackers for unreachable, and they miss its short deadline, as after a slow start.
     agent = ben.internals.engine.agent
-    monkeypatch.setattr("peer.sharing.fetcher.UNREACHABLE_SECONDS_MAX", 0.0)
+    monkeypatch.setattr("peer.tracker.agent.UNREACHABLE_SECONDS_MAX", 0.0)
     ensure_token = agent.ensure_token
 
     async def get_token_slowly(group: str) -> str:
