@@ -27,7 +27,7 @@ from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
 from cluster.node.config import NodeConfig, load_config
 from cluster.node.data_folder import ClusterIdentity
-from trimaran.home import has_tracker, lock_holder, tracker_folder
+from trimaran.home import has_open_file, has_tracker, lock_holder, tracker_folder
 
 log = logging.getLogger("trimaran.background")
 
@@ -72,6 +72,8 @@ async def disable_if_duplicate(home: Path) -> None:
     if any(
         status.has_clone for status in await _ask(config, {f"https://127.0.0.1:{config.http_listen.port}"})
     ):
+        if not await asyncio.to_thread(has_open_file, process.pid, config.folder.lock):
+            return
         with suppress(ProcessLookupError):
             # During a graceful shutdown, the node would still take part in Raft.
             os.kill(process.pid, signal.SIGKILL)

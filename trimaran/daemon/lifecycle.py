@@ -22,13 +22,23 @@ from typing import BinaryIO, Final
 import msgspec
 
 from trimaran.child_processes import child_options, module_command
-from trimaran.errors import TrimaranError, usage_error
-from trimaran.home import BACKGROUND_LOG, KEEP_RUNNING, RESUME, is_started, lock_holder
+from trimaran.errors import ConflictError, TrimaranError, usage_error
+from trimaran.home import (
+    BACKGROUND_LOG,
+    KEEP_RUNNING,
+    LOCK_FILE,
+    RESUME,
+    has_open_file,
+    is_started,
+    lock_holder,
+)
 from trimaran.protocol import Failure, Result
 from trimaran.settings import HomeOptions
 
 READY_SECONDS_MAX: Final = 60.0
 STOP_SECONDS_MAX: Final = 20.0
+# The time that a starting daemon gets to write its pid, and an exiting daemon to release the lock.
+LOCK_SETTLE_SECONDS: Final = 0.5
 POLL_SECONDS: Final = 0.005
 
 
@@ -95,15 +105,34 @@ def restart_daemon(options: HomeOptions) -> None:
         start_daemon(options)
 
 
+def require_local_daemon(home: Path) -> int | None:
+    """Return the pid of the home's daemon, or None if none runs. Raises `ConflictError` if it runs elsewhere."""
+    while daemon := lock_holder(home):
+        if has_open_file(daemon.pid, home / LOCK_FILE):
+            return daemon.pid
+        time.sleep(LOCK_SETTLE_SECONDS)
+        if lock_holder(home) == daemon:
+            raise ConflictError(
+                f"The daemon of {home} runs on another host, in another container, or as another user or group. It was not stopped.",
+                code="home-in-use",
+                hint="Run this command where the daemon was started.",
+            )
+    return None
+
+
 def stop_daemon(home: Path) -> bool:
-    """Stop the daemon of any build, so that the next one resumes nothing. Return whether a daemon was running."""
+    """Stop the daemon of any build, so that the next one resumes nothing. Return whether a daemon was running.
+
+    Raises `ConflictError`, and changes nothing, if the daemon runs elsewhere.
+    """
+    pid = require_local_daemon(home)
     for marker in (KEEP_RUNNING, RESUME):
         (home / marker).unlink(missing_ok=True)
-    if daemon := lock_holder(home):
+    if pid is not None:
         with suppress(ProcessLookupError):
-            os.kill(daemon.pid, signal.SIGTERM)
-        wait_for_exit(daemon.pid)
-    return daemon is not None
+            os.kill(pid, signal.SIGTERM)
+        wait_for_exit(pid)
+    return pid is not None
 
 
 def wait_for_exit(pid: int) -> None:

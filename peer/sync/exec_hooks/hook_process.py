@@ -23,6 +23,7 @@ from msgspec import Struct
 
 from trimaran.errors import usage_error
 from trimaran.formatting import format_period, printable
+from trimaran.home import has_open_file
 
 COMMAND_SECONDS_MAX: Final = 3600
 COMMAND_CHARS_MAX: Final = 10_000
@@ -157,7 +158,8 @@ def _exists(pid: int) -> bool:
 def end(file: Path, grace_seconds: float = 5.0) -> None:
     """Terminate the current run and its children, if there is one.
 
-    The process group gets SIGTERM once, and SIGKILL if it is still running after `grace_seconds`.
+    The process group gets SIGTERM once, and SIGKILL if it is still running after `grace_seconds`. A run on
+    another host or in another container gets no signal.
     """
     deadline, pid = time.monotonic() + grace_seconds, 0
     while True:
@@ -167,7 +169,8 @@ def end(file: Path, grace_seconds: float = 5.0) -> None:
         if not is_running or pid not in (0, run.pid):
             return
         is_late = time.monotonic() > deadline
-        if run.pid > 1 and (is_late or not pid):
+        is_signal_due = run.pid > 1 and (is_late or not pid)
+        if is_signal_due and (has_open_file(run.pid, file) or _has_lost_its_supervisor(run)):
             with suppress(OSError):
                 os.killpg(pid := run.pid, signal.SIGKILL if is_late else signal.SIGTERM)
         if is_late:
