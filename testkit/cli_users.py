@@ -18,7 +18,8 @@ from testkit.network_namespaces import LOOPBACK, Host
 from testkit.processes import Process, wait_until
 
 ROOT = Path(__file__).parents[1]
-UNUSED_HOME_FILES = {"lock", "manifests", "background.log", "peer.log"}  # Every daemon creates them.
+# Every daemon creates these files.
+UNUSED_HOME_FILES = {".gitignore", "lock", "manifests", "background.log", "peer.log"}
 
 
 @dataclass

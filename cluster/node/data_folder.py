@@ -1,5 +1,6 @@
 """The layout of a node's data folder, its format version, and the cluster identity stored in it.
 
+    .gitignore      keeps the folder out of Git
     node.toml       the configuration
     cluster.json    the data format, cluster id and initial members
     begun           marks that the node has run, so it must never start with an empty log again

@@ -31,6 +31,7 @@ from cluster.node.errors import ConfigError, NodeConflictError, NodeError
 from cluster.node.init import create_cluster
 from cluster.node.process import EXIT_CONFLICT, RunningNode
 from trimaran.child_processes import child_options, module_command
+from trimaran.key_directories import make_key_directory
 
 HOST = "127.0.0.1"
 RAFT_PORT_OFFSET = 100
@@ -108,7 +109,7 @@ def _create(
         for number, folder in enumerate(folders, start=1)
     ]
     _require_free_ports(configs)
-    root.mkdir(parents=True, exist_ok=True)
+    make_key_directory(root)
     create_cluster(configs)
     if not insecure:
         first = folders[0]

@@ -22,6 +22,7 @@ from peer.errors import translated_errors
 from peer.home.account import signed_in_user, tracker_client
 from trimaran.errors import DeniedError, usage_error
 from trimaran.home import has_tracker, tracker_folder
+from trimaran.key_directories import make_key_directory
 from trimaran.settings import HomeOptions
 
 
@@ -82,6 +83,7 @@ async def issue_operator_certificate(
         raise usage_error(
             f"{output} already has an operator's certificate.", "Name a new folder with --output."
         )
+    make_key_directory(folder)
     key = certificates.new_key()
     # `node_id` names the node that stores the key, so that removing the node revokes the operator.
     operation = CreateOperator(
@@ -90,7 +92,6 @@ async def issue_operator_certificate(
     async with tracker_client(options, certificate=(node.certificate, node.key)) as client:
         response = await client.send(operation)
         trackers = client.trackers
-    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     write_durably(folder / node.operator_key.name, certificates.key_pem(key), mode=0o600)
     write_durably(folder / node.operator.name, response.certificate_pem.encode())
     if output is not None:

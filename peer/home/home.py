@@ -1,6 +1,7 @@
 """The layout and the lock of a home, its saved manifests, and the record of which cluster and user it belongs to.
 
     HOME/lock               flock held by the daemon; contains its process id
+    HOME/.gitignore         keeps the home out of Git
     HOME/peer.key           the device's private key
     HOME/peer.pem           the device's certificate, renewed automatically
     HOME/session.json       the logged-in user and the session token
@@ -38,6 +39,7 @@ from peer.manifest_folder import PAGE_SUFFIX, ManifestFolder
 from state_machine.schema.names import ANY_KEY, is_key_user, name_error
 from trimaran.errors import ConflictError, UsageError
 from trimaran.home import STATE_FILE, check_home_format, has_tracker
+from trimaran.key_directories import make_key_directory
 from trimaran.ownership import reject_foreign_home
 
 KEY_FILE = "peer.key"
@@ -76,6 +78,7 @@ class Home:
             self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
             reject_foreign_home(self.folder)
             check_home_format(self.state_file)
+            make_key_directory(self.folder)
             self.manifests.mkdir(mode=0o700, exist_ok=True)
             with contextlib.suppress(PermissionError):
                 self.manifests.chmod(0o700)

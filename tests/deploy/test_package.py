@@ -15,7 +15,7 @@ from packaging.requirements import Requirement
 
 ROOT = Path(__file__).parents[2]
 PYPROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())
-PACKAGES = PYPROJECT["tool"]["hatch"]["build"]["targets"]["wheel"]["packages"]
+PACKAGES = {pattern.split("/")[1] for pattern in PYPROJECT["tool"]["hatch"]["build"]["include"]}
 
 
 def test_the_wheel_holds_exactly_the_five_packages(tmp_path: Path) -> None:
@@ -38,6 +38,7 @@ def test_the_wheel_holds_exactly_the_five_packages(tmp_path: Path) -> None:
     }
     assert {"trimaran/py.typed", "trimaran_cli/menu/main.py", "cluster/client/client.py"} <= set(names)
     assert {"peer/web/static/index.html", "peer/web/static/preact.js"} <= set(names)
+    assert {str(path.relative_to(ROOT)) for path in ROOT.glob("peer/web/static/[!.]*")} <= set(names)
     assert not [name for name in names if "test" in name or name.endswith(".pyc")]
 
 
@@ -70,6 +71,8 @@ def test_the_container_build_context_has_all_that_the_image_needs() -> None:
     included = set(re.findall(r"^!(.+)", (ROOT / ".dockerignore").read_text(), re.MULTILINE))
     named = re.findall(r"/src/(\S+)", (ROOT / "deploy/container/Containerfile").read_text())
     assert {*PACKAGES, *named} <= included
+    # Keys cannot be created in a package, but they can in any other directory.
+    assert all((ROOT / name).is_file() or (ROOT / name / "__init__.py").exists() for name in included)
 
 
 def test_bencoding_does_not_warn_without_its_compiled_extension() -> None:

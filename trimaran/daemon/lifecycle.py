@@ -32,6 +32,7 @@ from trimaran.home import (
     is_started,
     lock_holder,
 )
+from trimaran.key_directories import make_key_directory
 from trimaran.protocol import Failure, Result
 from trimaran.settings import HomeOptions
 
@@ -82,7 +83,7 @@ def _launch(options: bytes, log: BinaryIO, environment: Mapping[str, str] | None
 def _starting(home: Path) -> Iterator[BinaryIO]:
     """Open and lock the daemon's log, so that a hundred workers do not start a hundred daemons."""
     try:
-        home.mkdir(mode=0o700, parents=True, exist_ok=True)
+        make_key_directory(home)
         descriptor = os.open(home / BACKGROUND_LOG, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
     except OSError as error:
         raise usage_error(

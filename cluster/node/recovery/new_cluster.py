@@ -43,6 +43,7 @@ from state_machine.limits import TOKEN_LIFETIME_SECONDS_MAX
 from state_machine.recovery import begin_new_cluster, replace_operators_of_nodes
 from state_machine.state.rows import Operator
 from trimaran.hints import command_line
+from trimaran.key_directories import make_key_directory
 
 # Receives the loaded state before anything is written. It may revoke access in it, or raise an error to abort.
 Review: TypeAlias = Callable[[SavedState], None]
@@ -131,7 +132,7 @@ async def restore(
     if description.ca_pem and new_ca:
         authority = ClusterAuthority.make(secrets.token_hex(8))
     elif description.ca_pem:
-        folder.path.mkdir(mode=0o700, parents=True, exist_ok=True)
+        make_key_directory(folder.path)
         if ca_key is not None:
             try:
                 key_pem = ca_key.read_bytes()

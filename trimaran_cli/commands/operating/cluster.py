@@ -33,6 +33,7 @@ from state_machine.schema.timestamps import rfc3339
 from trimaran.errors import Exit, UnavailableError, usage_error
 from trimaran.formatting import format_parameters, format_time
 from trimaran.hints import command_line
+from trimaran.key_directories import make_key_directory
 from trimaran_cli.commands.common.arguments import OperatorFolder, Yes
 from trimaran_cli.commands.common.prompts import confirm
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
@@ -307,7 +308,7 @@ async def snapshot(
     target = Path(file).expanduser()
     # A trailing slash names a directory. So does `--keep`, unless the name has the suffix of a snapshot.
     if not target.exists() and (file.endswith("/") or (keep > 0 and target.suffix != SUFFIX)):
-        target.mkdir(mode=0o700, parents=True)
+        make_key_directory(target)
     async with operator_client(common, operator) as client:
         path, about = await save_snapshot(client, target, ca=ca, ca_key=ca_key, passphrase=passphrase)
         # Only a snapshot that loads counts as a backup and replaces older ones. This raises if it does not.

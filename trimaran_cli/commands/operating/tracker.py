@@ -71,7 +71,7 @@ async def local(
 
     For example:
 
-        trimaran tracker local --data-dir cluster
+        trimaran tracker local --data-dir trackers
     """
     out = Output.from_options(common)
     folder = Path(data_dir).expanduser().absolute()

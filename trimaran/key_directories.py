@@ -1,0 +1,39 @@
+"""Creation of the directories that hold keys, such as a home or a tracker's data directory."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+from trimaran.errors import usage_error
+
+
+def make_key_directory(path: Path) -> None:
+    """Create a private directory that Git ignores. An existing directory keeps its mode. Blocks.
+
+    Raises UsageError if a `.gitignore` would not protect the keys or would hide a project, and OSError.
+    """
+    ignore_file = path / ".gitignore"
+    patterns = ignore_file.read_bytes().splitlines() if ignore_file.exists() else []
+    if b"*" in patterns:
+        return
+    if patterns or (path / ".git").exists() or _is_in_python_package(path):
+        raise usage_error(
+            f"{path} is part of a source tree, so keys in it could be published. No keys were written.",
+            "Choose a new directory that is not inside a Python package.",
+        )
+    path.mkdir(mode=0o700, parents=True, exist_ok=True)
+    # Concurrent callers write the same bytes. In a shared directory, another user may have planted a link.
+    with open(os.open(ignore_file, os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW, 0o600), "wb") as file:
+        file.write(b"# Created by Trimaran. This directory contains secrets.\n*\n")
+
+
+def _is_in_python_package(path: Path) -> bool:
+    """Return whether a path is in a project's package, which build tools copy despite a nested `.gitignore`."""
+    path = Path(os.path.realpath(path))
+    has_package = False
+    for directory in (path, *path.parents):
+        if has_package and os.path.exists(directory / "pyproject.toml"):
+            return True
+        has_package |= os.path.exists(directory / "__init__.py")
+    return False
