@@ -350,7 +350,7 @@ def already_synced(path: Path, other: FolderConfig) -> TrimaranError:
     return ConflictError(
         f"{path} overlaps {other.path}, which is synced with {other.target}. Nothing was changed.",
         code="already-synced",
-        hint=f"Choose another folder, or first stop syncing that one: {command_line('sync remove', other.target)}",
+        hint=f"Choose another folder, or first stop syncing that one: {command_line('sync remove', other.target, other.path)}",
     )
 
 
@@ -366,7 +366,7 @@ def move_target_exists(folder: FolderConfig, path: str) -> TrimaranError:
     return ConflictError(
         f"{path} belongs to another share, or has other files than {folder.path}. Nothing was changed.",
         code="target-exists",
-        hint=f"Choose another path. To merge the files, add that path after `{command_line('sync remove', folder.target)}`.",
+        hint=f"Choose another path. To merge the files, add that path after `{command_line('sync remove', folder.target, folder.path)}`.",
     )
 
 

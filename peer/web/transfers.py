@@ -4,7 +4,7 @@
     copy/GROUP/NAME                   `is_part` if only some files of a shared folder are present.
     speed                             The total `down` and `up` rates, in bytes per second.
     limits                            The bandwidth limits.
-    synced/GROUP                      The status of the folder that syncs the whole group.
+    synced/GROUP                      A list of the group's synced folders, including those of single shares.
     unsynced/GROUP                    For all synced folders of the group: the first `issues` (conflicts and
                                       blocked files), their total `issue_count`, and the `unpublished` edits.
 
@@ -62,11 +62,11 @@ async def poll_synced_folders(store: DocumentStore, host: Host) -> None:
     """Update the documents of synced folders until cancelled."""
     async for _ in _ticks(SYNCED_SECONDS):
         reports = await (await host.session()).synced_folders()
-        # `name` is set if a folder syncs only one share. Such a folder shows up in that share's transfer row.
-        store.replace_all(
-            "synced/", {f"synced/{report.group}": report for report in reports if not report.name}
-        )
         groups = {report.group for report in reports}
+        store.replace_all(
+            "synced/",
+            {f"synced/{group}": [report for report in reports if report.group == group] for group in groups},
+        )
         store.replace_all(
             "unsynced/", {f"unsynced/{group}": _unsynced_document(group, reports) for group in groups}
         )

@@ -106,7 +106,15 @@ def test_a_send_only_folder_is_listed_and_can_be_removed(ana: Person, tmp_path: 
     assert (listed["name"], listed["mode"], listed["folder"]) == ("campaign", "send-only", str(folder))
     assert ana.run("cat", "crew/campaign/poster").stdout == "first"
 
-    ana.answer("sync", "remove", "crew/campaign")
+    ana.answer("sync", "add", "crew", str(tmp_path / "all"), "--mode", "receive-only")
+    ana.answer("sync", "add", "crew/campaign", str(tmp_path / "copy"), "--mode", "receive-only")
+    assert str(tmp_path / "all") in ana.run("sync", "remove", "crew/other").stderr
+    assert ana.answer("sync", "remove", "crew/campaign", str(tmp_path / "copy"))["folders"] == [
+        str(tmp_path / "copy")
+    ]
+
+    # The name of a group also covers the folders of its single shares.
+    assert ana.answer("sync", "remove", "crew")["folders"] == [str(tmp_path / "all"), str(folder)]
     assert ana.answer("sync", "list") == []
     assert error_code(ana, "sync", "remove", "crew/campaign") == "not-synced"
     assert ana.run("cat", "crew/campaign/poster").stdout == "first"

@@ -1,5 +1,5 @@
 // The view of one group: its breadcrumb and toolbar, the Files, People and Trash tabs, notices about
-// downloads, and the dialog that configures a synced folder.
+// downloads, and the dialog that lists its synced folders.
 //
 // A share is a named file or folder in the group. `group.role` is null while the user's join request is
 // pending, and a "reader" can only download. A problem with `consent` is a download that needs confirmation.
@@ -16,6 +16,7 @@ import {
   SafeName,
   highlightCommands,
   showPrompt,
+  showToast,
   useAction,
 } from "/components.js";
 import { Details } from "/details.js";
@@ -37,8 +38,8 @@ const SKIPPED_SHOWN = 100;
 
 /**
  * `files` lists the group's shares. `rows` (transfers) and `problems` are Maps by share name.
- * `localOf(file)` returns a share's local state, and `synced` is the document of the group's synced
- * folder, if it has one. `unsynced` has the conflicts and unpublished edits of all its synced folders.
+ * `localOf(file)` returns a share's local state, and `synced` lists the group's synced folders.
+ * `unsynced` has their conflicts and unpublished edits.
  */
 export function Group({ group, files, rows, problems, localOf, synced, unsynced, route, me, defaultFolder }) {
   const [chosenMode, setSyncMode] = useState("two-way");
@@ -228,10 +229,14 @@ function Notes({ group, rows, problems, newNames = [] }) {
 }
 
 function SyncButton({ synced, onClick }) {
-  const skippedCount = synced?.skipped.filter((entry) => !entry.is_intentional).length;
-  const warning = synced?.reason ? "stalled" : skippedCount > 0 && `${skippedCount} skipped`;
-  const isUpToDate = synced?.sync_state === "up-to-date";
-  return html`<button class="plain" onClick=${onClick}><${Icon} name=${isUpToDate ? "done" : "down"}/>${synced ? "Syncing" : "Sync"}
+  const groupFolder = synced.find((folder) => !folder.name);
+  const skippedCount = groupFolder?.skipped.filter((entry) => !entry.is_intentional).length;
+  // A single share also has a `reason` during a normal wait, such as for a file that is being written.
+  const isStalled =
+    groupFolder?.reason || synced.some((folder) => folder.name && folder.sync_state === "blocked");
+  const warning = isStalled ? "stalled" : skippedCount > 0 && `${skippedCount} skipped`;
+  const isUpToDate = synced.length > 0 && synced.every((folder) => folder.sync_state === "up-to-date");
+  return html`<button class="plain" onClick=${onClick}><${Icon} name=${isUpToDate ? "done" : "down"}/>${synced.length > 0 ? "Syncing" : "Sync"}
     ${
       warning &&
       html`<span class="state waiting wide-only">· ${warning}</span>
@@ -258,53 +263,73 @@ const SYNC_EFFECTS = {
   "two-way": "Your changes and new files there are published to the group.",
   "receive-only": "Your changes there stay on this device.",
   mirror: "Your changes there are moved to the trash.",
+  "send-only": "Your changes there are published, and nothing is downloaded.",
 };
 
-/**
- * The dialog that starts or stops syncing the group, and lists the skipped files. `mode` is the mode for a new
- * synced folder. `onMode` changes it, and is falsy if the user may not publish.
- */
-function SyncDialog({ group, defaultFolder, synced, mode, onMode, onChoose, onClose }) {
+const SYNC_STATES = {
+  "up-to-date": { tone: "good", text: "Up to date" },
+  syncing: { tone: "moving", text: "Syncing…" },
+  waiting: { tone: "waiting", text: "Waiting" },
+  blocked: { tone: "bad", text: "Blocked" },
+  skipped: { tone: "", text: "Skipped" },
+};
+
+/** One synced folder, with its path, state, skipped files and Stop button. */
+function SyncedFolder({ folder }) {
   const [busy, error, run] = useAction();
-  const skippedFiles = synced?.skipped ?? [];
-  const send = (action, options) => async () =>
-    (await run(() => callAction(action, { shared: group, ...options }))) && onClose();
-  const needsCommandLine = synced && (synced.command || synced.mode === "mirror");
-  const controls = () => {
-    if (needsCommandLine) {
-      return html`<p class="quiet">This folder ${synced.command ? "runs a command" : "is a mirror"}.
-        ${" "}To stop syncing it, run: <code>trimaran sync remove ${shellQuote(group)}</code></p>`;
-    }
-    if (synced) {
-      return html`<div class="buttons">
-        <button disabled=${busy} onClick=${send("sync.remove")}>Stop syncing</button></div>`;
-    }
-    return html`<div class="buttons"><button onClick=${onChoose}>Another folder…</button>
-      <button class="main" disabled=${busy} onClick=${send("sync.add", { mode })}>Start syncing</button></div>`;
+  const { folder: path, skipped } = folder;
+  const shared = folder.name ? shareRef(folder) : folder.group;
+  const state = SYNC_STATES[folder.sync_state];
+  const needsCommandLine = folder.command || folder.mode === "mirror";
+  const stop = async () => {
+    await callAction("sync.remove", { shared, path });
+    showToast(`Stopped syncing ${path}. The files stay.`);
   };
-  return html`<${Dialog} title=${synced ? `Syncing ${group}` : `Sync ${group}`} onClose=${onClose}>
-    <p>${
-      synced
-        ? html`New files and versions are downloaded automatically to <code>${synced.folder}</code>`
-        : html`Current and future files are downloaded automatically to <code>${defaultFolder}</code> in your home folder`
-    }. ${SYNC_EFFECTS[synced?.mode ?? mode]}</p>
+  return html`<section class="synced-folder" aria-label=${path}>
+    <div class="row"><h3 class="grow"><${SafeName}>${folder.name || "The whole group"}<//></h3>
+      <span class="state ${state.tone}">${state.text}</span>
+      ${!needsCommandLine && html`<button disabled=${busy} onClick=${() => run(stop)}>Stop syncing</button>`}</div>
+    <p><code>${path}</code></p>
+    <p class="quiet">${SYNC_EFFECTS[folder.mode]}</p>
+    ${folder.reason && html`<p class="note waiting"><span>${highlightCommands(folder.reason)}</span></p>`}
     ${
-      !synced &&
-      onMode &&
-      html`<label class="row"><input type="checkbox" checked=${mode === "two-way"}
-      onChange=${() => onMode(mode === "two-way" ? "receive-only" : "two-way")}/>Publish my changes</label>`
-    }
-    ${synced?.reason && html`<p class="note waiting">Sync is stalled: ${synced.reason}.</p>`}
-    ${
-      skippedFiles.length > 0 &&
-      html`<h3>${pluralize(skippedFiles.length, "file")} skipped</h3><ul class="held" tabindex="0" aria-label="Skipped files">
-      ${skippedFiles
+      !folder.name &&
+      skipped.length > 0 &&
+      html`<h4>${pluralize(skipped.length, "file")} skipped</h4><ul class="held" tabindex="0" aria-label="Skipped files">
+      ${skipped
         .slice(0, SKIPPED_SHOWN)
         .map(
           (entry) =>
             html`<li key=${entry.name}><${SafeName}>${entry.name}<//>: <span class="quiet">${highlightCommands(entry.reason)}</span></li>`,
         )}</ul>`
     }
+    ${
+      needsCommandLine &&
+      html`<p class="quiet">This folder ${folder.command ? "runs a command" : "is a mirror"}.
+        ${" "}To stop syncing it, run: <code>trimaran sync remove ${shellQuote(shared)} ${shellQuote(path)}</code></p>`
+    }
+    ${error && html`<${ErrorNote} error=${error}/>`}</section>`;
+}
+
+/**
+ * The dialog that lists the group's synced folders, and offers to sync the whole group. `mode` is the mode for a
+ * new synced folder. `onMode` changes it, and is falsy if the user may not publish.
+ */
+function SyncDialog({ group, defaultFolder, synced, mode, onMode, onChoose, onClose }) {
+  const [busy, error, run] = useAction();
+  const start = async () => (await run(() => callAction("sync.add", { shared: group, mode }))) && onClose();
+  const hasGroupFolder = synced.some((folder) => !folder.name);
+  const offer = html`${synced.length > 0 && html`<h3>Also sync the whole group</h3>`}
+    <p>Current and future files are downloaded automatically to <code>${defaultFolder}</code> in your home folder. ${SYNC_EFFECTS[mode]}</p>
+    ${
+      onMode &&
+      html`<label class="row"><input type="checkbox" checked=${mode === "two-way"}
+      onChange=${() => onMode(mode === "two-way" ? "receive-only" : "two-way")}/>Publish my changes</label>`
+    }
     ${error && html`<${ErrorNote} error=${error}/>`}
-    ${controls()}<//>`;
+    <div class="buttons"><button onClick=${onChoose}>Another folder…</button>
+      <button class="main" disabled=${busy} onClick=${start}>Start syncing</button></div>`;
+  return html`<${Dialog} title=${synced.length > 0 ? `Syncing ${group}` : `Sync ${group}`} onClose=${onClose}>
+    ${synced.map((folder) => html`<${SyncedFolder} key=${folder.folder} folder=${folder}/>`)}
+    ${!hasGroupFolder && offer}<//>`;
 }

@@ -546,6 +546,8 @@ async def test_start_and_stop_syncing_a_group(
     await page.get_by_role("dialog").get_by_text("exists with different content").wait_for()
     await assert_accessible(page)
     await page.get_by_role("button", name="Stop syncing").click()
+    await button(page, "Start syncing").wait_for()
+    await page.keyboard.press("Escape")
     await button(page, "Sync").wait_for()
     assert (folder / "notes.txt").read_text() == "mine"
     await ben.sync.add("boats", folder, mode="receive-only", command="exit 3")
@@ -554,6 +556,46 @@ async def test_start_and_stop_syncing_a_group(
         assert await page.locator(".name bdi").evaluate_all(FIND_TRUNCATED_NAMES) == []
         await page.set_viewport_size({"width": 800, "height": 800})
         await page.get_by_role("link", name="Transfers").click()
+
+
+async def test_every_synced_folder_is_listed_and_can_be_stopped(
+    devices: Devices, browser: Browser, home_folder: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("peer.web.transfers.SYNCED_SECONDS", 0.1)
+    ana = await devices.add("ana")
+    for name in ("site", "plans"):
+        make_file(home_folder, f"{name}/index.html", 10)
+        await ana.sync.add(f"boats/{name}", home_folder / name)
+    await ana.sync.add("boats/site", home_folder / "deployed", mode="mirror")
+    page = await browser.open(await ana.ui())
+    await button(page, "Syncing").click()
+    await button(page, "Start syncing").click()
+
+    def row(path: str) -> Any:
+        return page.get_by_role("dialog").get_by_role("region", name=str(home_folder / path))
+
+    await page.get_by_role("dialog").wait_for(state="detached")
+    await button(page, "Syncing").click()
+    for path in ("Trimaran/boats", "site", "plans", "deployed"):
+        await row(path).get_by_text("Up to date").wait_for()
+    await row("deployed").get_by_text(f"sync remove boats/site {home_folder / 'deployed'}").wait_for()
+    await assert_accessible(page)
+    await page.set_viewport_size(PHONE)
+    assert await page.evaluate(FIND_HORIZONTAL_OVERFLOW) == []
+    for path in ("site", "Trimaran/boats"):
+        await button(row(path), "Stop syncing").click()
+        await row(path).wait_for(state="detached")
+    assert {Path(folder.folder).name for folder in await ana.sync.list()} == {"plans", "deployed"}
+
+    async def sizes() -> dict[str, int]:
+        return {file.name: file.size_bytes for file in await ana.ls("boats")}
+
+    # The folder that still syncs publishes two later edits, and the stopped one publishes nothing.
+    make_file(home_folder, "site/index.html", 20)
+    make_file(home_folder, "plans/index.html", 20)
+    await eventually(sizes, lambda found: found["plans"] == 20)
+    make_file(home_folder, "plans/index.html", 30)
+    await eventually(sizes, lambda found: found == {"site": 10, "plans": 30})
 
 
 async def test_two_way_sync_and_watched_folders(
