@@ -187,13 +187,6 @@ class LocalCluster:
         config = self._configs[0]
         return None if config.insecure else config.data_dir.parent / "ca.pem"
 
-    def document(self) -> dict[str, object]:
-        """Return the JSON that `tracker local` prints when the cluster is ready."""
-        return {
-            "nodes": [node.document() for node in self.nodes],
-            "ca": str(self.ca) if self.ca is not None else None,
-        }
-
     async def start(self, *, ready_seconds: float = READY_SECONDS, with_quorum: bool = True) -> None:
         """Start all nodes and wait until they serve. Raises `NodeError`.
 

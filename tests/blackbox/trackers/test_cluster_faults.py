@@ -41,6 +41,19 @@ def test_the_leader_dies_then_all_and_nothing_acknowledged_is_lost(fresh: Cluste
             ),
             "the node to catch up",
         )
+        # `tracker local` loses its own nodes. When it is run again, it leaves the restarted node alone.
+        for node in fresh.nodes:
+            if node["id"] != dead:
+                os.kill(node["pid"], signal.SIGKILL)
+        assert fresh.process.process.wait(20) == 6
+        fresh.process.process.communicate()
+        fresh.start()
+        assert [node["id"] for node in fresh.nodes] == ["n1", "n2", "n3"]
+        assert back.ready in fresh.nodes
+        again = fresh.run(
+            "tracker", "local", "--data-dir", str(fresh.data_dir), "--base-port", str(fresh.base_port)
+        )
+        assert (again.code, again.error["code"]) == (5, "conflict")
     finally:
         assert back.stop() == 0
     # All nodes are killed and restarted.

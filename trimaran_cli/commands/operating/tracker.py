@@ -28,8 +28,9 @@ from cluster.node.local_cluster import LocalCluster, prepare
 from cluster.node.node import run_node
 from cluster.node.process import RunningNode
 from peer.embedded_tracker.node import record_data_folder, recorded_data_folder
-from trimaran.errors import UnavailableError, usage_error
+from trimaran.errors import ConflictError, UnavailableError, usage_error
 from trimaran.hints import command_line, option_words, shell_line
+from trimaran.home import lock_holder
 from trimaran_cli.commands.common.arguments import DataDir, NodeHttp, NodeRaft
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.operator_access import given_flags
@@ -67,7 +68,8 @@ async def local(
 ) -> None:
     """Run a whole cluster on this machine until Ctrl-C, with one process for each node.
 
-    A node that dies is not restarted, so you can watch the others fail over.
+    A node that dies is not restarted, so you can watch the others fail over. Run the same command again to start
+    the nodes that are down.
 
     For example:
 
@@ -81,20 +83,36 @@ async def local(
         command = command_line("tracker run", data_dir=folder / node_id)
         out.note(f"The node {node_id} died ({reason}). To start it again: {command}")
 
-    cluster = LocalCluster(
-        prepare(folder, nodes, base_port, insecure=common.insecure, environment=os.environ), report_death
-    )
+    running, stopped = [], []
+    for config in prepare(folder, nodes, base_port, insecure=common.insecure, environment=os.environ):
+        if process := lock_holder(config.data_dir):
+            running.append(
+                RunningNode(config.node_id, config.http, str(config.raft), process.pid, config.data_dir)
+            )
+        else:
+            stopped.append(config)
+    if not stopped:
+        raise ConflictError(
+            f"All nodes in {folder} are already running. Nothing was done.",
+            code="conflict",
+            hint=f"To see them: {command_line('cluster status')}",
+        )
+    cluster = LocalCluster(stopped, report_death)
     try:
         await cluster.start()
         record_data_folder(common.home_folder, folder)
-        out.result(cluster.document(), lambda: _print_cluster(out, cluster))
+        all_nodes = sorted(running + cluster.nodes, key=lambda node: node.id)
+        out.result(
+            {"nodes": [node.document() for node in all_nodes], "ca": str(cluster.ca) if cluster.ca else None},
+            lambda: _print_cluster(out, cluster, all_nodes),
+        )
         await cluster.wait()
     except asyncio.CancelledError:  # Ctrl-C is the normal way to stop.
         return
     finally:
         await cluster.stop()
     raise UnavailableError(
-        "All nodes have died.",
+        "Every node that this command started has died.",
         code="all-dead",
         hint="Run the same command again: every change that the cluster acknowledged is kept.",
     )
@@ -215,15 +233,16 @@ app.command(doctor)
 app.command(restore)
 
 
-def _print_cluster(out: Output, cluster: LocalCluster) -> None:
+def _print_cluster(out: Output, cluster: LocalCluster, all_nodes: list[RunningNode]) -> None:
     out.table(
         ("NODE", "HTTP", "RAFT", "PROCESS", "DATA FOLDER"),
-        [(node.id, node.http, node.raft, node.pid, node.data_dir) for node in cluster.nodes],
+        [(node.id, node.http, node.raft, node.pid, node.data_dir) for node in all_nodes],
         empty="The cluster has no nodes.",
     )
-    trackers = ",".join(node.http for node in cluster.nodes)
+    trackers = ",".join(node.http for node in all_nodes)
     options = option_words(trackers=trackers, ca=cluster.ca, insecure=cluster.ca is None)
-    out.lines(f"Ready. Options for peers: {shell_line(*options)}", "Ctrl-C stops all nodes.")
+    started = ", ".join(node.id for node in cluster.nodes)
+    out.lines(f"Ready. Options for peers: {shell_line(*options)}", f"Ctrl-C stops {started}.")
 
 
 def _node_document(config: NodeConfig) -> dict[str, object]:
