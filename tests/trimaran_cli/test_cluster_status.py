@@ -6,7 +6,7 @@ from typing import Any, cast
 
 import pytest
 
-from cluster.api.types import NodeView, StatusResponse
+from cluster.api.types import NodeView, Status, StatusResponse
 from cluster.client.client import TrackerClient
 from cluster.client.errors import Unavailable
 from trimaran_cli.commands.operating.cluster_status import (
@@ -26,6 +26,8 @@ class Nodes:
         self.reasons = reasons
         self.digests: dict[str, int] = {}
         self.indexes: dict[str, int] = {}  # The applied and committed index of a node, by default 7.
+        self.claims_quorum = False  # Whether a node reports a quorum even if most nodes are down.
+        self.passes_barrier = False
 
     def with_timeout(self, seconds: float) -> Nodes:
         return self
@@ -54,7 +56,7 @@ class Nodes:
             term=2,
             revision=5,
             cluster_id="c",
-            quorum=len(answering) > len(self.ids) // 2,
+            quorum=self.claims_quorum or len(answering) > len(self.ids) // 2,
             ready=not reason,
             reason=reason,
             nodes=views,
@@ -62,6 +64,11 @@ class Nodes:
             state_digest=self.digests.get(node_id, 5),
             state_digest_at_ms=1000,
         )
+
+    async def send(self, operation: Status) -> StatusResponse:
+        if operation.linearizable and not self.passes_barrier:
+            raise Unavailable("no majority")
+        return await self.status()
 
     async def shown(self) -> ClusterStatus:
         return await fetch_status(cast(TrackerClient, self), node_seconds_max=1.0)
@@ -129,6 +136,13 @@ async def test_the_lag_is_relative_to_the_highest_commit_index() -> None:
 async def test_a_leader_without_a_quorum_is_no_leader() -> None:
     result = await document(3, n1="down", n2="down")
     assert (result["quorum"], result["leader"]) == (False, None)
+
+
+@pytest.mark.parametrize("passes_barrier", [False, True])
+async def test_a_quorum_that_a_minority_claims_needs_a_read_barrier(passes_barrier: bool) -> None:
+    nodes = Nodes(3, n2="down", n3="down")
+    nodes.claims_quorum, nodes.passes_barrier = True, passes_barrier
+    assert status_document(await nodes.shown())["quorum"] is passes_barrier
 
 
 async def test_nodes_with_different_data_are_noticed(capsys: pytest.CaptureFixture[str]) -> None:

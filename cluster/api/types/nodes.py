@@ -55,6 +55,10 @@ class StatusResponse(ApiResponse, frozen=True, kw_only=True):
 class Status(Operation[StatusResponse]):
     """Show the cluster as this node sees it."""
 
+    linearizable: Annotated[
+        bool, Meta(description="Respond with 503 unless a read barrier confirms the quorum")
+    ] = False
+
 
 @Route("GET", "/v1/cluster/nodes", Access.OPERATOR, needs_quorum=False)
 class ListNodes(Operation[StatusResponse]):

@@ -38,8 +38,10 @@ def _device_id_in_cluster(service: Service) -> str:
 
 
 @handler
-async def status(service: Service, request: Request, _: t.Status | t.ListNodes) -> t.StatusResponse:
-    """Show the cluster as this node sees it. Uses only local information, so it works without a quorum."""
+async def status(service: Service, request: Request, args: t.Status | t.ListNodes) -> t.StatusResponse:
+    """Show the cluster as this node sees it. Unless it is linearizable, the request works without a quorum."""
+    if isinstance(args, t.Status) and args.linearizable:
+        await service.barrier()
     consensus = service.consensus.status()
     reason = service.unready_reason() or ""
     digest = service.machine.comparison.latest

@@ -117,6 +117,8 @@ def test_operator_sees_the_cluster_while_the_local_node_is_down(fresh: Cluster) 
     os.kill(fresh.nodes[0]["pid"], signal.SIGKILL)
     status_when(0, [False, True, True], tolerates_one_failure=False)
     os.kill(fresh.nodes[1]["pid"], signal.SIGKILL)
+    # The last node may not have noticed yet.
+    assert run("cluster", "status", environment=home).json["quorum"] is False
     no_quorum = status_when(6, [False, False, True], tolerates_one_failure=False)
     assert (no_quorum["quorum"], no_quorum["leader"]) == (False, None)
     assert no_quorum["nodes"][2]["reason"] == "no quorum"

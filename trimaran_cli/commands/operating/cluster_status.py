@@ -12,7 +12,9 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
-from cluster.api.types import NodeView, StatusResponse
+from msgspec.structs import replace
+
+from cluster.api.types import NodeView, Status, StatusResponse
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
 from trimaran.hints import command_line
@@ -105,6 +107,14 @@ async def fetch_status(client: TrackerClient, *, node_seconds_max: float) -> Clu
         await asyncio.gather(*(query(node) for node in remaining))
         # Nodes may disagree about the leader. A node with a quorum and the highest term has the latest knowledge.
         latest = max(responses.values(), key=lambda response: (response.quorum, response.term))
+    # A node notices a lost quorum only after a timeout. But the other nodes may also be unreachable only from
+    # here, so a read barrier decides.
+    voters = {node.id for node in latest.nodes if node.role != "learner"}
+    if latest.quorum and len(voters & responses.keys()) <= len(voters) // 2:
+        try:
+            await client.with_timeout(node_seconds_max).send(Status(linearizable=True))
+        except TrackerError:
+            latest = replace(latest, quorum=False)
     return ClusterStatus(
         latest,
         [_node_status(node, responses.get(node.id), failures) for node in latest.nodes],
