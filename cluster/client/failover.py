@@ -32,6 +32,7 @@ from dataclasses import dataclass, field
 
 from cluster.api.network.backoff import backoff_seconds
 from cluster.api.tasks import cancel_and_wait
+from cluster.api.tracker_health import NO_QUORUM
 from cluster.api.types import Problem
 from cluster.client.candidates import ROUND_SECONDS, ROUND_SECONDS_MAX, Candidates
 from cluster.client.errors import ApiProblem, TrackerError, Unavailable, UnknownOutcome
@@ -70,9 +71,13 @@ class _Call:
     rejection: Problem | None = None  # A node's rejection of a write. Final unless another attempt succeeds.
     retry_after_seconds: float = 0.0  # The longest Retry-After of the current round.
     failures: dict[str, Failed] = field(default_factory=dict)  # The latest failure for each tracker URL.
+    no_quorum: str = ""  # The detail of the latest problem from any node, if that problem is a lost quorum.
 
     def add_failure(self, url: str, failure: Failed) -> None:
-        self.failures[url] = failure
+        # A local node is known both by the address that the user gave and by the one that it advertises.
+        self.failures[url.replace("//localhost:", "//127.0.0.1:")] = failure
+        if failure.problem is not None:
+            self.no_quorum = failure.message if failure.problem.reason == NO_QUORUM else ""
         self.is_indefinite |= failure.is_indefinite and not self.request.is_read
         if failure.retry_after_seconds is not None:
             self.retry_after_seconds = max(self.retry_after_seconds, failure.retry_after_seconds)
@@ -235,9 +240,12 @@ def _error(call: _Call) -> TrackerError:
         if first.problem is not None:
             return ApiProblem(first.problem)
         return Unavailable(f"no tracker can be used: {reasons}", code=first.code, hint=first.hint)
+    message = f"no tracker is available: {reasons}"
     hint = next((failure.hint for failure in call.failures.values() if failure.hint), "")
+    if call.no_quorum:
+        message, hint = call.no_quorum, ""  # The node's hint, to try another node, would not help.
     return Unavailable(
-        f"no tracker is available: {reasons}",
+        message,
         hint=hint or f"nothing was changed; see `{command_line('cluster status')}`, and try again",
         is_busy=any(failure.code == "overloaded" for failure in call.failures.values()),
         reasons=messages,
@@ -257,12 +265,13 @@ def _unknown_outcome(call: _Call) -> UnknownOutcome:
         for url, failure in call.failures.items()
     }
     reason = call.rejection.title if call.rejection is not None else _join_reasons(messages)
+    explanation = f". {call.no_quorum}" if call.no_quorum else f": {reason}"
     if call.request.idempotency_key:
         hint = "it is safe to retry with the same idempotency key"
     else:
         hint = "check whether it took effect before you retry"
     return UnknownOutcome(
-        f"the trackers did not confirm the request: {reason}",
+        f"the trackers did not confirm the request{explanation}",
         idempotency_key=call.request.idempotency_key,
         hint=hint,
     )

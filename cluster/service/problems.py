@@ -15,6 +15,7 @@ from typing import Any
 from cluster import consensus
 from cluster.api import problems as kinds
 from cluster.api.problems import ProblemType
+from cluster.api.tracker_health import NO_QUORUM, describe_tracker_health
 from state_machine.errors import Code
 from state_machine.outcomes import RuleRejection
 
@@ -41,7 +42,7 @@ class ProblemError(Exception):
         self.kind = kind
         self.detail = detail
         self.field = field
-        self.reason = reason  # The state machine's error code, if a rule rejected the command.
+        self.reason = reason  # A more specific code, such as that of the rule that rejected the command.
         self.hint = hint or kind.advice
         self.retry_after_seconds = retry_after_seconds
         self.allow = allow  # The value of the `Allow` header in a 405 response.
@@ -129,3 +130,13 @@ def barrier_failed() -> ProblemError:
         "The node could not confirm with a majority that its state is up to date; nothing was done.",
         retry_after_seconds=0.2,
     )
+
+
+def require_reachable_majority(status: consensus.ConsensusStatus) -> None:
+    """Raise a `ProblemError` that names the offline nodes, if this node cannot reach a majority of the voters."""
+    online = {
+        node.info.node_id: node.reachable for node in status.nodes if node.role is not consensus.Role.LEARNER
+    }
+    if online and sum(online.values()) <= len(online) // 2:
+        detail = f"Trackers: {describe_tracker_health(online, with_details=False)}"
+        raise ProblemError(kinds.UNAVAILABLE, detail, reason=NO_QUORUM, retry_after_seconds=0.2)

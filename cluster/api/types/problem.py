@@ -26,7 +26,7 @@ class Problem(Struct, frozen=True, kw_only=True):
     hint: str = ""
     field: str = ""  # The invalid parameter, header or body field, if any.
     code: str = ""  # The last segment of `type`.
-    reason: str = ""  # A more specific code, such as "not_a_member", if a rule rejected the change.
+    reason: str = ""  # A more specific code, such as "not_a_member" or "no_quorum".
     retry_after_seconds: float | None = None
     node: str = ""
     leader: str | None = None

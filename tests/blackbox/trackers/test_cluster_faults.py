@@ -47,6 +47,8 @@ def test_the_leader_dies_then_all_and_nothing_acknowledged_is_lost(fresh: Cluste
                 os.kill(node["pid"], signal.SIGKILL)
         assert fresh.process.process.wait(20) == 6
         fresh.process.process.communicate()
+        message = ana.rejected(6, "member", "list", "before")["message"]
+        assert "1 of 3 online" in message and "no quorum" in message and "https://" not in message
         fresh.start()
         assert [node["id"] for node in fresh.nodes] == ["n1", "n2", "n3"]
         assert back.ready in fresh.nodes
@@ -62,7 +64,9 @@ def test_the_leader_dies_then_all_and_nothing_acknowledged_is_lost(fresh: Cluste
             os.kill(node["pid"], signal.SIGKILL)
     assert fresh.process.process.wait(20) == 6
     fresh.process.process.communicate()
-    ana.rejected(6, "group", "list")
+    aliases = fresh.options["TRIMARAN_TRACKERS"].replace("127.0.0.1", "localhost")
+    both = f"{aliases},{fresh.options['TRIMARAN_TRACKERS']}"
+    assert ana.rejected(6, "group", "list", "--trackers", both)["message"].count("https://") == 3
     fresh.start()
     assert {group["name"] for group in ana.ok("group", "list")} == {"before", "during"}
 

@@ -117,12 +117,10 @@ def _explain_outage(error: TrackerError) -> Exception:
     """Rewrite an outage with one line for each node, and without the usual hint to run `cluster status`."""
     if not isinstance(error, Unavailable) or error.code != "cluster-unavailable":
         return error
-    # A local node is known both by the address that the user gave and by the one that it advertises.
-    reasons = {url.replace("//localhost:", "//127.0.0.1:"): reason for url, reason in error.reasons.items()}
     return UnavailableError(
         "No tracker is reachable.",
         code=error.code,
-        details=tuple(f"{url}: {reason}" for url, reason in reasons.items()),
+        details=tuple(f"{url}: {reason}" for url, reason in error.reasons.items()),
         hint="The trackers may be offline or on another network. If they have moved, ask for a new invite and use it "
         f"with `{command_line('join')}`. If you run a tracker, start it: {command_line('tracker run', data_dir='DIR')}",
     )
