@@ -23,7 +23,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
-from cluster.api.safe_logs import redact_secrets
+from cluster.api.safe_logs import SafeFormatter, redact_secrets
 from cluster.node.data_folder import ClusterIdentity, DataFolder
 from cluster.node.errors import NodeConflictError, NodeError
 
@@ -179,10 +179,24 @@ class _JsonLines(logging.Formatter):
         return json.dumps(line)
 
 
+class _RepeatFilter(logging.Filter):
+    """Drops a message that is the same as the previous one."""
+
+    _previous = ""
+
+    def filter(self, record: logging.LogRecord) -> bool:
+        previous, self._previous = self._previous, record.getMessage()
+        return previous != self._previous
+
+
 def configure_log(level: str) -> None:
-    """Send all log records, including those of libraries, to standard error as JSON lines."""
+    """Send all log records, including those of libraries, to standard error: as JSON lines, or as text to a terminal."""
     handler = logging.StreamHandler(sys.stderr)
-    handler.setFormatter(_JsonLines())
+    if sys.stderr.isatty():
+        handler.setFormatter(SafeFormatter("%(asctime)s %(levelname)s %(message)s", "%H:%M:%S"))
+        handler.addFilter(_RepeatFilter())
+    else:
+        handler.setFormatter(_JsonLines())
     root = logging.getLogger()
     root.handlers[:] = [handler]
     root.setLevel(level.upper())

@@ -1,7 +1,9 @@
-"""A tracker logs one JSON line per event, with tracebacks for errors."""
+"""A tracker logs one JSON line per event, with tracebacks for errors. On a terminal, it logs text."""
 
 from __future__ import annotations
 
+import os
+import pty
 import subprocess
 import sys
 
@@ -15,6 +17,13 @@ try:
     raise ConnectionResetError("the caller left")
 except ConnectionResetError:
     logging.getLogger("aiohttp.server").exception("a request from %s failed", "somewhere")
+"""
+REPEATING = """
+import logging
+from cluster.node.process import configure_log
+configure_log("info")
+for state in ("down", "down", "up", "down", "Bearer " + "x" * 20):
+    logging.info("n2: %s", state)
 """
 STARVED = """
 import asyncio, os, resource, socket
@@ -51,3 +60,13 @@ def test_library_error_is_logged_with_its_traceback() -> None:
     assert told["event"] == "a request from somewhere failed"
     assert "Traceback" in told["exception"]
     assert "ConnectionResetError: the caller left" in told["exception"]
+
+
+def test_a_terminal_gets_text_without_repeats_or_secrets() -> None:
+    screen, terminal = pty.openpty()
+    subprocess.run([sys.executable, "-c", REPEATING], stderr=terminal, check=True, timeout=60)
+    os.write(terminal, b"end\n")
+    with open(screen) as output:
+        messages = [line.strip().partition(" INFO ")[2] for line in iter(output.readline, "end\n")]
+    os.close(terminal)
+    assert messages == ["n2: down", "n2: up", "n2: down", "n2: Bearer [secret]"]
