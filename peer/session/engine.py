@@ -408,19 +408,23 @@ class Engine:
         This covers shares, downloads and synced folders. Complete files and replicas stay on disk. Raises `OSError`
         or `TrimaranError` if the disk is full.
         """
-        folders = [
-            folder for folder in self.folders.all() if folder.group.name == group and is_lost(folder.group.id)
-        ]
-        copies = [
-            live for live in self.copies if live.copy.group.name == group and is_lost(live.copy.group.id)
-        ]
-        count = len(folders) + sum(live.is_saved for live in copies)
-        for folder in folders:
-            await self.folders.remove(folder)
-        for live in copies:
-            await self.gets.stop_download(live, discards=True)
-            async with self.copies.suspended(live):
-                await self.copies.forget(live)
+        # The command that deletes a group and the resulting event both call this.
+        async with self.lock(("forget", group)):
+            folders = [
+                folder
+                for folder in self.folders.all()
+                if folder.group.name == group and is_lost(folder.group.id)
+            ]
+            copies = [
+                live for live in self.copies if live.copy.group.name == group and is_lost(live.copy.group.id)
+            ]
+            count = len(folders) + sum(live.is_saved for live in copies)
+            for folder in folders:
+                await self.folders.remove(folder)
+            for live in copies:
+                await self.gets.stop_download(live, discards=True)
+                async with self.copies.suspended(live):
+                    await self.copies.forget(live)
         return count
 
     def share_rejected(self, key: ShareKey, reason: str) -> None:

@@ -19,7 +19,7 @@ from msgspec import field
 from state_machine.schema.fields import GroupName, InRequest, UserName
 from state_machine.schema.operations import Access, Done, Operation, Route
 from state_machine.schema.timestamps import Milliseconds
-from state_machine.schema.views import InvitesRevokedResponse
+from state_machine.schema.views import InvitesRevokedResponse, LeaveResponse
 
 from .base import Command
 
@@ -96,7 +96,7 @@ class RejectAllRequests(Command, Operation[Done], tag="group.reject_all"):
 
 
 @Route("DELETE", "/v1/groups/{group}/own-membership")
-class LeaveGroup(Command, Operation[Done], tag="group.leave"):
+class LeaveGroup(Command, Operation[LeaveResponse], tag="group.leave"):
     """Leave a group.
 
     If the owner leaves, the longest-serving admin becomes the owner, or without admins the member who joined

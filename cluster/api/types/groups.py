@@ -34,7 +34,8 @@ class ListGroups(Operation[GroupsResponse]):
 class GroupResponse(Page, frozen=True, kw_only=True):
     """A group with one page of its members. Access keys are neither listed nor counted.
 
-    For a non-member, `role` is null and `members` is empty, but `member_count` is still set.
+    For a non-member, `role` is null and `members` is empty, but `member_count` is still set. Only the owner
+    gets `successor`, the member who would take over if the owner left now.
     """
 
     name: str
@@ -42,6 +43,7 @@ class GroupResponse(Page, frozen=True, kw_only=True):
     role: ROLE | None
     member_count: int
     members: list[MemberView]
+    successor: str | None = None
 
 
 @Route("GET", "/v1/groups/{group}", allows_keys=True)

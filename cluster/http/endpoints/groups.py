@@ -21,6 +21,7 @@ from cluster.service.request import Request
 from cluster.service.service import Service
 from state_machine import queries
 from state_machine.errors import Error, RuleError
+from state_machine.rules.groups.members import choose_successor
 from state_machine.rules.tracker_owners import may_see_group, sees_all_groups
 from state_machine.schema.timestamps import rfc3339
 from state_machine.state.rows import LogEntry
@@ -53,12 +54,14 @@ async def show_group(
     if group is None or not may_see_group(state, request.user, args.group):
         raise RuleError(Error.GROUP_NOT_FOUND, group=args.group)
     members, cursor = ([], "") if group.role is None else _members_page(service, request)
+    has_successor = group.role == "owner" and group.members > 1
     return t.GroupResponse(
         name=group.name,
         owner=group.owner,
         role=group.role,
         member_count=group.members,
         members=members,
+        successor=choose_successor(state, group.name, group.owner) if has_successor else None,
         next=cursor,
     )
 

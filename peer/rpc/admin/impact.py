@@ -68,7 +68,8 @@ async def impact_of_group_action(host: Host, group: str, action: r.DryRunAction,
         replica for replica in (await replication.replicas(host, group)).replicas if replica.user == user
     ]
     if action == "leave":
-        return _report(own_invite_count, keys, replicas, await _last_copies(host, group, "all"))
+        impact = _report(own_invite_count, keys, replicas, await _last_copies(host, group, "all"))
+        return msgspec.structs.replace(impact, successor=listed.successor)
     # Removing a member revokes every invite. Demoting one to reader leaves the read-only invites valid.
     writable_invites = [invite for invite in group_invites if not invite.read_only]
     revoked = len(group_invites if action == "remove-member" else writable_invites)

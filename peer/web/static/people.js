@@ -69,7 +69,7 @@ function Requests({ group }) {
  * Return the handlers for the member menu. A handler that revokes something asks for confirmation first.
  * Handlers may return messages for `useActionWithOutcome`.
  */
-function memberActions({ name: group, role, members }) {
+function memberActions({ name: group, members }) {
   const dryRun = (kind, target = "") => callAction("groups.impact", { group, action: kind, target });
   const promoteTo = (newRole, roleName) => async (user) => {
     await callAction("members.role", { group, user, role: newRole });
@@ -121,9 +121,7 @@ function memberActions({ name: group, role, members }) {
         members.length === 1
           ? "You are its last member, so the group is deleted."
           : "You need an admin's approval to rejoin.",
-        role === "owner" &&
-          members.length > 1 &&
-          "The longest-serving admin becomes the owner, or the earliest member if there are no admins.",
+        impact.successor && `${impact.successor} will become the owner.`,
         "The files on your devices are not deleted.",
       ];
       if (!(await confirmAction({ title: `Leave ${group}?`, yes: "Leave", text, impact }))) {

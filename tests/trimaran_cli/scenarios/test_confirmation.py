@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -75,3 +76,27 @@ def test_deleting_a_group_or_creating_a_mistyped_one_needs_confirmation(ana: Per
     ana.on_terminal("share", str(note), "-g", "family", typed="y\n")
     ana.on_terminal("group", "delete", "crew", typed="yes\n")
     assert groups_of(ana) == {"family"}
+
+
+def test_leaving_names_the_new_owner_and_removes_the_transfers(
+    ana: Person, person: Callable[[str], Person], tmp_path: Path
+) -> None:
+    (note := tmp_path / "note").write_text("hello")
+    ana.answer("group", "create", "rowers")
+    ana.answer("share", str(note), "-g", "rowers")
+    ben = person("ben")
+    ben.answer("join", ana.answer("invite", "create", "rowers")["link"], "--name", "ben")
+    copy = Path(ben.answer("get", "rowers/note")["path"])
+    ana.answer("sync", "add", "rowers", str(tmp_path / "rowers"))
+
+    shown = ana.on_terminal("group", "leave", "rowers", typed="y\n")
+    assert "rowers" not in [
+        row["group"] for row in ana.answer("transfer", "list") + ana.answer("sync", "list")
+    ]
+    assert "ben will become the owner" in shown
+    assert "Its owner is ben" in shown
+
+    ben.answer("stop")
+    assert "was deleted" in ben.run("group", "leave", "rowers").stdout
+    assert ben.answer("transfer", "list") == []
+    assert note.read_text() == copy.read_text() == "hello"
