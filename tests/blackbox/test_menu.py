@@ -325,13 +325,23 @@ def test_ctrl_c_aborts_the_password_prompt(
     assert login.exit_code() == 130
     register: Terminal = terminal(home, "register", "asked-ana")
     register.expect("Password:")
-    register.type("half of")
+    register.type("half of it")
     register.expect("Repeat the password:")
     assert "half of" not in register.seen
     wait_until_blocked(register.pid)
     os.kill(register.pid, signal.SIGTERM)
     assert register.exit_code() == 130
     assert "Traceback" not in login.seen + register.seen
+
+
+def test_a_short_password_is_rejected_before_it_is_repeated(
+    cluster: Cluster, terminal: Callable[..., Terminal], tmp_path: Path
+) -> None:
+    register: Terminal = terminal(cluster.options | {"TRIMARAN_HOME": str(tmp_path)}, "register", "short-ana")
+    register.expect("Password:")
+    register.type("short")
+    assert register.exit_code() == 2
+    assert "at least 8 characters" in register.seen
 
 
 def test_closing_the_terminal_stops_the_idle_daemon(

@@ -25,16 +25,19 @@ def new_password(
     from_stdin: bool, variable: str = "TRIMARAN_NEW_PASSWORD", prompt: str = "New password: "
 ) -> str:
     """Read a new password, and check its length. On a terminal, the user must type it twice."""
-    password = _read_password(from_stdin, variable, prompt, repeat=True)
+    password = _read_password(from_stdin, variable, prompt)
     if len(password) < PASSWORD_CHARS_MIN:
         raise usage_error(
             f"A password has at least {PASSWORD_CHARS_MIN} characters; this one has {len(password)}.",
             "Nothing was done. Choose a longer one.",
         )
+    was_typed = not from_stdin and variable not in os.environ
+    if was_typed and _read_password(from_stdin, variable, "Repeat the password: ") != password:
+        raise usage_error("The two passwords differ.", "Nothing was done. Try again.")
     return password
 
 
-def _read_password(from_stdin: bool, variable: str, prompt: str, *, repeat: bool = False) -> str:
+def _read_password(from_stdin: bool, variable: str, prompt: str) -> str:
     if from_stdin:
         password = sys.stdin.readline().rstrip("\r\n")
         if not password:
@@ -47,14 +50,11 @@ def _read_password(from_stdin: bool, variable: str, prompt: str, *, repeat: bool
             "There is no terminal on which to type the password.", f"Set {variable}, or use --password-stdin."
         )
     try:
-        password = type_password(prompt)
-        if repeat and type_password("Repeat the password: ") != password:
-            raise usage_error("The two passwords differ.", "Nothing was done. Try again.")
+        return type_password(prompt)
     except EOFError:
         raise usage_error(
             "No password was typed.", "Nothing was done. Type it, or use --password-stdin."
         ) from None
-    return password
 
 
 def type_password(prompt: str) -> str:
