@@ -32,6 +32,7 @@ from trimaran.values import (
     parse_compression,
     parse_port,
     parse_rate,
+    parse_url_setting,
     parse_urls,
 )
 
@@ -50,18 +51,18 @@ def absolute_path(text: str) -> str:
 
 
 SETTINGS: Final = {
-    "trackers": Setting(parse_urls, "", "URLs of the cluster's trackers, separated by commas."),
+    "trackers": Setting(parse_url_setting, "", "URLs of the cluster's trackers, separated by commas."),
     "ca": Setting(absolute_path, "", "The cluster's CA certificate, if not the home's own copy."),
     "insecure": Setting(parse_boolean, "false", "Use plain HTTP, without certificates."),
     "listen": Setting(parse_address, "", "HOST:PORT on which the daemon accepts other peers."),
-    "advertise": Setting(parse_urls, "", "URLs at which other peers reach this device."),
+    "advertise": Setting(parse_url_setting, "", "URLs at which other peers reach this device."),
     "map_port": Setting(parse_boolean, "false", "Ask the router to forward ports (NAT-PMP or UPnP)."),
     "base_port": Setting(parse_port, "0", "The port of a tracker that start or join creates; 0 picks one."),
     "limit_upload": Setting(parse_rate, "0", "Upload limit per second, like 20M; 0 is unlimited."),
     "limit_download": Setting(parse_rate, "0", "Download limit per second, like 20M; 0 is unlimited."),
     "compress": Setting(parse_compression, "auto", "Compress pieces: auto, always or never."),
     "link_listen": Setting(parse_address, "", "HOST:PORT on which public links are served."),
-    "link_url": Setting(parse_urls, "", "The base URL of public links, if not this device's address."),
+    "link_url": Setting(parse_url_setting, "", "The base URL of public links, if not this device's address."),
     "link_cert": Setting(absolute_path, "", "A TLS certificate for link_url, as PEM."),
     "link_key": Setting(absolute_path, "", "The private key of link_cert, as PEM."),
 }

@@ -9,6 +9,7 @@ and GROUP/NAME/PATH is a path inside it. A send link (`trimaran:...`) names a do
 from __future__ import annotations
 
 import math
+import os
 import re
 import unicodedata
 from enum import Enum, auto
@@ -84,6 +85,16 @@ def parse_urls(text: str, *, insecure: bool = False) -> tuple[str, ...]:
         if url not in urls:
             urls.append(url)
     return tuple(urls)
+
+
+def parse_url_setting(text: str) -> tuple[str, ...]:
+    """Like `parse_urls`, but rejects the name of an existing file, which would otherwise pass for a host name."""
+    if ":" not in text and os.path.isfile(text):  # noqa: PTH113 - `Path.is_file` raises for a long name
+        raise usage_error(
+            f"“{text}” is a file, not an address.",
+            "Give the addresses themselves, like host1:7000,host2:7000.",
+        )
+    return parse_urls(text)
 
 
 def parse_host_port(text: str, option: str) -> tuple[str, int]:

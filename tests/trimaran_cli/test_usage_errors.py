@@ -9,6 +9,7 @@ import pytest
 
 from trimaran.errors import Exit
 from trimaran_cli.cli import main as front
+from trimaran_cli.cli.main import dispatch
 
 
 @pytest.mark.parametrize(
@@ -150,3 +151,13 @@ def test_the_message_names_the_mistake_and_the_hint_says_what_to_do(
     (tmp_path / "session.json").write_text('{"user":"ana","session":"x","expires_at":"2100-01-01T00:00:00Z"}')
     assert front.dispatch(argv) == Exit.USAGE
     assert capsys.readouterr().err.splitlines() == [f"error: {message}", f"  {hint}"]
+
+
+@pytest.mark.parametrize("command", ["cluster status --trackers", "config trackers", "config advertise"])
+def test_a_file_name_is_not_taken_for_a_host_name(
+    command: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    Path("trackers.txt").write_text("localhost:7000\n")
+    assert dispatch([*command.split(), "trackers.txt", "--home", "home"]) == 2
+    assert "is a file" in capsys.readouterr().err

@@ -36,6 +36,8 @@ def config(
         trimaran config limit_upload 2M
     """
     out, key = Output.from_options(common), key and key.replace("-", "_")
+    if key in SETTINGS and value:
+        SETTINGS[key].parse(value)  # The daemon cannot check a value against this working directory.
     with CommandClient(common) as client:
         entries = client.config(key, value)
     if key is not None and value is None:
