@@ -306,6 +306,27 @@ def test_the_menu_offers_to_replace(
     assert got.read_text() == "second"
     assert "ben's own" in [path.read_text() for path in got.parent.glob(".trimaran/trash/*")]
 
+    # The menu lists the oldest version first.
+    of_ana.choose("Restore an earlier version")
+    for question, reply in (("Which group", ""), ("Which file", ""), ("Which version", "1")):
+        of_ana.expect(question)
+        of_ana.type(reply)
+    of_ana.expect("$ trimaran restore replacing/letter@1")
+
+    of_ben.choose("Sync a folder")
+    for question, reply in (
+        ("Which group", ""),
+        ("whole group", "y"),
+        ("Which folder", str(tmp_path / "synced")),
+    ):
+        of_ben.expect(question)
+        of_ben.type(reply)
+    of_ben.choose("Stop syncing a folder")
+    of_ben.expect("1  replacing")
+    of_ben.type("1")
+    of_ben.expect("What would you like to do")
+    assert ben.ok("sync", "list") == []
+
 
 def test_ctrl_c_leaves_the_menu(cluster: Cluster, terminal: Callable[..., Terminal], tmp_path: Path) -> None:
     menu: Terminal = terminal(cluster.options | {"TRIMARAN_HOME": str(tmp_path / "home")})

@@ -135,6 +135,8 @@ def test_the_menu_offers_every_core_step_as_a_valid_command() -> None:
         "choose_share",
         "choose_member",
         "choose_transfer",
+        "choose_synced_folder",
+        "choose_version",
     ):
         getattr(answers, question).return_value = "x"
     answers.choose_shares.return_value = ["x"]
@@ -153,5 +155,6 @@ def test_the_menu_offers_every_core_step_as_a_valid_command() -> None:
     core = (
         *("register", "login", "logout", "group list", "group create", "group join", "group leave"),
         *("member list", "member accept", "share", "ls", "get", "transfer list", "unshare", "rm"),
+        *("sync add", "sync list", "sync remove", "log", "restore"),
     )
     assert [step for step in core if not any(line.startswith(f"trimaran {step}") for line in lines)] == []

@@ -44,6 +44,13 @@ def _shared_name(ask: Questions) -> str:
     return f"{group}/{ask.choose_share(group)}"
 
 
+def _sync(ask: Questions) -> list[str]:
+    target = ask.choose_own_group()
+    if not ask.confirm("Sync the whole group (no: one share)"):
+        target += f"/{ask.choose_share(target)}"
+    return ["sync", "add", target, ask.text("Which folder on this device")]
+
+
 def _limits(ask: Questions) -> list[str]:
     key = "limit_upload" if ask.confirm("Limit uploads (no: limit downloads)") else "limit_download"
     return ["config", key, ask.text("At most, per second (like 2M; 0 is unlimited)")]
@@ -101,6 +108,10 @@ SIGNED_IN_MENU: tuple[Section, ...] = (
             Choice("Resume a download", lambda ask: ["transfer", "resume", ask.choose_transfer()]),
             Choice("Cancel a download", lambda ask: ["transfer", "cancel", ask.choose_transfer()]),
             Choice("Verify a file", lambda ask: ["verify", ask.choose_transfer()]),
+            Choice("Show a file's history", lambda ask: ["log", _shared_name(ask)]),
+            Choice(
+                "Restore an earlier version", lambda ask: ["restore", ask.choose_version(_shared_name(ask))]
+            ),
             Choice("Stop sharing a file", lambda ask: ["unshare", ask.choose_transfer()]),
             Choice("Remove a file from its group", lambda ask: ["rm", _shared_name(ask)]),
         ),
@@ -112,13 +123,13 @@ SIGNED_IN_MENU: tuple[Section, ...] = (
             Choice("Create a group", lambda ask: ["group", "create", ask.text("The new group's name")]),
             Choice("Ask to join a group", lambda ask: ["group", "join", ask.choose_other_group()]),
             Choice("Withdraw my request", lambda ask: ["group", "leave", ask.choose_other_group()]),
-            Choice("List a group's members", lambda ask: ["member", "list", ask.choose_own_group()]),
             Choice("Leave a group", lambda ask: ["group", "leave", ask.choose_own_group()]),
         ),
     ),
     Section(
         "Managing a group",
         (
+            Choice("List a group's members", lambda ask: ["member", "list", ask.choose_own_group()]),
             Choice("List requests to join", lambda ask: ["member", "list", ask.choose_own_group()]),
             Choice("Accept a request", _accept_request),
             Choice("Reject a request", _reject_request),
@@ -131,6 +142,9 @@ SIGNED_IN_MENU: tuple[Section, ...] = (
     Section(
         "This device and the cluster",
         (
+            Choice("Sync a folder", _sync),
+            Choice("List synced folders", lambda _: ["sync", "list"]),
+            Choice("Stop syncing a folder", lambda ask: ["sync", "remove", ask.choose_synced_folder()]),
             Choice("Limit the bandwidth", _limits),
             Choice("Watch the transfers, until Ctrl-C", lambda _: ["transfer", "list", "--watch"]),
             Choice("Show the cluster", lambda _: ["cluster", "status"]),

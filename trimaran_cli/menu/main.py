@@ -139,7 +139,7 @@ def _print_menu(console: Console, sections: tuple[Section, ...], user: str | Non
         console.print(*columns, sep="")
         return
     table = Table.grid(padding=(0, 4))
-    table.add_row(*(column[:-1] for column in columns))  # Without the final line break.
+    table.add_row(*(column[1:-1] for column in columns))  # Without the first and the last line break.
     console.print(table)
 
 
