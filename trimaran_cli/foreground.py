@@ -14,7 +14,6 @@ from contextlib import suppress
 
 from peer.daemon.lifecycle import RETRY_SECONDS, running_daemon
 from peer.daemon.log import showing_log
-from peer.web.welcome import welcome as welcome  # Re-exported for the `ui` command.
 from trimaran.errors import UnavailableError
 from trimaran.settings import HomeOptions
 

@@ -1,7 +1,7 @@
 """The first-run page of the web UI. It asks for a user name and an invite, and then redirects to the web
 UI.
 
-`trimaran ui` serves this page itself, because the daemon cannot start until the home has an account.
+The daemon serves this page while the home knows no tracker, because the web UI needs an account.
 
 The *home* is the directory with this device's keys and account. The secret in the URL's fragment serves as
 the bearer token, which the middleware of `create_app` checks together with the OS user and the origin.

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from testkit.browser import Browser, assert_accessible, take_screenshot
-from testkit.cli_users import Person, first_json_output
+from testkit.cli_users import Person
 
 pytestmark = pytest.mark.slow
 
@@ -18,7 +18,7 @@ async def test_two_new_users_share_a_file_through_the_web_ui(
     browser: Browser, tmp_path: Path, home_folder: Path
 ) -> None:
     ana, ben = Person(tmp_path / "ana"), Person(tmp_path / "ben")
-    commands = [person.start("ui", "--print") for person in (ana, ben)]
+    addresses = [person.answer("ui", "--print")["address"] for person in (ana, ben)]
     film = tmp_path / "holiday.mkv"
     film.write_bytes(os.urandom(1 << 20))
 
@@ -28,11 +28,11 @@ async def test_two_new_users_share_a_file_through_the_web_ui(
         await page.get_by_role("button", name="Get started").click()
 
     try:
-        attacker = await browser.open(first_json_output(commands[0])["address"] + "x")
+        attacker = await browser.open(addresses[0] + "x")
         await begin(attacker, "mal")
         await attacker.get_by_text("This browser is not logged in.").wait_for()
 
-        anas, bens = [await browser.open(first_json_output(command)["address"]) for command in commands]
+        anas, bens = [await browser.open(address) for address in addresses]
         await assert_accessible(attacker)
         await take_screenshot(anas, "welcome")
         await begin(anas, "ana")
@@ -53,6 +53,5 @@ async def test_two_new_users_share_a_file_through_the_web_ui(
         await bens.get_by_label("holiday.mkv is on this device").wait_for()
         assert (tmp_path / "ben.user/Trimaran/crew/holiday.mkv").read_bytes() == film.read_bytes()
     finally:
-        for person, command in zip((ana, ben), commands, strict=True):
-            command.kill()
+        for person in (ana, ben):
             person.run("stop")

@@ -43,3 +43,10 @@ def test_web_ui_creates_a_working_invite(ana: Person, person: Callable[[str], Pe
     link = ask("api/do/invites.create", {"group": "readers"}, token)["result"]["link"]
     dan = person("dan")
     assert dan.answer("join", link, "--name", "dan")["members"] == 2
+
+
+def test_first_use_returns_and_the_daemon_serves_the_welcome_page(person: Callable[[str], Person]) -> None:
+    eve = person("eve")
+    for _ in range(2):
+        with urllib.request.urlopen(with_loopback_ip(eve.answer("ui", "--print")["address"])) as response:
+            assert b"welcome.js" in response.read()
