@@ -296,6 +296,7 @@ def test_the_menu_offers_to_replace(
     of_ben.expect("--replace")
     of_ben.expect(DOWNLOAD_RESULT)
     assert got.read_text() == "second"
+    assert "not seeding" not in of_ben.seen, "the menu keeps the daemon running"
 
     # Local changes are preserved in the trash.
     got.write_text("ben's own")
@@ -409,6 +410,8 @@ def test_progress_on_a_terminal(cluster: Cluster, terminal: Callable[..., Termin
         again: Terminal = terminal(ben.environment, "get", "progress/big", "-o", str(tmp_path / "out"))
         again.expect(DOWNLOAD_RESULT)
         assert again.exit_code() == 0
+        assert "not seeding" in again.seen
+        assert not ben.has_daemon()
         assert (tmp_path / "out" / "big").read_bytes() == source.read_bytes()
     finally:
         ana.stop_peer()

@@ -18,6 +18,7 @@ import msgspec
 from cyclopts import Parameter
 
 from trimaran.client import own_umask
+from trimaran.daemon.connection import ask_to_exit
 from trimaran.errors import Exit, TrimaranError, usage_error
 from trimaran.formatting import format_count, format_duration, format_names, format_rate, format_size
 from trimaran.hints import command_line
@@ -163,6 +164,13 @@ def get(
                     partial(get_one, name, include=patterns) for name, patterns in selected.items()
                 ]
                 exit_code = _get_all(client, calls, out, display)
+            if not seed and exit_code == Exit.DONE:
+                # An idle daemon would be asked to exit after this command anyway. A busy one stays, and seeds.
+                homes = {client.home_for_group(name.partition("/")[0]) for name in selected}
+                if any(ask_to_exit(home, if_idle=True) for home in homes):
+                    out.note(
+                        f"This device is not seeding. To let others download from it: {command_line('start')}"
+                    )
         if seed and exit_code == Exit.DONE:
             client.start(on_note=out.note)
             out.note(f"The daemon keeps seeding. To stop it: {command_line('stop')}")
