@@ -8,8 +8,8 @@ import shlex
 import shutil
 import signal
 import subprocess
-import sys
 from pathlib import Path
+from typing import Any
 
 import pytest
 from rig import PASSWORD, Process, run, wait_for
@@ -17,6 +17,7 @@ from rig import PASSWORD, Process, run, wait_for
 from testkit.cli_users import Person
 from testkit.network.ports import free_base_port
 from testkit.network_namespaces import hosts_or_loopback
+from trimaran.home import lock_holder
 
 README = (Path(__file__).parents[2] / "README.md").read_text(encoding="utf-8")
 
@@ -60,39 +61,60 @@ def test_team_example_transfers_a_folder_and_rejects_uninvited_users(tmp_path: P
 
 
 @pytest.mark.smoke
-def test_the_core_example_moves_a_file_after_the_leader_is_killed(
+def test_the_core_example_downloads_from_two_peers_and_restarts_the_killed_leader(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    shutil.copyfile(sys.executable, "holiday.mkv")
     port = free_base_port(3)
-    block = re.sub(r":700(\d)", lambda found: f":{port + int(found[1])}", block_of("Three trackers"))
-    launch, *lines = (shlex.split(line, comments=True) for line in block.splitlines())
-    assert {"kill", "cmp"} <= {line[0] for line in lines}
-    environment = {"TRIMARAN_HOME": "operator", "TRIMARAN_PASSWORD": PASSWORD}
-    assert launch.pop() == "&"
-    trackers = Process([*launch[1:], "--base-port", str(port)], environment)
-    pids = {node["id"]: node["pid"] for node in trackers.ready["nodes"]}
+    block = block_of("Three trackers").replace(":7000", f":{port}")
+    lines = [words for line in block.splitlines() if (words := shlex.split(line, comments=True))]
+    assert {"kill", "cmp", "rm"} <= {line[0] for line in lines}
+    environment = {"TRIMARAN_HOME": str(tmp_path / "default-home"), "TRIMARAN_PASSWORD": PASSWORD}
+    jobs: list[Process] = []
+    results: list[Any] = []
+
+    def not_ready() -> list[str]:
+        nodes = run("--home", "ben", "cluster", "status", environment=environment).json["nodes"]
+        return [node["id"] for node in nodes if not node["ready"]]
+
+    def locked_folders() -> list[Path]:
+        return [lock.parent for lock in tmp_path.rglob("lock") if lock_holder(lock.parent)]
+
     try:
-        result = {}
-        for program, *arguments in lines:
-            if program == "trimaran":
-                done = run(*arguments, environment=environment)
-                assert done.code == 0, (arguments, done)
-                result = done.json
-            elif program == "kill":
-                killed = result["leader"]
-                os.kill(pids[killed], signal.SIGKILL)
-            else:
-                subprocess.run([program, *arguments], check=True)
-        assert run("--home", "ben", "group", "create", "after", environment=environment).code == 0
-
-        def not_ready() -> list[str]:
-            nodes = run("--home", "ben", "cluster", "status", environment=environment).json["nodes"]
-            return [node["id"] for node in nodes if not node["ready"]]
-
-        wait_for(lambda: not_ready() == [killed], "both survivors to be ready")
+        for line in lines:
+            match line:
+                case ["trimaran", *arguments, "&"]:
+                    jobs.append(Process([*arguments, "--base-port", str(port)], environment))
+                case ["trimaran", *arguments]:
+                    done = run(*arguments, environment=environment)
+                    assert done.code == 0, (arguments, done)
+                    results.append(done.json)
+                case ["kill", "-9", "LEADER_PID"]:
+                    killed = results[-1]["leader"]
+                    (pid,) = [node["pid"] for node in jobs[0].ready["nodes"] if node["id"] == killed]
+                    os.kill(pid, signal.SIGKILL)
+                case ["cmp", *_]:
+                    subprocess.run(line, check=True)
+                    assert {source["user"] for source in results[-1]["sources"] if source["bytes"]} == {
+                        "ana",
+                        "ben",
+                    }
+                    assert run("--home", "ben", "group", "create", "after", environment=environment).code == 0
+                    wait_for(lambda: not_ready() == [killed], "both survivors to be ready")  # noqa: B023
+                case ["kill", *job_numbers]:
+                    wait_for(lambda: not not_ready(), "all nodes to be ready")
+                    for number in job_numbers:
+                        jobs[int(number.removeprefix("%")) - 1].process.terminate()
+                case ["wait"]:
+                    assert [job.process.wait(60) for job in jobs] == [0, 0]
+                    assert locked_folders() == [], "a daemon or a tracker is still running"
+                case ["cd", folder]:
+                    monkeypatch.chdir(folder)
+                case _:
+                    subprocess.run(line, check=True)
+        assert list(tmp_path.iterdir()) == []
     finally:
-        for home in ("ana", "ben"):
-            run("--home", home, "stop", environment=environment)
-        trackers.stop()
+        for job in jobs:
+            job.stop()
+        for home in locked_folders():
+            run("--home", str(home), "stop", environment=environment)
