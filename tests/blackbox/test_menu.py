@@ -18,6 +18,7 @@ from pathlib import Path
 import pytest
 from rig import CLEAN, COMMAND, PASSWORD, Cluster, Person, wait_for
 
+from testkit.network.ports import free_base_port
 from testkit.processes import wait_until_blocked
 
 _STYLES = re.compile(r"\x1b\[[0-9;?]*[a-zA-Z]|\x1b\][^\x07]*\x07")
@@ -415,3 +416,13 @@ def test_progress_on_a_terminal(cluster: Cluster, terminal: Callable[..., Termin
         assert (tmp_path / "out" / "big").read_bytes() == source.read_bytes()
     finally:
         ana.stop_peer()
+
+
+def test_tracker_local_shows_the_process_ids_on_a_narrow_terminal(
+    terminal: Callable[..., Terminal], tmp_path: Path
+) -> None:
+    options = ("--nodes", "1", "--data-dir", str(tmp_path / "nodes"), "--base-port", str(free_base_port(1)))
+    home = {"TRIMARAN_HOME": str(tmp_path / "home")}
+    table = terminal(home, "tracker", "local", *options, columns=80).expect("Ready")
+    assert re.search(r"^n1 .* \d+\s*$", table, re.MULTILINE)
+    assert "…" not in table

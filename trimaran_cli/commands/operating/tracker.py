@@ -235,8 +235,8 @@ app.command(restore)
 
 def _print_cluster(out: Output, cluster: LocalCluster, all_nodes: list[RunningNode]) -> None:
     out.table(
-        ("NODE", "HTTP", "RAFT", "PROCESS", "DATA FOLDER"),
-        [(node.id, node.http, node.raft, node.pid, node.data_dir) for node in all_nodes],
+        ("NODE", "HTTP", "RAFT", "PROCESS"),
+        [(node.id, node.http, node.raft, node.pid) for node in all_nodes],
         empty="The cluster has no nodes.",
     )
     trackers = ",".join(node.http for node in all_nodes)
