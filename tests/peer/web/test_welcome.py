@@ -17,7 +17,9 @@ pytestmark = pytest.mark.slow
 async def test_two_new_users_share_a_file_through_the_web_ui(
     browser: Browser, tmp_path: Path, home_folder: Path
 ) -> None:
-    ana, ben = Person(tmp_path / "ana"), Person(tmp_path / "ben")
+    ana, ben = (
+        Person(tmp_path / name, variables={"HOME": str(tmp_path / f"{name}.user")}) for name in ("ana", "ben")
+    )
     addresses = [person.answer("ui", "--print")["address"] for person in (ana, ben)]
     film = tmp_path / "holiday.mkv"
     film.write_bytes(os.urandom(1 << 20))
