@@ -13,6 +13,7 @@ import struct
 import sys
 from collections.abc import Mapping
 from contextlib import suppress
+from itertools import chain
 from pathlib import Path
 from typing import Final
 
@@ -26,6 +27,8 @@ IN_USE: Final = PathIssue(
 SIDE_SUFFIXES: Final = ("-wal", "-shm", "-journal")
 _DATABASE_SUFFIXES: Final = (".db", ".sqlite", ".sqlite3")
 _MAGIC: Final = b"SQLite format 3\0"
+# The first bytes of a log, of its index, of a journal, and of a journal that is not synced yet or no longer needed.
+_SIDE_MAGICS: Final = (b"\x37\x7f\x06", b"\x18\xe2\x2d\x00", b"\xd9\xd5\x05\xf9", bytes(8))
 _PAGE_BYTES_MIN: Final = 512
 _LOCK_START, _LOCK_BYTES = 1 << 30, 512
 
@@ -38,8 +41,11 @@ def database_of(path: str) -> str:
 def is_side_file(path: str) -> bool:
     """Whether an absolute path is that of a database's log, index or journal, unlike "travel-journal"."""
     database = database_of(path)
-    # A new database is empty until its first transaction commits.
-    return database != path and (database.endswith(_DATABASE_SUFFIXES) or _header(database) in (_MAGIC, b""))
+    return database != path and (
+        database.endswith(_DATABASE_SUFFIXES)
+        or _header(database) == _MAGIC
+        or _header(path).startswith(_SIDE_MAGICS)
+    )
 
 
 def may_be_database(size_bytes: int) -> bool:
@@ -71,21 +77,23 @@ def raise_if_waiting(issues: Mapping[str, PathIssue]) -> None:
 
 
 def require_closed(path: str) -> None:
-    """Raise `UnfinishedError` if a file is a database in use."""
-    if is_in_use(path):
-        raise_if_waiting({path: IN_USE})
+    """Raise `UnfinishedError` if a file, or any file below a directory, is a database in use."""
+    below = (f"{directory}/{name}" for directory, _, names in os.walk(path) for name in names)
+    for file in chain([path], below):
+        if is_in_use(file, counts_idle=True):
+            raise_if_waiting({file: IN_USE})
 
 
-def _header(path: str) -> bytes | None:
+def _header(path: str) -> bytes:
     with suppress(OSError), open_regular_file(path) as file:
         return os.read(file, len(_MAGIC))
-    return None
+    return b""
 
 
 def _has_live_log(path: str) -> bool:
     """Whether a side file has data. One that is left after its use is empty, or starts with zeros."""
     real_path = os.path.realpath(path)
-    return any(any(_header(real_path + suffix) or b"") for suffix in ("-wal", "-journal"))
+    return any(any(_header(real_path + suffix)) for suffix in ("-wal", "-journal"))
 
 
 def _is_locked(path: str, lock_type: int) -> bool:

@@ -187,3 +187,29 @@ async def test_a_side_file_from_the_group_is_not_put_beside_a_database(
     await ben.sync.add("boats/work", bens, mode="receive-only")
     await eventually(ben.sync.list, lambda reports: reports[0].present)
     assert names(bens) == {"notes", "other"}
+
+
+async def test_a_directory_is_not_moved_under_an_open_database(devices: Devices, tmp_path: Path) -> None:
+    ana, notes = await devices.add("ana"), create(tmp_path / "work/data")
+    await ana.sync.add("boats/work", tmp_path / "work")
+    with application(notes):
+        await fails("in-use", ana.sync.move("boats/work", tmp_path / "moved"))
+    await ana.sync.move("boats/work", tmp_path / "moved")
+
+
+async def test_a_member_cannot_rename_a_share_to_the_log_of_a_private_database(
+    devices: Devices, tmp_path: Path
+) -> None:
+    ana, mal, notes = await devices.add("ana"), await devices.add("mal"), create(tmp_path / "anas")
+    await ana.sync.add("boats", notes.parent, exclude=["notes"])
+    await mal.share(write(tmp_path, bait="bait") / "bait")
+    await arrives(notes.with_name("bait"), "bait")
+    await mal.mv("boats/bait", "notes-wal")
+    await ana.until_skipped("notes-wal", "rename-blocked")
+
+
+async def test_side_files_are_recognized_by_their_content(devices: Devices, tmp_path: Path) -> None:
+    ana, work = await devices.add("ana"), create(tmp_path / "work", "persist").parent
+    await ana.share(write(work, {"notes": None, "trip": "", "trip-journal": "Dear diary"}))
+    assert await ana.file_paths("boats/work") == ["trip", "trip-journal"]
+    await fails("not-shareable", ana.share(work / "notes-journal"))
