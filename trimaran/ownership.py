@@ -12,6 +12,7 @@ from __future__ import annotations
 import os
 import stat
 import tempfile
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
@@ -74,10 +75,11 @@ def reject_foreign_owner(path: Path) -> None:
             reject_planted(component, component.lstat())
 
 
-def resolve_trusted_links(path: Path) -> Path:
+def resolve_trusted_links(path: Path, on_link: Callable[[Path], object] = lambda link: None) -> Path:
     """Resolve a path as `os.path.realpath` does, but raise UsageError at a link that another user has planted.
 
     Resolving links in user space would bypass the same rule in the kernel; see `protected_symlinks` in proc(5).
+    `on_link` receives the real location of each link on the way.
     """
     resolved, links = Path("/"), 0
     remaining = list(path.expanduser().absolute().parts)
@@ -88,6 +90,7 @@ def resolve_trusted_links(path: Path) -> Path:
             status = resolved.lstat()
             if stat.S_ISLNK(status.st_mode):
                 reject_planted(resolved, status)
+                on_link(resolved)
                 remaining[:0] = resolved.readlink().parts
                 resolved, links = resolved.parent, links + 1
         if links > _LINKS_MAX:

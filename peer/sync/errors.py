@@ -378,6 +378,22 @@ def cannot_move(folder: FolderConfig, path: str, reason: str | None) -> Trimaran
     )
 
 
+def move_not_saved(moved: FolderConfig, error: OSError) -> TrimaranError:
+    return UnfinishedError(
+        f"The files are in {moved.path}, but the move could not be saved: {error.strerror}.",
+        code="disk-trouble",
+        hint="Repeat the command when the disk works.",
+    )
+
+
+def link_inside_share(folder: FolderConfig) -> TrimaranError:
+    return DeniedError(
+        f"{folder.link} leads through a link in another share, which its editors can change. Nothing was published.",
+        code="unsafe-link",
+        hint="Check where it leads, and sync that path instead.",
+    )
+
+
 def lost_share(copy: WorkingCopy) -> TrimaranError:
     """Return the error for a share that the trackers have lost, and that this device may not recreate."""
     message = f"the trackers have lost {label(copy)}; its owner must publish it again from a complete copy"
@@ -389,5 +405,5 @@ def mirror_not_empty(folder: FolderConfig, names: list[str]) -> TrimaranError:
     return ConflictError(
         f"{folder.path} contains files that are not a working copy of {folder.target} ({named}). Nothing was changed.",
         code="target-exists",
-        hint="A mirror needs its own folder. Choose a new or empty one.",
+        hint="A mirror needs its own folder. Choose a new or empty one. If you have moved the mirror here, use `sync move`.",
     )

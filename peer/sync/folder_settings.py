@@ -21,10 +21,12 @@ from peer.home.state_db import StateDatabase
 from peer.paths import may_overlap
 from peer.patterns import Patterns
 from trimaran.errors import usage_error
-from trimaran.reports import OPTION_FLAGS, FolderOptions
+from trimaran.reports import OPTION_FLAGS, FolderOptions, SyncMode
 from trimaran.values import exact_pattern
 
 SHARE_OPTIONS: Final = ("exclude", "allow_secrets", "dereference")
+# `share` cannot set `include`, but obeys that of a folder which was synced.
+SHARE_SETTINGS: Final = (*SHARE_OPTIONS, "include")
 _PERMISSIONS: Final = ("allow_secrets", "allow_unsafe", "allow_mass_deletion", "dereference")
 
 
@@ -44,7 +46,7 @@ def with_options(saved: FolderConfig, given: Mapping[str, Any], reset: Iterable[
     settings = replace(saved, **{option: getattr(FolderOptions(), option) for option in reset})
     for option, value in given.items():
         if isinstance(value, tuple):
-            value = _joined(getattr(settings, option), value)
+            value = _appended(getattr(settings, option), value)
         if value is not None:
             settings = replace(settings, **{option: value})
     return settings
@@ -68,22 +70,48 @@ def for_group(settings: FolderConfig, group: GroupKey) -> FolderConfig:
     )
 
 
-def for_new_folder(database: StateDatabase, group: GroupKey, name: str, path: str) -> FolderConfig:
-    """Return the settings from which `sync add` starts at a path that is not synced."""
+def for_new_folder(
+    database: StateDatabase, group: GroupKey, name: str, path: str, mode: SyncMode | None
+) -> FolderConfig:
+    """Return the settings from which `sync add` starts at a path that is not synced.
+
+    The path continues an earlier folder of the same target if it replaces that folder, or may be a copy of it and is
+    given no other `mode`. Otherwise a moved mirror would become an unchecked two-way folder.
+    """
     # A share's own exclusions apply inside a group folder anyway; see `for_copy`.
     records = [record for record in database.group_settings(group.name) if name or record.receives]
-    return _resolve(FolderConfig(group=group, name=name, path=path), records)
+    settings = FolderConfig(group=group, name=name, path=path)
+    for record in records:
+        is_replaced = not name and record.state == "synced"
+        may_be_copy = record.state != "shared" and mode in (None, record.mode) and has_content(path)
+        if record.name == name and (is_replaced or may_be_copy):
+            settings = with_options(replace(record, group=group, path=path), {}, _PERMISSIONS)
+    return _resolve(settings, records)
+
+
+def for_moved_folder(database: StateDatabase, moved: FolderConfig) -> FolderConfig:
+    """Return a moved folder's settings with the patterns that were saved for the files at its new path."""
+    records = database.group_settings(moved.group.name)
+    return _inherit(moved, [record for record in records if may_overlap(record.path, moved.path)])
+
+
+def copy_nested(database: StateDatabase, user: str, folder: FolderConfig, path: str) -> None:
+    """Save the settings of the paths inside a folder under the folder's new `path` too."""
+    for record in database.group_settings(folder.group.name):
+        if record.state != "synced" and record.path.startswith(f"{folder.path}/"):
+            database.put_folder(user, replace(record, path=path + record.path.removeprefix(folder.path)))
 
 
 def for_copy(database: StateDatabase, copy: WorkingCopy, folder: FolderConfig | None) -> FolderConfig:
     """Return a working copy's own settings. If its synced `folder` is a group folder, that one's apply too."""
     if folder is not None and folder.name:
         return folder
-    # What a folder elsewhere chose not to download says nothing about the files here.
+    # What a one-way folder elsewhere chose not to download says nothing about the files here.
     records = [
         record
         for record in database.copy_settings(copy)
-        if not record.receives or (folder is None and may_overlap(record.path, copy.path))
+        if not record.receives
+        or (folder is None and (record.publishes or may_overlap(record.path, copy.path)))
     ]
     settings = _resolve(FolderConfig(group=copy.group, name=copy.name, path=copy.path), records)
     if folder is not None and settings.copy_id != copy.id:
@@ -107,9 +135,9 @@ def carry_over(
     database: StateDatabase, old: WorkingCopy, new: WorkingCopy, folder: FolderConfig | None
 ) -> None:
     """Save the settings of `share` for the name or path that a working copy is about to get."""
-    settings = for_copy(database, old, folder)
-    if settings.flags() and settings.state != "synced":
-        exclude = _joined(for_copy(database, new, folder).exclude, settings.exclude)
+    settings, existing = for_copy(database, old, folder), for_copy(database, new, folder)
+    if settings.state != "synced" and (settings.flags() or existing.flags()):
+        exclude = _joined(existing.exclude, settings.exclude)
         database.put_folder(new.user, replace(settings, name=new.name, path=new.path, exclude=exclude))
 
 
@@ -118,21 +146,23 @@ def has_content(path: str) -> bool:
     return any(Path(path).iterdir()) if Path(path).is_dir() else os.path.lexists(path)
 
 
-def _resolve(default: FolderConfig, records: Iterable[FolderConfig]) -> FolderConfig:
+def _resolve(default: FolderConfig, records: Sequence[FolderConfig]) -> FolderConfig:
     """Return a path's own record, or else `default`, with the patterns of the related records saved after it."""
-    own = inherited = default
-    for record in records:
+    own, later = default, records
+    for index, record in enumerate(records):
         if (record.name, record.path) == (default.name, default.path):
-            own, inherited = for_group(record, default.group), default
-        elif _may_have_files_of(default, record):
-            include = tuple(_translated(record.include, record, default))
-            if record.include and not include:
-                include = ("!*",)  # Nothing of this share was included.
-            exclude = tuple(_translated(record.exclude, record, default))
-            inherited = with_options(inherited, {"include": include, "exclude": exclude})
-    return replace(
-        own, include=own.include or inherited.include, exclude=_joined(inherited.exclude, own.exclude)
-    )
+            own, later = for_group(record, default.group), records[index + 1 :]
+    return _inherit(own, later)
+
+
+def _inherit(own: FolderConfig, records: Sequence[FolderConfig]) -> FolderConfig:
+    """Add the patterns of the related records. Own patterns take precedence, and then newer ones."""
+    for record in reversed(records):
+        if _may_have_files_of(own, record):
+            if record.include and not own.include:
+                own = replace(own, include=_translated(record.include, record, own) or ("!*",))
+            own = replace(own, exclude=_joined(_translated(record.exclude, record, own), own.exclude))
+    return own
 
 
 def _may_have_files_of(new: FolderConfig, earlier: FolderConfig) -> bool:
@@ -143,25 +173,44 @@ def _may_have_files_of(new: FolderConfig, earlier: FolderConfig) -> bool:
         )
         if is_elsewhere or not has_content(new.path):
             return False
-    names = [new.name] if new.name else [entry.name for entry in Path(new.path).iterdir()]
+    names = [new.name] if new.name else [entry.name for entry in Path(new.path).glob("*")]
     return may_overlap(new.path, earlier.path) or not {earlier.name, *earlier.share_names}.isdisjoint(names)
 
 
-def _translated(patterns: Iterable[str], old: FolderConfig, new: FolderConfig) -> Iterator[str]:
-    """Yield the patterns that match in `new` what these matched in `old`.
-
-    A pattern with an inner slash starts at the synced folder, which is one level higher for a whole group.
-    """
-    is_same_level = bool(old.name) == bool(new.name) or old.path == new.path
+def _translated(patterns: Iterable[str], old: FolderConfig, new: FolderConfig) -> tuple[str, ...]:
+    """Return the patterns that match in `new` what these matched in `old`."""
+    old_root, new_root = Path(old.path).parts, Path(new.path).parts
+    if not may_overlap(old.path, new.path):
+        # The files have moved, and a group folder has each share under its name.
+        old_root, new_root = Path(old.name).parts, Path(new.name).parts
+    translated = []
     for pattern in patterns:
         negation, body = ("!", pattern[1:]) if pattern.startswith("!") else ("", pattern)
-        first, _, rest = body.lstrip("/").partition("/")
-        if is_same_level or "/" not in body.rstrip("/") or first == "**":
-            yield pattern
-        elif old.name:
-            yield f"{negation}{exact_pattern(old.name)}/{body.lstrip('/')}"
-        elif Patterns([f"/{first}"]).match(new.name):
-            yield f"{negation}/{rest or '*'}"
+        bodies = [body]
+        if len(old_root) > len(new_root) and "/" in body.rstrip("/"):
+            bodies = [f"{exact_pattern('/'.join(old_root[len(new_root) :]))}/{body.lstrip('/')}"]
+        for name in new_root[len(old_root) :]:
+            bodies = [inner for outer in bodies for inner in _inside(name, outer)]
+        translated += [negation + body for body in bodies]
+    return tuple(translated)
+
+
+def _inside(directory: str, pattern: str) -> Iterator[str]:
+    """Yield what a pattern amounts to in a subdirectory. Only one with an inner slash depends on the level."""
+    first, _, rest = pattern.lstrip("/").partition("/")
+    if "/" not in pattern.rstrip("/"):
+        yield pattern
+    elif first == "**":
+        yield pattern
+        yield from _inside(directory, f"/{rest}")
+    elif Patterns([f"/{first}"]).match(directory):
+        yield f"/{rest or '*'}"
+
+
+def _appended(saved: Sequence[str], given: Sequence[str]) -> tuple[str, ...]:
+    """Add new patterns in place of their opposites. A repeated one stays where it is, so it overrides nothing."""
+    opposites = {pattern[1:] if pattern.startswith("!") else f"!{pattern}" for pattern in given}
+    return tuple(dict.fromkeys([*(pattern for pattern in saved if pattern not in opposites), *given]))
 
 
 def _joined(earlier: Sequence[str], later: Sequence[str]) -> tuple[str, ...]:

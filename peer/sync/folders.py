@@ -44,6 +44,7 @@ from peer.tracker.group_view import GroupView
 from trimaran.errors import TrimaranError
 from trimaran.hints import command_line
 from trimaran.ownership import make_own_folder, resolve_trusted_links
+from trimaran.reports import SyncMode
 
 log = logging.getLogger("trimaran.peer.sync")
 
@@ -80,16 +81,18 @@ class Folders:
 
     # --- adding and removing --------------------------------------------------------------------
 
-    async def settings_for(self, group: GroupKey, name: str, path: str) -> FolderConfig:
-        """Return the settings from which `sync add` starts. Their path is another one if that folder is replaced."""
+    async def settings_for(
+        self, group: GroupKey, name: str, path: str, mode: SyncMode | None
+    ) -> FolderConfig:
+        """Return the settings from which `sync add` starts. Their path is another one if that folder has moved."""
         for folder in self.all():
             if (folder.group.name, folder.path, bool(folder.name)) == (group.name, path, bool(name)):
                 return folder
         for folder in self.matching(group.name, name):
-            if not name or await self.has_moved(folder, path):
+            if await self._has_moved(folder, path):
                 return folder
         return await asyncio.to_thread(
-            folder_settings.for_new_folder, self._context.database, group, name, path
+            folder_settings.for_new_folder, self._context.database, group, name, path, mode
         )
 
     def matching(self, group: str, name: str) -> list[FolderConfig]:
@@ -176,7 +179,7 @@ class Folders:
             await asyncio.to_thread(folder_settings.save_for_copy, self._context.database, copy, settings)
             return
         # This runs within a step, for which a holder of the lock may be waiting.
-        options = {option: getattr(settings, option) for option in folder_settings.SHARE_OPTIONS}
+        options = {option: getattr(settings, option) for option in folder_settings.SHARE_SETTINGS}
         if (changed := replace(folder, **options)) != folder:
             self._activate(changed)
             await asyncio.to_thread(self._context.database.put_folder, copy.user, changed)
@@ -285,8 +288,8 @@ class Folders:
         Complete files stay and are still served, and unfinished downloads are deleted.
         """
         async with self._context.lock("folders"):
-            if self._copies.folders.get((folder.group, folder.path)) == folder:
-                await self._remove(folder)
+            if (current := self._copies.folders.get((folder.group, folder.path))) is not None:
+                await self._remove(current)
 
     async def _remove(self, folder: FolderConfig) -> None:
         """Remove a folder, leaving alone its working copies that have a request.
@@ -338,17 +341,15 @@ class Folders:
 
     # --- moving ---------------------------------------------------------------------------------
 
-    async def has_moved(self, folder: FolderConfig, path: str) -> bool:
+    async def _has_moved(self, folder: FolderConfig, path: str) -> bool:
         """Whether a synced folder is gone, and its files are at `path`."""
         if await asyncio.to_thread(os.path.lexists, folder.path):
             return False
-        return await self._best_match(folder, path) is not relocation.Match.DIFFERENT
+        return await self._identify(folder, path) is not relocation.Match.DIFFERENT
 
-    async def _best_match(self, folder: FolderConfig, path: str) -> relocation.Match:
+    async def _identify(self, folder: FolderConfig, path: str) -> relocation.Match:
         members = [live.copy for live in self._copies.in_folder(folder)]
-        return await asyncio.to_thread(
-            relocation.best_match, self._context.store.index, members, folder, path
-        )
+        return await asyncio.to_thread(relocation.identify, self._context.store.index, members, folder, path)
 
     async def move(self, folder: FolderConfig, moved: FolderConfig) -> FolderConfig:
         """Continue a synced folder as `moved`, which has another path, and return that as saved.
@@ -366,11 +367,15 @@ class Folders:
             await self.check(moved, moved_from=folder)
             if (folder.group, moved.path) in copies.folders or await copies.vacate(copies.within(moved.path)):
                 raise errors.move_target_exists(folder, moved.path)
+            moved = await asyncio.to_thread(folder_settings.for_moved_folder, context.database, moved)
             members = copies.in_folder(folder)
             for live in members:
                 await stack.enter_async_context(copies.suspended(live))
                 await stack.enter_async_context(live.lock)
             moved = await finish_even_if_cancelled(self._relocate(folder, moved, members))
+        if moved.selection != folder.selection:
+            for live in members:
+                await forget_excluded_deletions(context, live, folder)
         await self.scan(moved)
         return moved
 
@@ -387,14 +392,17 @@ class Folders:
             _prepare_directory(moved, {copy.path for copy in records.values() if copy.base})
             with context.trash.changing(Path(folder.path).parent), context.database.transaction():
                 for live, copy in records.items():
-                    folder_settings.carry_over(context.database, live.copy, copy, folder)
                     if live.is_saved:
                         relocation.move_records(
                             context.store, context.trash, live.copy, copy, is_copy=is_copy
                         )
+                folder_settings.copy_nested(context.database, context.records_owner, folder, moved.path)
                 return self._save(moved, folder)
 
-        saved = await asyncio.to_thread(save)
+        try:
+            saved = await asyncio.to_thread(save)
+        except OSError as error:
+            raise errors.move_not_saved(moved, error) from error
         for live, copy in records.items():
             live.copy = copy
             live.failures.clear()
@@ -410,19 +418,19 @@ class Folders:
         if not await asyncio.to_thread(folder_settings.has_content, path):
             await asyncio.to_thread(_rename_directory, folder, path)
             return False
-        match = await self._best_match(folder, path)
+        match = await self._identify(folder, path)
         if match is relocation.Match.DIFFERENT:
             raise errors.move_target_exists(folder, path)
         return match is relocation.Match.COPIED and folder.receives
 
     async def follow_link(self, folder: FolderConfig) -> None:
         """Move a send-only folder to where its link leads now, if that exists."""
-        target = await asyncio.to_thread(resolve_trusted_links, Path(folder.link))
+        links: list[Path] = []
+        target = await asyncio.to_thread(resolve_trusted_links, Path(folder.link), links.append)
         if str(target) == folder.path or not await asyncio.to_thread(target.exists):
             return
-        # Inside another share, its editors would decide what this folder publishes.
-        if any(self._copies.at(str(parent)) for parent in target.parents):
-            raise errors.move_target_exists(folder, str(target))
+        if any(self._copies.at(str(parent)) for link in links for parent in link.parents):
+            raise errors.link_inside_share(folder)
         await self.move(folder, replace(folder, path=path_as_utf8(target)))
 
     async def follow_links(self) -> None:

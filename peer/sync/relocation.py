@@ -7,9 +7,10 @@ or incomplete, so its differences are merged without a base, which deletes nothi
 from __future__ import annotations
 
 import os
+from collections import Counter
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from enum import IntEnum
+from enum import Enum
 from pathlib import Path
 
 from msgspec.structs import replace
@@ -22,7 +23,7 @@ from peer.storage.store import Store
 from peer.storage.trash import Trash
 
 
-class Match(IntEnum):
+class Match(Enum):
     """How an entry at the new path relates to its row."""
 
     DIFFERENT = 0
@@ -43,19 +44,25 @@ def at_new_path(copy: WorkingCopy, folder: FolderConfig, path: str) -> WorkingCo
     )
 
 
-def best_match(index: Index, copies: Iterable[WorkingCopy], folder: FolderConfig, path: str) -> Match:
-    """Return how `path` relates to a synced folder with these working copies."""
-    matches = (
+def identify(index: Index, copies: Iterable[WorkingCopy], folder: FolderConfig, path: str) -> Match:
+    """Return how `path` relates to a synced folder with these working copies, judging by half of their files."""
+    counts = Counter(
         match
         for copy in copies
         for _, row, match in _compare(index, copy, at_new_path(copy, folder, path))
         if row.content != FOLDER
     )
-    # A group folder that has no files yet is recognized by its metadata.
-    has_metadata = not folder.name and Path(path, METADATA_FOLDER).is_dir()
-    best = max(matches, default=Match.COPIED if has_metadata else Match.DIFFERENT)
-    # A backup that is made of hard links has the same inodes too.
-    return min(best, Match.COPIED) if os.path.lexists(folder.path) else best
+    if not counts:  # A group folder that has no files yet is recognized by its metadata.
+        return Match.COPIED if not folder.name and Path(path, METADATA_FOLDER).is_dir() else Match.DIFFERENT
+    if os.path.lexists(folder.path):
+        # Inodes prove nothing here, because a backup may consist of hard links.
+        if not all(os.path.lexists(Path(folder.path, entry.name)) for entry in Path(path).glob("*")):
+            return Match.DIFFERENT
+    elif 2 * counts[Match.RENAMED] >= counts.total():
+        return Match.RENAMED
+    # A send-only folder cannot merge, so it would publish whatever a copy lacks as a deletion.
+    differences_max = counts.total() / 2 if folder.receives else 0
+    return Match.COPIED if counts[Match.DIFFERENT] <= differences_max else Match.DIFFERENT
 
 
 def move_records(store: Store, trash: Trash, old: WorkingCopy, new: WorkingCopy, *, is_copy: bool) -> None:

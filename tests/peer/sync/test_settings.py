@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 import shutil
 from pathlib import Path
@@ -12,7 +13,7 @@ import pytest
 from testkit.files import arrives, names, read, write
 from testkit.peers.devices import Device, Devices, fails
 from testkit.waiting import eventually, until
-from trimaran.reports import SyncFolder, SyncMode, SyncState
+from trimaran.reports import OPTION_FLAGS, FolderOptions, SyncFolder, SyncMode, SyncState
 from trimaran.rpc.method import RPC_METHODS
 from trimaran.rpc.sync import Sync
 
@@ -139,17 +140,14 @@ async def test_a_moved_folder_keeps_its_base_and_its_history(
 
     if how == "rename":
         old.rename(new)
-    elif how == "copy":
-        shutil.copytree(old, new)
+    else:
+        await ben.sync.move(shared, shutil.copytree(old, new) if how == "copy" else new)
     await ana.share(write(anas, page="third", draft=None), replace=True)
     if how == "rename":
         await ben.sync.add(shared, new)
-    else:
-        await ben.sync.move(shared, new)
     await arrives(new / inner / "page", "third")
     await until_up_to_date(ben)
-    if how != "copy":
-        assert read(new / inner) == read(anas)
+    assert read(new / inner) == read(anas)
     assert [row.path for row in await ben.transfers.list()] == [str(new / inner)]
 
     shutil.rmtree(old.parent)
@@ -189,6 +187,8 @@ async def test_a_folder_is_not_moved_onto_other_files(devices: Devices, tmp_path
     await ana.sync.add("boats/site", site)
     await ana.sync.add("boats/other", write(tmp_path / "other", page="other"))
     await fails("target-exists", ana.sync.move("boats/site", write(tmp_path / "diary", page="private")))
+    shutil.copy2(site / "page", write(tmp_path / "documents", taxes="private"))
+    await fails("target-exists", ana.sync.move("boats/site", tmp_path / "documents"))
     await fails("already-synced", ana.sync.move("boats/site", tmp_path / "other/site"))
     await fails("cannot-move", ana.sync.move("boats/site", site / "inside"))
     await fails("not-synced", ana.sync.move("boats/unknown", tmp_path / "new"))
@@ -213,10 +213,12 @@ async def test_a_send_only_folder_follows_its_link(devices: Devices, tmp_path: P
     assert names(tmp_path / "bens") == {"app"}
 
     # Inside a download, another member would decide where a link leads.
-    await ben.share(write(tmp_path / "gift", {"build/app": "3"}))
+    gift = write(tmp_path / "gift", {"third/app": "3"})
+    (gift / "build").symlink_to("third")
+    await ben.share(gift)
     await ana.get("boats/gift", tmp_path / "downloads")
     point_at(tmp_path / "downloads/gift/build")
-    await fails("target-exists", ana.send_only(latest))
+    await fails("unsafe-link", ana.send_only(latest))
     (report,) = await ana.sync.list()
     assert report.sync_state is SyncState.BLOCKED and "gift" in report.reason
 
@@ -227,3 +229,41 @@ async def test_a_folder_that_receives_warns_that_it_does_not_follow_a_link(
     ana = await devices.add("ana")
     (tmp_path / "current").symlink_to(write(tmp_path / "real"))
     assert "is a link" in (await ana.sync.add("boats", tmp_path / "current")).warnings[0]
+
+
+def test_every_option_is_declared_everywhere() -> None:
+    assert OPTIONS.keys() == OPTION_FLAGS.keys() == set(FolderOptions.__struct_fields__)
+
+
+@pytest.mark.parametrize("is_stopped", [False, True])
+async def test_a_mirror_that_was_moved_by_hand_does_not_become_a_two_way_folder(
+    devices: Devices, tmp_path: Path, is_stopped: bool
+) -> None:
+    ana, server, old = await devices.add("ana"), await devices.add("server"), tmp_path / "srv/model"
+    await ana.share(write(tmp_path / "model", weights="good"))
+    await server.sync.add("boats/model", old, mode="mirror", check="true")
+    await until_up_to_date(server)
+    if is_stopped:
+        await server.sync.remove("boats/model")
+    new = old.rename(tmp_path / "new")
+    if not is_stopped:
+        await arrives(old / "weights", "good")
+        await until_up_to_date(server)
+    await fails("target-exists", server.sync.add("boats/model", new))
+    if not is_stopped:
+        assert (await server.sync.move("boats/model", new)).check == "true"
+
+
+async def test_a_send_only_folder_does_not_move_to_an_old_backup(devices: Devices, tmp_path: Path) -> None:
+    ana, site = await devices.add("ana"), write(tmp_path / "site", dict.fromkeys("abcd", "first"))
+    backup = shutil.copytree(site, tmp_path / "backup")
+    await ana.send_only(write(site, newer="newer"), dereference=True)
+    await fails("target-exists", ana.sync.move("boats/site", backup))
+    assert "--reset dereference" in (await fails("usage", ana.sync.add("boats/site", mode="two-way"))).hint
+
+
+async def test_concurrent_commands_both_take_effect(devices: Devices, tmp_path: Path) -> None:
+    ana = await devices.add("ana")
+    await ana.sync.add("boats", tmp_path / "srv", mode="mirror")
+    await asyncio.gather(ana.sync.add("boats", check="true"), ana.sync.add("boats", quota_bytes=1 << 30))
+    assert (await ana.sync.list())[0].flags() == ["--quota=1G", "--check=true"]

@@ -13,6 +13,7 @@ from testkit.cli_users import Person
 from testkit.files import arrives, read, write
 from testkit.network.ports import free_ports
 from testkit.waiting import until
+from trimaran.reports import OPTION_FLAGS
 
 
 @pytest.mark.slow
@@ -78,6 +79,19 @@ async def test_synced_folder_survives_updates_restarts_and_removal(
         "notes.txt",
         conflict_copy.name,
     }
+
+
+def test_a_command_without_options_changes_none(ana: Person, tmp_path: Path) -> None:
+    ana.answer("group", "create", "options")
+    receiving = "--include=a --max-size=1G --quota=2G --from-now --exec=true --check=true --allow-unsafe=b"
+    publishing = "--exclude=c --allow-secret=d --allow-mass-deletion --dereference --busy-timeout=5s"
+    assert all(f"--{flag}" in receiving + publishing for flag in OPTION_FLAGS.values())
+    for mode, options in (("mirror", receiving.split()), ("send-only", publishing.split())):
+        command = "sync", "add", f"options/{mode}", str(write(tmp_path / mode))
+        assert ana.answer(*command, "--mode", mode, *options)["changes"] == [
+            f"Set {flag}" for flag in options
+        ]
+        assert ana.answer(*command)["changes"] == []
 
 
 @pytest.mark.smoke
