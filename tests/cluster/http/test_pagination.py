@@ -168,7 +168,7 @@ async def test_revocations_are_listed_although_the_quota_is_used_up(
 async def test_counting_seeders_ends_a_page_early_and_is_charged(trackers: Trackers) -> None:
     names, state = [f"f{number}" for number in range(190)], trackers[0].machine.state
     publish(trackers, names)
-    for peer in (peer_id(str(number)) for number in range(500)):
+    for peer in (peer_id(str(number)) for number in range(1000)):
         state.peers.put(peer, Peer("ana", (), True, 1, 1))
         state.leases.put(peer, 1)
         for name in names:
@@ -179,6 +179,6 @@ async def test_counting_seeders_ends_a_page_early_and_is_charged(trackers: Track
     second = await trackers.call("GET", f"{FILES}?cursor={first.json['next']}", session=trackers.ana)
     files = first.json["files"] + second.json["files"]
     assert [(file["name"], file["seeders"]) for file in files] == [
-        (name, 500) for name in names[: len(files)]
+        (name, 1000) for name in names[: len(files)]
     ]
     assert (await trackers.call("GET", f"{FILES}?copies=true", session=trackers.ana)).code == "overloaded"
