@@ -8,10 +8,13 @@ from pathlib import Path
 from typing import Final
 
 from cluster.api.tasks import cancel_and_wait
+from peer.home.account import signed_in_user
 from peer.rpc.host import call_daemon
 from peer.web.welcome import welcome
 from trimaran.client import Client
 from trimaran.daemon.autostart import enable_autostart, install_launcher
+from trimaran.errors import DeniedError
+from trimaran.hints import command_line
 from trimaran.settings import load_home_options
 
 log = logging.getLogger("trimaran.peer")
@@ -50,6 +53,12 @@ class FirstRun:
         """Create the account, start serving and install the launcher. Return the URL of the web UI."""
 
         def set_up(client: Client) -> str:
+            if signed_in_user(self._home) is not None:
+                raise DeniedError(
+                    "This device is already set up. Nothing was changed.",
+                    code="denied",
+                    hint=f"To open the web UI: {command_line('ui')}",
+                )
             if link:
                 client.join(link, name=name or None)
             else:

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import re
 import sys
+import urllib.error
 import urllib.request
 from collections.abc import Callable
 from typing import Any
 
 import orjson
+import pytest
 
 from testkit.cli_users import Person
+from testkit.network.ports import free_base_port
 from testkit.peers.web_ui import with_loopback_ip
 
 # macOS before version 26 has no random host name.
@@ -50,3 +53,15 @@ def test_first_use_returns_and_the_daemon_serves_the_welcome_page(person: Callab
     for _ in range(2):
         with urllib.request.urlopen(with_loopback_ip(eve.answer("ui", "--print")["address"])) as response:
             assert b"welcome.js" in response.read()
+
+
+def test_the_welcome_link_does_not_log_in_after_another_set_up(person: Callable[[str], Person]) -> None:
+    fay = person("fay")
+    site, code = with_loopback_ip(fay.answer("ui", "--print")["address"]).split("#")
+    fay.answer("start", "--name", "fay", "--base-port", str(free_base_port(1)))
+    body = orjson.dumps({"name": "fay", "link": ""})
+    with pytest.raises(urllib.error.HTTPError) as raised:
+        urllib.request.urlopen(
+            urllib.request.Request(f"{site}api/begin", body, {"Authorization": f"Bearer {code}"})
+        )
+    assert b"already set up" in raised.value.read()
