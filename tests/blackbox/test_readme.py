@@ -66,7 +66,7 @@ def test_the_core_example_downloads_from_two_peers_and_restarts_the_killed_leade
 ) -> None:
     monkeypatch.chdir(tmp_path)
     port = free_base_port(3)
-    block = block_of("Three trackers").replace(":7000", f":{port}")
+    block = re.sub(r":700(\d)", lambda match: f":{port + int(match[1])}", block_of("Three trackers"))
     lines = [words for line in block.splitlines() if (words := shlex.split(line, comments=True))]
     assert {"kill", "cmp", "rm"} <= {line[0] for line in lines}
     environment = {"TRIMARAN_HOME": str(tmp_path / "default-home"), "TRIMARAN_PASSWORD": PASSWORD}
