@@ -11,7 +11,7 @@ from typing import Final
 from cluster.api import types as t
 from peer.download.errors import no_space
 from peer.errors import is_disk_full
-from peer.home.records import FolderConfig, GetRequest, WorkingCopy
+from peer.home.records import FolderConfig, GetRequest, ShareRequest, WorkingCopy
 from peer.manifest import ManifestError
 from peer.paths import PathError, check_name
 from peer.sharing.fetcher import NO_PEER_ONLINE
@@ -27,6 +27,7 @@ from trimaran.errors import (
 )
 from trimaran.formatting import format_count, format_names
 from trimaran.hints import command_line
+from trimaran.reports import FolderOptions
 
 # Errors that go away without a change to the request.
 TRANSIENT_CODES: Final = ("unauthenticated", "rate-limited", "in-use")
@@ -201,6 +202,13 @@ def unexpected(copy: WorkingCopy, error: Exception, log_file: Path) -> TrimaranE
     )
 
 
+def _share_command(copy: WorkingCopy, **options: object) -> str:
+    """Return a `share` command for a working copy. It repeats the exclusions that a rejected request did not save."""
+    exclude = copy.request.exclude if isinstance(copy.request, ShareRequest) else ()
+    command = command_line("share", copy.path, group=copy.group.name, name=copy.name, **options)
+    return " ".join([command, *FolderOptions(exclude=exclude).flags()])
+
+
 def stale_copy(copy: WorkingCopy, head: t.FileView, *, is_own_work: bool) -> TrimaranError:
     """Return the error for publishing files that may lack changes in the head.
 
@@ -214,7 +222,7 @@ def stale_copy(copy: WorkingCopy, head: t.FileView, *, is_own_work: bool) -> Tri
     else:
         download = command_line("get", label(copy), output=copy.output, replace=True)
         merge = f"To download it and move your changes to the trash, run `{download}`."
-    force = command_line("share", copy.path, group=copy.group.name, name=head.name, force=True)
+    force = _share_command(copy, force=True)
     remedies = [
         merge,
         f"To overwrite the group's version with yours, run `{force}`.",
@@ -246,7 +254,7 @@ def mass_deletion(copy: WorkingCopy, loss: str, folder: FolderConfig | None = No
     is_two_way = folder is not None and folder.receives
     # A two-way folder's patterns may leave out files, which `share` would delete too.
     is_filtered = folder is not None and is_two_way and folder.selection.has_patterns
-    again = command_line("share", copy.path, group=copy.group.name, replace=True, allow_mass_deletion=True)
+    again = _share_command(copy, replace=True, allow_mass_deletion=True)
     if is_filtered or (not copy.is_whole and copy.base is not None):
         again = "repeat `sync add` with --allow-mass-deletion"
     message = f"{label(copy)} was not published, because {loss}."
@@ -317,7 +325,7 @@ def group_replaced(copy: WorkingCopy) -> TrimaranError:
 
 def withdrawn_before_restore(copy: WorkingCopy) -> TrimaranError:
     """Return the error for a lost version that is not republished because it has withdrawn files."""
-    again = command_line("share", copy.path, group=copy.group.name, force=True)
+    again = _share_command(copy, force=True)
     message = (
         f"the trackers have lost this version, and it has withdrawn files; to publish it anyway: {again}"
     )
@@ -364,9 +372,9 @@ def synced_elsewhere(folder: FolderConfig, other: FolderConfig) -> TrimaranError
 
 def move_target_exists(folder: FolderConfig, path: str) -> TrimaranError:
     return ConflictError(
-        f"{path} belongs to another share, or has other files than {folder.path}. Nothing was changed.",
+        f"{path} belongs to another share, or differs from {folder.path}. Nothing was changed.",
         code="target-exists",
-        hint=f"Choose another path. To merge the files, add that path after `{command_line('sync remove', folder.target, folder.path)}`.",
+        hint=f"Choose a new path or an exact copy. To merge the files, add that path after `{command_line('sync remove', folder.target, folder.path)}`.",
     )
 
 

@@ -49,8 +49,10 @@ class Shares:
         A working copy keeps its share's name.
         """
         real = Path(path_as_utf8(await asyncio.to_thread(resolve_trusted_links, path)))
+        # A link such as `latest` stands for the same share whatever it leads to.
+        named = path if await asyncio.to_thread(path.is_symlink) else real
         # macOS writes accented letters as two code points, and the trackers store names in composed form.
-        own_name = unicodedata.normalize("NFC", real.name)
+        own_name = unicodedata.normalize("NFC", named.name)
         if name is None:
             key = GroupKey(group, self._context.agent.credentials.group_id(group) or 0)
             known = [live for live in self._copies.at(str(real)) if live.copy.group == key and live.copy.base]

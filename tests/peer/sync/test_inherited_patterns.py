@@ -118,3 +118,26 @@ async def test_a_rename_does_not_bring_back_a_permission(devices: Devices, docs:
     await mal.mv("boats/papers", "docs")
     await until(docs.exists)
     assert await published(ana, docs) == ["brief", "diary"]
+
+
+async def test_a_shared_link_keeps_its_name_and_exclusions(
+    devices: Devices, docs: Path, tmp_path: Path
+) -> None:
+    ana, latest = await devices.add("ana"), tmp_path / "latest"
+    latest.symlink_to(write(tmp_path / "first", brief="first"))
+    await ana.share(latest, exclude=["diary"])
+    latest.unlink()
+    latest.symlink_to(docs)
+    result = await ana.share(latest, replace=True)
+    assert (result.name, result.version, result.files) == ("latest", 2, 1)
+
+
+async def test_a_suggested_command_repeats_the_exclusions(
+    devices: Devices, docs: Path, tmp_path: Path
+) -> None:
+    ana, ben = await devices.add("ana"), await devices.add("ben")
+    await ben.share(write(tmp_path / "papers", dict.fromkeys("abcdefgh", "first")))
+    error = await fails("stale-copy", ana.share(docs, name="papers", replace=True, exclude=["diary"]))
+    assert "--name papers --force --exclude=diary" in error.hint
+    error = await fails("mass-deletion", ana.share(docs, name="papers", force=True, exclude=["diary"]))
+    assert "--name papers" in error.message and error.message.endswith("--exclude=diary")
