@@ -406,7 +406,7 @@ class Folders:
         for live, copy in records.items():
             live.copy = copy
             live.failures.clear()
-            if live.is_saved:
+            if live.is_saved or not copy.share_id:
                 live.local = LocalState()
             copies.add(live)
         self._activate(saved)
@@ -415,8 +415,17 @@ class Folders:
 
     async def _move_directory(self, folder: FolderConfig, path: str) -> bool:
         """Rename a folder, unless its files are at `path` already. Return whether they must be merged as a copy."""
+        exists = await asyncio.to_thread(os.path.lexists, folder.path)
         if not await asyncio.to_thread(folder_settings.has_content, path):
-            await asyncio.to_thread(_rename_directory, folder, path)
+            # A share appears on disk only when its first download is complete.
+            if exists or any(live.copy.base for live in self._copies.in_folder(folder)):
+                await asyncio.to_thread(_rename_directory, folder, path)
+            return False
+        if exists:
+            # The user is about to delete the original, so the copy must lack nothing.
+            await asyncio.to_thread(sqlite_files.require_closed, folder.path)
+            if not await asyncio.to_thread(relocation.is_exact_copy, Path(folder.path), Path(path)):
+                raise errors.move_target_exists(folder, path)
             return False
         match = await self._identify(folder, path)
         if match is relocation.Match.DIFFERENT:

@@ -1,12 +1,12 @@
 """Moves the rows, the trash and the staging folder of a working copy to another path.
 
-A renamed directory is the same one, so its differences from the rows are the user's changes. A copy may be outdated
-or incomplete, so its differences are merged without a base, which deletes nothing. All functions block.
+In a renamed directory or an exact copy, the differences from the rows are the user's changes. A copy whose original
+is gone may be an old backup, so its differences are merged without a base, which deletes nothing. All functions block.
 """
 
 from __future__ import annotations
 
-import os
+import filecmp
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
@@ -16,7 +16,7 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from peer.home.records import FolderConfig, WorkingCopy
-from peer.paths import METADATA_FOLDER
+from peer.paths import METADATA_FOLDER, is_internal_name
 from peer.storage.atomic import remove_tree
 from peer.storage.index import FOLDER, Index, Row, Signature
 from peer.storage.store import Store
@@ -45,7 +45,7 @@ def at_new_path(copy: WorkingCopy, folder: FolderConfig, path: str) -> WorkingCo
 
 
 def identify(index: Index, copies: Iterable[WorkingCopy], folder: FolderConfig, path: str) -> Match:
-    """Return how `path` relates to a synced folder with these working copies, judging by half of their files."""
+    """Return how `path` relates to a synced folder that is gone, judging by half of its files."""
     counts = Counter(
         match
         for copy in copies
@@ -54,15 +54,21 @@ def identify(index: Index, copies: Iterable[WorkingCopy], folder: FolderConfig, 
     )
     if not counts:  # A group folder that has no files yet is recognized by its metadata.
         return Match.COPIED if not folder.name and Path(path, METADATA_FOLDER).is_dir() else Match.DIFFERENT
-    if os.path.lexists(folder.path):
-        # Inodes prove nothing here, because a backup may consist of hard links.
-        if not all(os.path.lexists(Path(folder.path, entry.name)) for entry in Path(path).glob("*")):
-            return Match.DIFFERENT
-    elif 2 * counts[Match.RENAMED] >= counts.total():
+    if 2 * counts[Match.RENAMED] >= counts.total():
         return Match.RENAMED
     # A send-only folder cannot merge, so it would publish whatever a copy lacks as a deletion.
     differences_max = counts.total() / 2 if folder.receives else 0
     return Match.COPIED if counts[Match.DIFFERENT] <= differences_max else Match.DIFFERENT
+
+
+def is_exact_copy(original: Path, copy: Path) -> bool:
+    """Whether two trees have the same names and file contents, apart from internal files. Raises `OSError`."""
+    if original.is_symlink():
+        return copy.is_symlink() and original.readlink() == copy.readlink()
+    if not (original.is_dir() and copy.is_dir()):
+        return original.exists() and copy.exists() and filecmp.cmp(original, copy)
+    names = {entry.name for entry in (*original.iterdir(), *copy.iterdir())}
+    return all(is_internal_name(name) or is_exact_copy(original / name, copy / name) for name in names)
 
 
 def move_records(store: Store, trash: Trash, old: WorkingCopy, new: WorkingCopy, *, is_copy: bool) -> None:

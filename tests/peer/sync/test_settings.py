@@ -176,6 +176,8 @@ async def test_moving_to_an_old_backup_undoes_nothing(devices: Devices, tmp_path
     await ana.sync.add("boats/site", write(anas, a="newer text", e="added"))
     await ben.sync.add("boats/site", bens)
     await until_up_to_date(ben)
+    await fails("target-exists", ana.sync.move("boats/site", backup))
+    anas.rename(tmp_path / "unplugged")
     await ana.sync.move("boats/site", backup)
     await arrives(backup / "e", "added")
     await arrives(backup / "a", "newer text")
@@ -211,6 +213,8 @@ async def test_a_send_only_folder_follows_its_link(devices: Devices, tmp_path: P
     point_at(write(tmp_path / "build2", app="2", log="private"))
     await arrives(tmp_path / "bens/app", "2")
     assert names(tmp_path / "bens") == {"app"}
+
+    await fails("usage", ana.sync.move("boats/latest", tmp_path / "elsewhere"))
 
     # Inside a download, another member would decide where a link leads.
     gift = write(tmp_path / "gift", {"third/app": "3"})
@@ -258,6 +262,7 @@ async def test_a_send_only_folder_does_not_move_to_an_old_backup(devices: Device
     ana, site = await devices.add("ana"), write(tmp_path / "site", dict.fromkeys("abcd", "first"))
     backup = shutil.copytree(site, tmp_path / "backup")
     await ana.send_only(write(site, newer="newer"), dereference=True)
+    site.rename(tmp_path / "unplugged")
     await fails("target-exists", ana.sync.move("boats/site", backup))
     assert "--reset dereference" in (await fails("usage", ana.sync.add("boats/site", mode="two-way"))).hint
 
@@ -267,3 +272,36 @@ async def test_concurrent_commands_both_take_effect(devices: Devices, tmp_path: 
     await ana.sync.add("boats", tmp_path / "srv", mode="mirror")
     await asyncio.gather(ana.sync.add("boats", check="true"), ana.sync.add("boats", quota_bytes=1 << 30))
     assert (await ana.sync.list())[0].flags() == ["--quota=1G", "--check=true"]
+
+
+async def test_a_copy_must_have_the_local_changes_and_keeps_them(devices: Devices, tmp_path: Path) -> None:
+    ana, ben, old = await devices.add("ana"), await devices.add("ben"), tmp_path / "old"
+    anas = write(tmp_path / "site", dict.fromkeys("abcd", "first"))
+    await ana.share(anas)
+    await ben.sync.add("boats/site", old, mode="receive-only")
+    await until_up_to_date(ben)
+    new = shutil.copytree(old, tmp_path / "new")
+    write(old, a="edited")
+    await fails("target-exists", ben.sync.move("boats/site", new))
+    await ben.sync.move("boats/site", write(new, a="edited"))
+    await ana.share(write(anas, b="second"), replace=True)
+    await arrives(new / "b", "second")
+    assert read(new) == read(anas) | {"a": b"edited"}
+
+
+async def test_a_folder_moves_before_anything_has_arrived(devices: Devices, tmp_path: Path) -> None:
+    ana, ben = await devices.add("ana"), await devices.add("ben")
+    await ben.sync.add("boats/site", tmp_path / "old", mode="mirror")
+    await ben.sync.move("boats/site", tmp_path / "srv/new")
+    await ana.share(write(tmp_path / "site", page="page"))
+    await arrives(tmp_path / "srv/new/page", "page")
+
+
+async def test_a_link_never_publishes_a_mix_of_two_builds(devices: Devices, tmp_path: Path) -> None:
+    ana, latest = await devices.add("ana"), tmp_path / "latest"
+    latest.symlink_to(write(tmp_path / "first", dict.fromkeys("abcdefgh", "first")))
+    await ana.send_only(latest)
+    latest.unlink()
+    latest.symlink_to(write(tmp_path / "second", x="x"))
+    await eventually(ana.sync.list, lambda reports: reports[0].reason_code == "mass-deletion")
+    assert len(await ana.log("boats/latest")) == 1
