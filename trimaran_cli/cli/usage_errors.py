@@ -10,13 +10,13 @@ from trimaran.errors import TrimaranError, usage_error
 
 from .arguments import command_first
 from .command_tree import build_app
-from .renamed import replacement_for
+from .suggestions import replacement_for
 
 
 def parser_error(error: CycloptsError, arguments: Sequence[str]) -> TrimaranError:
-    """Convert a parser error to a usage error, suggesting the new name of a renamed command."""
-    if renamed := replacement_for(command_first(arguments)):
-        name, replacement = renamed
+    """Convert a parser error to a usage error, suggesting a replacement for an unknown command."""
+    if suggestion := replacement_for(command_first(arguments)):
+        name, replacement = suggestion
         message = f'Unknown command "{name}". Did you mean "{replacement}"?'
     else:
         message = _message(error)

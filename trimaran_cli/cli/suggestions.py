@@ -1,0 +1,54 @@
+"""Suggestions for commands that do not exist, but that people expect from other tools.
+
+`SUGGESTIONS` only feeds the "Did you mean" message, and none of its keys is an alias.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+SUGGESTIONS = {
+    # Groups, members and devices.
+    "accept": "member accept",
+    "group members": "member list",
+    "kick": "member remove",
+    "leave": "group leave",
+    "members": "member list",
+    # Trackers and the cluster.
+    "backup": "cluster snapshot",
+    "cluster add": "tracker init --join",
+    "cluster snapshot save": "cluster snapshot",
+    "doctor": "tracker doctor",
+    # The daemon.
+    "daemon": "start",
+    "serve": "start",
+    # Files and transfers.
+    "cancel": "transfer cancel",
+    "completion": "--install-completion",
+    "delete": "rm",
+    "download": "get",
+    "files": "ls",
+    "info": "ls --peers",
+    "list": "ls",
+    "open": "ui",
+    "pause": "transfer pause",
+    "ps": "transfer list",
+    "purge": "rm --purge",
+    "remove": "rm",
+    "rename": "mv",
+    "resume": "transfer resume",
+    "revert": "restore",
+    "versions": "log",
+    "whoami": "status",
+    "upload": "share",
+    "version": "--version",
+}
+
+
+def replacement_for(words: Sequence[str]) -> tuple[str, str] | None:
+    """Return the longest entry of `SUGGESTIONS` with which a command line begins, and its replacement."""
+    for count in range(len(words), 0, -1):
+        name = " ".join(words[:count])
+        if name in SUGGESTIONS:
+            return name, SUGGESTIONS[name]
+    return None
