@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Protocol
 
-from peer.download.drivers import DriverContext, Drivers
+from peer.download.driver import DriverContext
+from peer.download.drivers import Drivers
 
 if TYPE_CHECKING:
     from peer.download.downloads import Downloads

@@ -3,26 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import Protocol
 
 from cluster.api.tasks import finish_even_if_cancelled
 from peer.bitfield import PieceSet
-from peer.download.driver import Contribution, DownloadDriver, Sink
-from peer.download.peer_discovery import PeerDiscovery
-from peer.settings import PeerSettings
-from peer.sharing.context import SharingContext
+from peer.download.driver import Contribution, DownloadDriver, DriverContext, Sink
 from peer.sharing.fetcher import Responders
 from peer.strategy import events as ev
-from peer.strategy.bandwidth import RateLimiter
 from peer.swarm.swarm import Swarm
-
-
-class DriverContext(SharingContext, Protocol):
-    """The parts of the running peer that drivers use. `Engine` implements it."""
-
-    settings: PeerSettings
-    peer_discovery: PeerDiscovery
-    download_limiter: RateLimiter
 
 
 class Drivers:
@@ -51,25 +38,7 @@ class Drivers:
         `DownloadDriver` describes the other arguments.
         """
         context = self._context
-        driver = DownloadDriver(
-            peer_id=context.peer_id,
-            swarm=swarm,
-            sink=sink,
-            missing=missing,
-            sources=sources,
-            on_answer=on_answer,
-            compress=context.settings.compress,
-            peer_client=context.peer_client,
-            response_budget=context.response_budget,
-            memory_bytes=context.settings.memory_bytes,
-            flush_seconds=context.timings.flush_seconds,
-            executor=context.piece_threads,
-            connections=context.connections,
-            token=context.agent.credentials.token,
-            limiter=context.download_limiter,
-            find_peers=context.peer_discovery.find,
-            report=context.peer_discovery.report,
-        )
+        driver = DownloadDriver(context, swarm, sink, missing, sources, on_answer)
         self._running.append(driver)
         swarm.drivers.append(driver)
         if context.agent.trackers_unreachable:
