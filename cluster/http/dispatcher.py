@@ -67,6 +67,7 @@ from cluster.http.endpoints import (  # noqa: F401 - importing a module register
 from cluster.http.handlers import HANDLERS, Handler, execute_command
 from cluster.service.access import authorize, check_access_key
 from cluster.service.auth.sessions import MaybeStaleError
+from cluster.service.authority import AuthorityError
 from cluster.service.problems import ProblemError, command_rejected
 from cluster.service.rate_limits import (
     CHANGES_BURST_SECONDS,
@@ -227,6 +228,9 @@ class Dispatcher:
             return await handler(service, request, operation)
         except RuleError as error:
             raise command_rejected(RuleRejection(error.error, error.parameters)) from None
+        except AuthorityError as error:
+            kind = kinds.DENIED if error.denied else kinds.INVALID
+            raise ProblemError(kind, error.message, field=error.field, hint=error.hint) from None
 
     async def _run(self, request: Request, path: msgspec.Struct) -> web.StreamResponse:
         """Call the handler and send its response. Raises `ProblemError` if too many requests are running.

@@ -17,9 +17,8 @@ from typing import Final
 
 from cluster.api import problems as kinds
 from cluster.api import types as t
-from cluster.http.endpoints.peers import problem_from_authority_error
 from cluster.http.handlers import handler
-from cluster.service.authority import AuthorityError, CaRotation
+from cluster.service.authority import CaRotation
 from cluster.service.problems import ProblemError
 from cluster.service.request import Request
 from cluster.service.service import Service
@@ -62,12 +61,10 @@ async def use_ca(service: Service, request: Request, args: t.UseCa) -> t.Done:
 
 @contextmanager
 def _rotation(service: Service) -> Iterator[CaRotation]:
-    """Yield the node's `CaRotation`, and convert its errors to `ProblemError`."""
+    """Yield the node's `CaRotation`, and convert an `OSError` to `ProblemError`."""
     if service.ca_rotation is None:
         raise ProblemError(kinds.UNSUPPORTED, "This cluster runs without certificates (--insecure).")
     try:
         yield service.ca_rotation
-    except AuthorityError as error:
-        raise problem_from_authority_error(error) from None
     except OSError as error:
         raise ProblemError(kinds.UNAVAILABLE, f"This node cannot write its certificates: {error}.") from None

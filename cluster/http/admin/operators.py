@@ -26,10 +26,9 @@ from aiohttp import web
 from cluster.api import problems as kinds
 from cluster.api import types as t
 from cluster.api.network.acceptor import unmap_ipv4
-from cluster.http.endpoints.peers import problem_from_authority_error
 from cluster.http.handlers import handler
 from cluster.http.pagination import paginate
-from cluster.service.authority import AuthorityError, Operator
+from cluster.service.authority import Operator
 from cluster.service.problems import ProblemError
 from cluster.service.request import Request
 from cluster.service.service import Service
@@ -177,10 +176,7 @@ async def create_operator(service: Service, request: Request, args: t.CreateOper
             kinds.UNSUPPORTED,
             "This cluster runs without certificates (--insecure), so every program on a node's host is an operator.",
         )
-    try:
-        pem, key, expires_ms = await service.authority.certify_operator(args.csr_pem, args.name)
-    except AuthorityError as error:
-        raise problem_from_authority_error(error) from None
+    pem, key, expires_ms = await service.authority.certify_operator(args.csr_pem, args.name)
     await service.write_idempotent(PutOperator(key, args.name, args.node_id, service.wall_ms(), expires_ms))
     return t.OperatorResponse(certificate_pem=pem, key=key, expires_at_ms=expires_ms)
 

@@ -100,9 +100,9 @@ async def create_cluster_invite(
         only_for = args.grant.only_for
         if only_for is not None and only_for[0] in service.members():
             raise ProblemError(kinds.CONFLICT, f"The cluster already has a node {only_for[0]}.", field="id")
-        with cluster_authority(service) as authority:
-            # The pin ties the invite to this node's CA, so that it cannot release the key of a later CA.
-            grant = TrackerGrant(await authority.signing_pin(), only_for, peer_id=args.grant.peer_id or "")
+        authority = cluster_authority(service)
+        # The pin ties the invite to this node's CA, so that it cannot release the key of a later CA.
+        grant = TrackerGrant(await authority.signing_pin(), only_for, peer_id=args.grant.peer_id or "")
     else:
         grant = args.grant
     now_ms, operator = service.wall_ms(), request.operator

@@ -15,9 +15,6 @@ secret field of the body. A request without a session gets its caller name from 
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager
-
 from msgspec.structs import asdict
 
 from cluster.api import certificates
@@ -25,11 +22,11 @@ from cluster.api import problems as kinds
 from cluster.api import types as t
 from cluster.api.invite_links import ca_pin_from_pem, hash_secret
 from cluster.api.network.acceptor import unmap_ipv4
-from cluster.http.endpoints.peers import certify, problem_from_authority_error
+from cluster.http.endpoints.peers import certify
 from cluster.http.endpoints.users import last_session_expiry_ms, registration_caller, signed_session
 from cluster.http.handlers import handler
 from cluster.service.auth.sessions import key_inactive_error
-from cluster.service.authority import Authority, AuthorityError
+from cluster.service.authority import Authority
 from cluster.service.peers.key_peers import key_session_id
 from cluster.service.problems import ProblemError, command_rejected
 from cluster.service.request import Request
@@ -165,18 +162,18 @@ async def join_node(service: Service, request: Request, args: t.JoinNode) -> t.J
     """
     body = args.body
     secret_hash = hash_secret(body.secret)
-    with cluster_authority(service) as authority:
-        await service.barrier()
-        # Check the secret first, so that unauthenticated clients cannot cause signing work or Raft log
-        # entries.
-        invite = service.machine.state.invites_in_scope(TrackerGrant).get(secret_hash)
-        if invite is None:
-            raise command_rejected(RuleRejection(Error.INVITE_INVALID))
-        # An invite that a node created is void once that node has been removed. An operator has no node id.
-        issuing_node = invite.issuer.node_id if invite.issuer else None
-        if issuing_node is not None and issuing_node not in service.members():
-            raise command_rejected(RuleRejection(Error.INVITE_INVALID))
-        response = await authority.certify_node(body)
+    authority = cluster_authority(service)
+    await service.barrier()
+    # Check the secret first, so that unauthenticated clients cannot cause signing work or Raft log
+    # entries.
+    invite = service.machine.state.invites_in_scope(TrackerGrant).get(secret_hash)
+    if invite is None:
+        raise command_rejected(RuleRejection(Error.INVITE_INVALID))
+    # An invite that a node created is void once that node has been removed. An operator has no node id.
+    issuing_node = invite.issuer.node_id if invite.issuer else None
+    if issuing_node is not None and issuing_node not in service.members():
+        raise command_rejected(RuleRejection(Error.INVITE_INVALID))
+    response = await authority.certify_node(body)
     account = None
     if body.account is not None:
         user, password = body.account.user, body.account.password
@@ -197,9 +194,8 @@ async def join_node(service: Service, request: Request, args: t.JoinNode) -> t.J
     return response
 
 
-@contextmanager
-def cluster_authority(service: Service) -> Iterator[Authority]:
-    """Yield the certificate authority, and turn its errors into `ProblemError`."""
+def cluster_authority(service: Service) -> Authority:
+    """Return the certificate authority. Raises `ProblemError` if there is none, or if this node's clock is wrong."""
     if service.authority is None:
         raise ProblemError(
             kinds.UNSUPPORTED,
@@ -207,7 +203,4 @@ def cluster_authority(service: Service) -> Iterator[Authority]:
             hint="Set the cluster up without --insecure.",
         )
     service.require_correct_clock()
-    try:
-        yield service.authority
-    except AuthorityError as error:
-        raise problem_from_authority_error(error) from None
+    return service.authority
