@@ -17,6 +17,7 @@ from typing import Final
 from msgspec import Struct
 
 from cluster.api import types as t
+from cluster.api.batching import batched
 from cluster.api.tasks import cancel_and_wait, wait_for_event
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
@@ -350,8 +351,7 @@ class Replica:
             is_stored = share is not None and len(share.objects) > len(share.record.damaged)
             if is_stored != any(replica.peer_id == peer_id for replica in removal.replicas):
                 corrections.append((removal.removal, is_stored))
-        for start in range(0, len(corrections), CLAIMS_PER_REQUEST_MAX):
-            batch = tuple(corrections[start : start + CLAIMS_PER_REQUEST_MAX])
+        for batch in batched(corrections, CLAIMS_PER_REQUEST_MAX):
             await self._client.change_claims(self._group_name, peer_id, removed=batch, is_full=self._is_full)
 
     async def _reconcile_shares(self, names: list[str]) -> t.AssignmentsResponse:
@@ -461,8 +461,8 @@ class Replica:
         if has_progress and time.monotonic() >= self._renew_claims_at:
             self._renew_claims_at = time.monotonic() + self._full_round_seconds
             claims = [(job.version.name, job.first) for job in jobs]
-            for start in range(0, len(claims), CLAIMS_PER_REQUEST_MAX):
-                await self._send_claims(dict(claims[start : start + CLAIMS_PER_REQUEST_MAX]), [])
+            for batch in batched(claims, CLAIMS_PER_REQUEST_MAX):
+                await self._send_claims(dict(batch), [])
 
     # --- Status ---
 

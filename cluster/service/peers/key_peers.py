@@ -19,6 +19,7 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 
 from cluster.api import problems as kinds
+from cluster.api.batching import batched
 from cluster.service.peers.leases import EXPIRED_PER_COMMAND_MAX
 from cluster.service.rate_limits import CHANGES_BURST_SECONDS, KeyRateLimit, RateLimit
 from cluster.service.settings import ServiceSettings
@@ -131,8 +132,8 @@ class KeyPeers:
                 renewal_counter = state.leases.get(peer_id)
                 if renewal_counter is not None:
                     leases.append((peer_id, renewal_counter))
-        for start in range(0, len(leases), EXPIRED_PER_COMMAND_MAX):
-            await self._write(ExpirePeers(tuple(leases[start : start + EXPIRED_PER_COMMAND_MAX]), now_ms))
+        for batch in batched(leases, EXPIRED_PER_COMMAND_MAX):
+            await self._write(ExpirePeers(batch, now_ms))
 
     async def delete_offline_peers(self) -> None:
         """Delete the offline peers that have been gone for too long, or whose key was revoked.
@@ -150,5 +151,5 @@ class KeyPeers:
             # Let requests run between shards. The state may change meanwhile, which is safe because
             # `RemoveKeyPeers` checks again that each peer is due.
             await asyncio.sleep(0)
-        for start in range(0, len(due), _DELETIONS_PER_COMMAND_MAX):
-            await self._write(RemoveKeyPeers(tuple(due[start : start + _DELETIONS_PER_COMMAND_MAX]), now_ms))
+        for batch in batched(due, _DELETIONS_PER_COMMAND_MAX):
+            await self._write(RemoveKeyPeers(batch, now_ms))

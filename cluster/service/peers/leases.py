@@ -21,6 +21,7 @@ from typing import Final
 
 from msgspec import Struct
 
+from cluster.api.batching import batched
 from state_machine.commands import ExpirePeers, RenewPeers
 
 PEERS_PER_COMMAND_MAX: Final = 8_192
@@ -131,7 +132,7 @@ class Expiry:
                 yield_at = loop.time() + SLICE_SECONDS
                 if self.timer.elections != election:
                     return 0  # This node was re-elected during the scan, so all timers have restarted.
-        for start in range(0, len(expired), EXPIRED_PER_COMMAND_MAX):
-            if not await self._propose(ExpirePeers(tuple(expired[start : start + EXPIRED_PER_COMMAND_MAX]))):
+        for batch in batched(expired, EXPIRED_PER_COMMAND_MAX):
+            if not await self._propose(ExpirePeers(batch)):
                 break
         return len(expired)
