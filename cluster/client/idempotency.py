@@ -8,11 +8,12 @@ header of their responses.
 from __future__ import annotations
 
 import secrets
-import time
 import uuid
 from collections.abc import Callable
 from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
+
+from cluster.api.wall_clock import unix_ms
 
 _DIFFERENCE_MS_MAX = 60_000
 # How far the local clock is ahead of the trackers. Global, because all clients share the same system clock.
@@ -31,7 +32,7 @@ def update_clock_offset(date: str | None) -> None:
 
 
 def _tracker_ms() -> int:
-    return time.time_ns() // 1_000_000 - _ahead_ms
+    return unix_ms() - _ahead_ms
 
 
 def new_idempotency_key(*, wall_milliseconds: Callable[[], int] = _tracker_ms) -> str:

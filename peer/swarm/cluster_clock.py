@@ -16,6 +16,7 @@ from collections.abc import Callable
 from typing import Final
 
 from cluster.api.tokens import SKEW_MS
+from cluster.api.wall_clock import unix_ms
 from trimaran.formatting import format_count
 
 log = logging.getLogger("trimaran.peer.clock")
@@ -31,7 +32,7 @@ _UNITS: Final = (
 class ClusterClock:
     """The trackers' time, as estimated from the timestamps passed to `update_skew`."""
 
-    def __init__(self, *, wall_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000) -> None:
+    def __init__(self, *, wall_ms: Callable[[], int] = unix_ms) -> None:
         self._wall_ms = wall_ms
         self.ahead_ms = 0  # Local time minus tracker time, or 0 while the skew is small.
         self._offset_seconds: float | None = None  # Tracker time minus the local monotonic time.

@@ -17,7 +17,6 @@ from __future__ import annotations
 import asyncio
 import secrets
 import shutil
-import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -25,6 +24,7 @@ from typing import Any, TypeAlias
 
 from cluster.api.certificates import CertificateError, key_fingerprint, load_certificate
 from cluster.api.durable_files import write_durably
+from cluster.api.wall_clock import unix_ms
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
 from cluster.consensus import ConsensusStartError, NodeInfo
@@ -180,7 +180,7 @@ async def _bootstrap(
     # Assume the longest possible token lifetime, because a group may have raised its own after the state was
     # saved.
     token_seconds = max(settings.token_seconds, TOKEN_LIFETIME_SECONDS_MAX)
-    tokens_end_ms = round(time.time() * 1000 + (token_seconds + settings.skew_seconds) * 1000)
+    tokens_end_ms = round(unix_ms() + (token_seconds + settings.skew_seconds) * 1000)
     # The revocation of the old cluster's tokens is kept until `tokens_end_ms`, when all of them have expired.
     begin_new_cluster(state.machine.state, config.node_id, tokens_end_ms)
     # The node must not sign with inherited keys.
@@ -206,7 +206,7 @@ def _make_first_operator(config: NodeConfig, authority: ClusterAuthority, state:
     certify_operator(config.folder, authority)
     certificate = load_certificate(config.folder.operator)
     expires_ms = round(certificate.not_valid_after_utc.timestamp() * 1000)
-    operator = Operator(OPERATOR, config.node_id, round(time.time() * 1000), expires_ms)
+    operator = Operator(OPERATOR, config.node_id, unix_ms(), expires_ms)
     # Register it, and revoke the operators whose keys were stored on the old nodes, whose disks may be
     # stolen.
     replace_operators_of_nodes(state.machine.state, key_fingerprint(certificate.public_key()), operator)

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import os
 import sys
-import time
 from collections.abc import Mapping, Sequence
 from functools import partial
 from pathlib import Path
@@ -19,6 +18,7 @@ from typing import Annotated, Any
 from cyclopts import Parameter
 
 from cluster.api.durable_files import write_durably
+from cluster.api.wall_clock import unix_ms
 from cluster.node.config import parse_config
 from cluster.node.data_folder import DataFolder
 from cluster.node.recovery import new_cluster
@@ -196,7 +196,7 @@ def _review_access(out: Output, revoked: Sequence[str], saved: SavedState, *, ye
             "To list the entries, run the command without --revoke and --yes. "
             "A group's owner can be revoked only as user:NAME.",
         )
-    revoke_access(state, revoked, round(time.time() * 1000))
+    revoke_access(state, revoked, unix_ms())
     if not (remaining := list_access(state)):
         return
     saved_at = format_time(rfc3339(saved.changed_at_ms)) if saved.changed_at_ms else "the state was saved"

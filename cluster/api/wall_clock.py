@@ -1,0 +1,8 @@
+"""The system's wall clock, in the unit that commands and tokens use."""
+
+import time
+
+
+def unix_ms() -> int:
+    """Return the current Unix time in milliseconds."""
+    return time.time_ns() // 1_000_000
