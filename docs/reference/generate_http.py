@@ -106,7 +106,11 @@ def _http() -> str:
         _events(),
         "## Limits\n",
         "| limit | value |\n|---|---|",
-        *(f"| `{name}` | {value:,} |" for name, value in vars(limits).items() if name.isupper()),
+        *(
+            f"| `{name}` | {value:,} |"
+            for name, value in vars(limits).items()
+            if name.isupper() and name not in ("HOUR_MS", "DAY_MS")
+        ),
     ]
     return "\n".join(parts).rstrip() + "\n"
 

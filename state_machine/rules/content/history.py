@@ -18,17 +18,14 @@ from __future__ import annotations
 
 from collections import Counter
 from itertools import pairwise
-from typing import Final
 
 from msgspec.structs import replace
 
 from state_machine import limits
 from state_machine.errors import Error, RuleError
+from state_machine.limits import DAY_MS, HOUR_MS
 from state_machine.state.rows import File, Group, author_key, file_key, swarm_key
 from state_machine.state.state import State
-
-_HOUR_MS: Final = 3600 * 1000
-_DAY_MS: Final = 24 * _HOUR_MS
 
 
 def group_row(state: State, group: str) -> Group:
@@ -149,7 +146,7 @@ def _check_key_eviction_rate(state: State, group: str, own: list[File], new: Fil
 
     `own` are the author's versions of the file.
     """
-    today = sum(new.shared_ms - version.shared_ms < _DAY_MS for version in own)
+    today = sum(new.shared_ms - version.shared_ms < DAY_MS for version in own)
     if state.access_key(new.shared_by) is not None and today >= limits.KEY_VERSIONS_PER_DAY_MAX:
         raise RuleError(Error.TOO_MANY_KEY_VERSIONS, count=today)
 
@@ -165,7 +162,7 @@ def _redundant_automatic_versions(listed: list[File], new: File) -> list[File]:
     periods: set[tuple[int, int]] = set()
     pruned = []
     for index, version in enumerate(reversed(automatic)):
-        period_ms = _HOUR_MS if now_ms - version.shared_ms < _DAY_MS else _DAY_MS
+        period_ms = HOUR_MS if now_ms - version.shared_ms < DAY_MS else DAY_MS
         period = (period_ms, version.shared_ms // period_ms)
         if period in periods and index >= limits.AUTOMATIC_VERSIONS_KEPT:
             pruned.append(version)
@@ -184,7 +181,7 @@ def intermediate_versions(listed: list[File]) -> list[int]:
         for before, version, after in zip(listed, listed[1:], listed[2:], strict=False)
         if version.is_automatic
         and uses[version.manifest_id] == 1
-        and before.shared_ms // _HOUR_MS == version.shared_ms // _HOUR_MS == after.shared_ms // _HOUR_MS
+        and before.shared_ms // HOUR_MS == version.shared_ms // HOUR_MS == after.shared_ms // HOUR_MS
     ]
 
 
