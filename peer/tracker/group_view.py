@@ -15,7 +15,6 @@ from __future__ import annotations
 import asyncio
 import itertools
 import logging
-import random
 from collections import Counter
 from collections.abc import Callable, Collection, Coroutine, Iterable, Sequence
 from typing import Any, Final, NamedTuple
@@ -25,13 +24,13 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from cluster.api import types as t
-from cluster.api.network.backoff import backoff_seconds
 from cluster.api.tasks import cancel_and_wait
 from cluster.client.errors import ApiProblem, TrackerError
 from peer.errors import is_outage
 from peer.home.records import GroupKey
 from peer.home.saved_setting import SavedSetting, write_rate_pause
 from peer.home.state_db import StateDatabase
+from peer.tracker.retries import retry_seconds
 from peer.tracker.trackers import Trackers
 
 log = logging.getLogger("trimaran.peer.trackers")
@@ -42,11 +41,8 @@ EARLIER_GROUP: Final = (
 # The number of untracked shares that are saved, so that `ls` and `get` work during an outage.
 UNTRACKED_SAVED_MAX: Final = 4_096
 HISTORY_REQUESTS_MAX: Final = 8  # Concurrent requests.
-RETRY_SECONDS: Final = 0.5
-RETRY_SECONDS_MAX: Final = 10.0
 
 _SETTING: Final = "group-views"
-_random = random.Random()  # noqa: S311 - jitter
 
 
 class ShareChange(Struct, frozen=True):
@@ -402,7 +398,7 @@ class GroupViews:
                 log.exception("a history in group %s failed to load unexpectedly", view.key.name)
             if not _lacks_history(view, share_id):
                 break
-            await asyncio.sleep(backoff_seconds(failures, RETRY_SECONDS, RETRY_SECONDS_MAX, _random))
+            await asyncio.sleep(retry_seconds(failures))
         del self._loads[view.key][share_id]
         self._notify(view, [share_id])
 

@@ -172,7 +172,7 @@ async def test_a_history_is_fetched_again_after_an_unexpected_error(
         monkeypatch.setattr(TrackerClient, "list_versions", list_versions)
         raise RuntimeError("a bug")
 
-    monkeypatch.setattr("peer.tracker.group_view.RETRY_SECONDS", 0.01)
+    monkeypatch.setattr("peer.tracker.retries.RETRY_SECONDS", 0.01)
     async with running(tmp_path) as trackers:
         ada = await trackers.user("ada")
         await trackers.peer("me", ada)
