@@ -58,7 +58,7 @@ def lock_folder(folder: DataFolder) -> Iterator[None]:
     """
     ClusterIdentity.load(folder)
     try:
-        descriptor = os.open(folder.lock, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
+        descriptor = os.open(folder.lock, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
     except OSError as error:
         raise NodeError(f"cannot use the data folder {folder.path}: {error.strerror}") from error
     try:

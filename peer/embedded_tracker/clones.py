@@ -81,7 +81,7 @@ async def disable_if_duplicate(home: Path) -> None:
 
 
 def _open_lock(config: NodeConfig) -> TextIO:
-    return open(os.open(config.folder.lock, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600))
+    return open(os.open(config.folder.lock, os.O_RDWR | os.O_CREAT, 0o600))
 
 
 def _known_urls(config: NodeConfig) -> set[str]:

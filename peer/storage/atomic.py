@@ -22,7 +22,7 @@ from typing import Final, NamedTuple, Self
 
 from peer.paths import staging_name
 
-_DIRECTORY_FLAGS: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC
+_DIRECTORY_FLAGS: Final = os.O_RDONLY | os.O_DIRECTORY
 # Flag values as (Linux renameat2(2), macOS renameatx_np(2)).
 _NO_REPLACE: Final = (1, 4)
 _EXCHANGE: Final = (2, 2)

@@ -197,7 +197,7 @@ def _pinned_path(folder: Path) -> Path:
     contains links. The descriptor is deliberately never closed, because the path is valid only while it is
     open.
     """
-    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC)
+    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
     if not is_owned_by_user(os.fstat(descriptor), folder.parent):
         raise OSError(errno.EPERM, "another user replaced the folder", str(folder))
     fixed = Path(f"/proc/self/fd/{descriptor}")

@@ -153,4 +153,4 @@ def remove_older(newest: Path, cluster_id: str, keep: int) -> list[Path]:
 
 def _create_private(path: Path) -> BinaryIO:
     """Create a file with mode 0600, because a snapshot contains all password hashes."""
-    return os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600), "wb")
+    return os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb")

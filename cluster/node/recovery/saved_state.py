@@ -172,7 +172,7 @@ def _no_running_node(folder: DataFolder) -> Iterator[None]:
     if not folder.lock.exists():
         yield
         return
-    descriptor = os.open(folder.lock, os.O_RDONLY | os.O_CLOEXEC)
+    descriptor = os.open(folder.lock, os.O_RDONLY)
     try:
         fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
         yield
