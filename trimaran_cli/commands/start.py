@@ -23,12 +23,13 @@ from trimaran.home import BACKGROUND_LOG, has_tracker
 from trimaran.reports import StartResult
 from trimaran_cli.client import CommandClient
 from trimaran_cli.commands.common.arguments import (
+    AccountName,
     Advertise,
+    BasePort,
     DownloadLimit,
     Listen,
     MapPort,
     UploadLimit,
-    check_name,
 )
 from trimaran_cli.commands.common.prompts import prompt_for_name_if_needed
 from trimaran_cli.common_options import DEFAULTS, CommonOptions, login_name
@@ -37,9 +38,7 @@ from trimaran_cli.output import Output
 
 def start(
     *,
-    name: Annotated[
-        str | None, Parameter(help="Your name, if this home has no account yet.", validator=check_name)
-    ] = None,
+    name: AccountName = None,
     foreground: Annotated[
         bool, Parameter(help="Run the daemon in this process until Ctrl-C, for containers and services.")
     ] = False,
@@ -47,9 +46,7 @@ def start(
     advertise: Advertise = "",
     limit_upload: UploadLimit = "",
     limit_download: DownloadLimit = "",
-    base_port: Annotated[
-        int, Parameter(help="The port of a new tracker (the first free one from 7000 on).")
-    ] = 0,
+    base_port: BasePort = 0,
     map_port: MapPort = False,
     at_login: Annotated[bool, Parameter(help="Also start the daemon at each login.")] = False,
     common: CommonOptions = DEFAULTS,

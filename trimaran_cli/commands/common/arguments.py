@@ -61,6 +61,17 @@ Reset = Annotated[
 DownloadLimit = Annotated[
     str, Parameter(metavar="RATE", help="Receive at most this much per second, like 20M; 0 is unlimited.")
 ]
+AccountName = Annotated[
+    str | None, Parameter(help="Your name, if this home has no account yet.", validator=check_name)
+]
+BasePort = Annotated[int, Parameter(help="The port of a new tracker (the first free one from 7000 on).")]
+Exclude = Annotated[
+    tuple[str, ...],
+    Parameter(metavar="PATTERN", help="Ignore these files of a folder, as in a .gitignore. May be repeated."),
+]
+WaitTimeout = Annotated[
+    str, Parameter(metavar="TIME", help="Give up waiting after this time, like 30m, with exit code 7.")
+]
 
 Yes = Annotated[bool, Parameter(name=["--yes", "-y"], help="Skip the confirmation.")]
 PasswordFromStdin = Annotated[bool, Parameter(help="Read the password from the first line of stdin.")]

@@ -18,6 +18,7 @@ from trimaran.formatting import format_time
 from trimaran.reports import Rollout
 from trimaran.values import parse_time
 from trimaran_cli.client import CommandClient
+from trimaran_cli.commands.common.arguments import WaitTimeout
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.output import Output
 
@@ -34,9 +35,7 @@ def rollout(
     expect: Annotated[
         int, Parameter(metavar="N", help="Also wait until at least this many devices are done.")
     ] = 0,
-    timeout: Annotated[
-        str, Parameter(metavar="TIME", help="Give up waiting after this time, like 30m, with exit code 7.")
-    ] = "",
+    timeout: WaitTimeout = "",
     common: CommonOptions = DEFAULTS,
 ) -> None:
     """Show which syncing devices have a version.
