@@ -12,7 +12,6 @@ import fcntl
 import os
 import re
 import secrets
-from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -63,7 +62,7 @@ class Spool:
 
     def fill(self, source: BinaryIO, name: str, on_progress: OnProgress | None) -> None:
         """Copy `source` to the spool. Raises TrimaranError if the input is empty or cannot be saved."""
-        report: Callable[[Progress], None] = on_progress or (lambda _: None)
+        report: OnProgress = on_progress or (lambda _: None)
         done_bytes = 0
         try:
             while data := source.read(BLOCK_BYTES):

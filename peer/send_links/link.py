@@ -27,6 +27,7 @@ from cluster.api.invite_links import SURROUNDING_CHARS, LinkError
 from cluster.api.network.addresses import host_and_port
 from peer.paths import PathError, check_name
 from state_machine import limits
+from state_machine.commands.files import FileSize
 
 SCHEME: Final = "trimaran:"
 SECRET_BYTES: Final = 16
@@ -65,7 +66,7 @@ class SendLink(Struct, frozen=True, kw_only=True):
 
 class _Content(Struct, frozen=True, array_like=True):
     is_folder: bool
-    size_bytes: Annotated[int, Meta(ge=0, le=limits.FILE_SIZE_BYTES_MAX)]
+    size_bytes: FileSize
     manifest_id: Annotated[bytes, Meta(min_length=32, max_length=32)]
     secret: Annotated[bytes, Meta(min_length=SECRET_BYTES, max_length=SECRET_BYTES)]
     addresses: Annotated[tuple[str, ...], Meta(max_length=2 * limits.ADDRESSES_PER_PEER_MAX)]

@@ -20,7 +20,7 @@ from cluster.node.local_cluster import RAFT_PORT_OFFSET, LocalCluster, prepare
 from trimaran.client import Client
 from trimaran.daemon.lifecycle import start_daemon, stop_daemon, wait_for_exit
 from trimaran.errors import TrimaranError, UnavailableError
-from trimaran.reports import DownloadResult, Progress, StartResult, Trackers
+from trimaran.reports import DownloadResult, OnProgress, Progress, StartResult, Trackers
 from trimaran.settings import HomeOptions
 from trimaran_cli.client import CommandClient
 
@@ -78,7 +78,7 @@ class Network:
             await self.call(user, lambda client: client.groups.join(group))
             await self.call(owner, partial(_accept, group=group, user=user))
 
-    async def share(self, user: str, group: str, file: Path, on_progress: Callable[[Progress], None]) -> int:
+    async def share(self, user: str, group: str, file: Path, on_progress: OnProgress) -> int:
         """Share a file from the user's peer. Returns its size in bytes."""
         report = _on_this_loop(on_progress)
         return (
@@ -90,7 +90,7 @@ class Network:
         user: str,
         group: str,
         name: str,
-        on_progress: Callable[[Progress], None],
+        on_progress: OnProgress,
         *,
         bytes_per_second: int,
     ) -> DownloadResult:
@@ -153,7 +153,7 @@ def _accept(admin: Client, group: str, user: str) -> None:
     admin.members.accept(group, user)
 
 
-def _on_this_loop(on_progress: Callable[[Progress], None]) -> Callable[[Progress], None]:
+def _on_this_loop(on_progress: OnProgress) -> OnProgress:
     """Wrap a callback so that any thread can schedule it on the running event loop."""
     loop = asyncio.get_running_loop()
 

@@ -23,6 +23,7 @@ from msgspec import Meta, Struct
 
 from state_machine.schema.fields import (
     Address,
+    CertificateRequest,
     DeviceName,
     InviteGroup,
     InviteSecret,
@@ -203,7 +204,7 @@ class NewDeviceBody(Body, frozen=True, kw_only=True):
     user: UserName
     secret: InviteSecret
     peer_id: PeerId
-    csr_pem: Annotated[str, Meta(max_length=8192)]  # Proves that the caller has the peer's key.
+    csr_pem: CertificateRequest  # Proves that the caller has the peer's key.
     name: DeviceName
     password_hash: Sha256
 
@@ -218,7 +219,7 @@ class RedeemDeviceInvite(Operation[Done]):
 class KeySessionBody(Body, frozen=True, kw_only=True):
     secret: InviteSecret
     peer_id: PeerId
-    csr_pem: Annotated[str, Meta(max_length=8192)]  # Proves that the caller has the peer's key.
+    csr_pem: CertificateRequest  # Proves that the caller has the peer's key.
     name: DeviceName
 
 

@@ -20,6 +20,7 @@ from typing import Final
 
 from cluster.api import problems as kinds
 from cluster.api.batching import batched
+from cluster.service.cleanup import Write
 from cluster.service.peers.leases import EXPIRED_PER_COMMAND_MAX
 from cluster.service.rate_limits import CHANGES_BURST_SECONDS, KeyRateLimit, RateLimit
 from cluster.service.settings import ServiceSettings
@@ -50,7 +51,7 @@ class KeyPeers:
         self,
         machine: StateMachine,
         settings: ServiceSettings,
-        write: Callable[[AnyCommand], Awaitable[object]],
+        write: Write,
         write_for: Callable[[str, AnyCommand], Awaitable[object]],
         wall_ms: Callable[[], int],
         monotonic: Callable[[], float],

@@ -11,7 +11,7 @@ import asyncio
 import secrets
 from collections.abc import Container, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from typing import Annotated, Final
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
@@ -20,7 +20,7 @@ from cluster.api import types as t
 from peer.errors import translated_errors
 from peer.manifest import Manifest, ManifestError
 from peer.paths import staging_name
-from peer.rpc.host import Host, handles
+from peer.rpc.host import Count, Host, handles
 from peer.rpc.shares.files import announce_all_versions, check_message, get_with_consent
 from peer.session.engine import Engine
 from peer.sharing.publish import publish_manifest
@@ -53,7 +53,7 @@ async def restore(
     shared: str,
     previous: bool,
     message: str,
-    file_id: Annotated[int, msgspec.Meta(ge=0)] | None,
+    file_id: Count | None,
     orphaned: bool,
 ) -> t.FileView | r.RestoredFile:
     group, typed_name, path = parse_path_in_group(shared)

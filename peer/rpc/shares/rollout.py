@@ -19,7 +19,7 @@ from typing import Annotated, Final
 import msgspec
 
 from cluster.api import types as t
-from peer.rpc.host import Host, handles
+from peer.rpc.host import Count, Host, handles
 from state_machine.schema.names import ACCESS_KEY_NAME_PATTERN
 from trimaran import reports as r
 from trimaran.client import Client
@@ -39,7 +39,7 @@ async def rollout(
     shared: str,
     key: str,
     wait: bool,
-    expect: Annotated[int, msgspec.Meta(ge=0)],
+    expect: Count,
     timeout_seconds: Annotated[float, msgspec.Meta(ge=0)] | None,
     on_progress: Callable[[r.Rollout], None],
 ) -> r.Rollout:

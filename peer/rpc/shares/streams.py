@@ -9,9 +9,8 @@ from __future__ import annotations
 
 from contextlib import aclosing
 
-from peer.rpc.host import Host, SendData, handles
+from peer.rpc.host import Count, Host, SendData, handles
 from peer.rpc.shares import browse
-from peer.rpc.shares.files import Count
 from peer.rpc.shares.range_reads import read_range
 from trimaran import reports as r
 from trimaran.errors import NotFoundError
