@@ -37,7 +37,7 @@ class OpenFile(io.BufferedIOBase):
 
     def __init__(self, files: Files, entry: Entry) -> None:
         self.entry = entry
-        self.name = f"{entry.group}/{entry.name}@{entry.version}/{entry.path}".removesuffix("/")
+        self.name = entry.shared
         self._files = files
         self._position = 0
         self._buffer = b""  # The result of the latest fetch.

@@ -32,6 +32,7 @@ from cluster.api.durable_files import write_durably
 from cluster.api.invite_links import InviteLink, hash_secret
 from cluster.api.network.own_addresses import LOOPBACK, local_ip_addresses
 from cluster.api.network.ports import free_port
+from cluster.api.tasks import cancel_and_wait
 from cluster.api.types import NewAccount
 from cluster.node.config import NodeConfig, http_address, load_config, parse_config
 from cluster.node.data_folder import ClusterIdentity, DataFolder
@@ -308,6 +309,5 @@ async def _kept_running(home: Path) -> AsyncIterator[None]:
     try:
         yield
     finally:
-        supervisor.cancel()
-        await asyncio.gather(supervisor, return_exceptions=True)
+        await cancel_and_wait(supervisor)
         await cluster.stop()

@@ -10,7 +10,7 @@ from collections.abc import Collection, Container
 from pathlib import Path
 from typing import Final
 
-from peer.paths import METADATA_FOLDER, covering_path, is_internal_name, with_ancestors
+from peer.paths import METADATA_FOLDER, covering_path, is_internal_name, is_utf8, with_ancestors
 from peer.storage import sqlite_files
 from peer.storage.atomic import Tree
 from peer.storage.plan import Selector
@@ -47,7 +47,7 @@ def untracked(
             path = f"{folder}/{name}"
             if not is_whole and path not in ancestors:
                 continue
-            if is_internal_name(name) or not _is_utf8(name) or selector.excludes(path, is_folder=is_folder):
+            if is_internal_name(name) or not is_utf8(name) or selector.excludes(path, is_folder=is_folder):
                 continue
             if sqlite_files.is_side_file(f"{parent}/{path}"):
                 continue
@@ -60,7 +60,3 @@ def untracked(
 
     collect(root.name)
     return found
-
-
-def _is_utf8(name: str) -> bool:
-    return name.encode(errors="replace").decode() == name

@@ -17,6 +17,7 @@ from typing import Final
 import aiohttp
 from aiohttp import web
 
+from cluster.api.tasks import TaskSet
 from cluster.api.tokens import Claims
 from peer.bitfield import PieceSet
 from peer.swarm.messages import Hello
@@ -96,9 +97,7 @@ class SwarmConnection:
             return
         self.is_closed = True
         self._writer.cancel()
-        closing = asyncio.create_task(close_socket(self._socket))
-        _closing.add(closing)
-        closing.add_done_callback(_closing.discard)
+        _closing.start(close_socket(self._socket))
 
     async def _write(self) -> None:
         try:
@@ -108,7 +107,7 @@ class SwarmConnection:
             self.close()
 
 
-_closing: set[asyncio.Task[None]] = set()  # asyncio keeps only weak references to tasks.
+_closing = TaskSet()  # asyncio keeps only weak references to tasks.
 
 
 async def close_socket(socket: WebSocket) -> None:

@@ -20,6 +20,7 @@ from msgspec import Meta, Struct
 from msgspec.structs import asdict
 
 from peer.errors import translated_errors
+from peer.paths import is_utf8
 from peer.rpc.host import Host
 from peer.rpc.shares import browse, versions, working_copies
 from trimaran.errors import NotFoundError
@@ -103,7 +104,7 @@ def list_local(arguments: LocalArguments) -> object:
             hint="Choose another folder.",
         ) from error
     for entry in scanned:
-        if entry.name.startswith(".") or not _is_text(entry.name) or search not in entry.name.casefold():
+        if entry.name.startswith(".") or not is_utf8(entry.name) or search not in entry.name.casefold():
             continue
         with suppress(OSError):
             if entry.is_dir():
@@ -118,8 +119,3 @@ def list_local(arguments: LocalArguments) -> object:
         "is_cut": len(found) > LISTED_MAX or len(scanned) == READ_MAX,
         "has_home": home.is_relative_to(folder),  # The picker does not let the user select such a folder.
     }
-
-
-def _is_text(name: str) -> bool:
-    """Return whether a file name is valid Unicode. Other names can be neither shared nor sent as JSON."""
-    return name.encode(errors="replace").decode() == name
