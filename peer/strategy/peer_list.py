@@ -6,7 +6,7 @@ piling onto the peers that arrived first.
 
 This module does no I/O: the *driver* executes the actions, and times are monotonic seconds. A peer is
 *listed* while a tracker or peer exchange (PEX) reports it, and *unverified* while only PEX does. A ban here
-applies only to this download. A report goes to the trackers, which decide on a ban from the group.
+applies only to this download. A report goes to the trackers, which may hide the peer from the swarm.
 """
 
 from __future__ import annotations
