@@ -156,16 +156,14 @@ def sign_session(claims: SessionClaims, key: Ed25519PrivateKey, key_id: str) -> 
     return jwt.encode(payload, key, algorithm=ALGORITHM, headers={"kid": key_id})
 
 
-def verify_token(
-    token: str, keys: Mapping[str, VerifyingKey], now_ms: int, *, skew_ms: int = SKEW_MS
-) -> Claims:
+def verify_token(token: str, keys: Mapping[str, VerifyingKey], now_ms: int) -> Claims:
     """Verify a token's signature and lifetime, and return its claims. Raises `TokenError`.
 
     The caller must still check the peer id, the group and `Revocations.is_revoked`.
     """
     key_id, decoded = _verify(token, keys, now_ms)
     payload = _convert(decoded, _TokenPayload, "pieces")
-    _check_times(payload.iat, payload.exp, now_ms, skew_ms)
+    _check_times(payload.iat, payload.exp, now_ms, SKEW_MS)
     return Claims(
         user=payload.sub,
         peer_id=payload.peer,

@@ -52,7 +52,7 @@ class NodeAuthority:
     """Implements `Authority` with the keys in the node's data folder.
 
     The root CA's key is read from disk for each use. Everything else is cached, so call `reload` after a
-    certificate file has changed. `http` is this node's URL, and `names` are its additional host names. The
+    certificate file has changed. `names` are this node's additional host names. The
     `certify_*` methods raise `AuthorityError`.
     """
 
@@ -60,14 +60,12 @@ class NodeAuthority:
         self,
         folder: DataFolder,
         *,
-        http: str,
         cluster_id: str,
         consensus: Consensus,
         names: Sequence[str] = (),
     ) -> None:
         self._folder = folder
         self._names = names
-        self.http = http
         self._cluster_id = cluster_id
         self.consensus = consensus
         self._peer_authority: PeerAuthority | None = None

@@ -187,20 +187,20 @@ class LocalCluster:
         config = self._configs[0]
         return None if config.insecure else config.data_dir.parent / "ca.pem"
 
-    async def start(self, *, ready_seconds: float = READY_SECONDS, with_quorum: bool = True) -> None:
+    async def start(self, *, with_quorum: bool = True) -> None:
         """Start all nodes and wait until they serve. Raises `NodeError`.
 
         With `with_quorum`, also wait until they have a leader. Pass False when starting one node of a larger
         cluster, whose other nodes may be offline.
         """
         try:
-            async with asyncio.timeout(ready_seconds):
+            async with asyncio.timeout(READY_SECONDS):
                 self.nodes = list(await asyncio.gather(*(self._start(config) for config in self._configs)))
                 if with_quorum:
                     await asyncio.gather(*(self._wait_until_ready(node) for node in self.nodes))
         except TimeoutError:
             raise NodeError(
-                f"the trackers did not become ready within {ready_seconds:g} s; see {log_file(self._configs[0])} "
+                f"the trackers did not become ready within {READY_SECONDS:g} s; see {log_file(self._configs[0])} "
                 "and the logs of the other nodes"
             ) from None
 

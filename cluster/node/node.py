@@ -141,7 +141,6 @@ async def open_node(config: NodeConfig, on_fatal: Callable[[str], None]) -> Asyn
     if not config.insecure:
         authority = NodeAuthority(
             folder,
-            http=config.http,
             names=config.names,
             cluster_id=cluster.cluster_id,
             consensus=consensus,

@@ -108,7 +108,6 @@ class AddressMonitor:
         # Without a network, keep the last address in the membership, because the address may come back.
         if hosts and hosts[0] != http_address(config.http).host:
             self.config = config = _at_host(config, hosts[0])
-            self._authority.http = config.http
             await asyncio.to_thread(self._save_host, hosts[0])
         # Reissue the certificate for all of the addresses, because browsers and curl check the host name. The
         # extra names stay out of `self.config`, so that old addresses do not accumulate.

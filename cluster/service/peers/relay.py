@@ -105,7 +105,6 @@ class Relay:
     """The relay of one node. `address` returns the node's URL. Use this class only on the event loop."""
 
     def __init__(self, settings: ServiceSettings, address: Callable[[], str]) -> None:
-        self._settings = settings
         self._address = address
         self._peers: dict[str, WaitingPeer] = {}  # The targets that accept new circuits, by peer id.
         self._users: defaultdict[str, _UserQuota] = defaultdict(lambda: _UserQuota(settings))

@@ -103,13 +103,13 @@ def plan_pruning(state: State, group: str, name: str, new: File, *, manages: boo
         and (may_evict_others or version.shared_by == author)
     ]
     if expired:
-        _check_key_eviction_rate(state, group, own, new)
+        _check_key_eviction_rate(state, own, new)
         return [min(expired, key=lambda version: (not version.is_automatic, version.number))]
     is_file_full = len(listed) >= limits.HISTORY_PER_FILE_MAX and not is_author_full
     if new.is_automatic and (
         evicted := _automatic_version_to_evict(listed, author, of_any_author=is_file_full)
     ):
-        _check_key_eviction_rate(state, group, own, new)
+        _check_key_eviction_rate(state, own, new)
         return [evicted]
     removable = [version for version in listed[:-1] if may_evict_others or version.shared_by == author]
     raise RuleError(
@@ -141,7 +141,7 @@ def _is_below_all_limits(state: State, group: str, name: str) -> bool:
     return of_file < file_limit and of_group < group_limit
 
 
-def _check_key_eviction_rate(state: State, group: str, own: list[File], new: File) -> None:
+def _check_key_eviction_rate(state: State, own: list[File], new: File) -> None:
     """Limit how fast an access key evicts versions, so that a stolen key cannot erase a history at once.
 
     `own` are the author's versions of the file.

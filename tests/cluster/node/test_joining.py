@@ -65,7 +65,6 @@ def authority(first: NodeConfig) -> NodeAuthority:
     facts = ClusterIdentity.load(first.folder)
     return NodeAuthority(
         first.folder,
-        http=first.http,
         cluster_id=facts.cluster_id,
         consensus=Members(facts.members),  # type: ignore[arg-type]
     )
@@ -106,7 +105,7 @@ class Inviter:
         grant, issuer = TrackerGrant(pin, (node_id, raft)), Issuer("ana", MAKER, maker_node)
         command = c.CreateInvite(grant, hash_secret(secret), now_ms + valid_ms, "", now_ms, issuer)
         await self.service.write_idempotent(command)
-        return str(InviteLink("tracker", "", self.authority.http, secret, pin, node=grant.only_for))
+        return str(InviteLink("tracker", "", "https://localhost:7000", secret, pin, node=grant.only_for))
 
 
 @pytest.fixture
