@@ -244,7 +244,7 @@ class Dispatcher:
             handle = partial(operators.run_audited, handle, service, request)
         with self._hold_slot(request):
             peer_id = peer_of_session(session.session_id) or ""
-            if request.is_access_key and peer_id not in service.machine.state.peers:
+            if request.is_access_key and peer_id not in service.state.peers:
                 # The peer was deleted while it was offline, but its session is still valid.
                 await service.key_peers.bind(session.user, session.session_id)
             result = await handle()
@@ -345,13 +345,13 @@ class Dispatcher:
             request.is_session_inactive = True
             request.owner = request.caller
         else:
-            request.owner = resolve_quota_owner(service.machine.state, request.user)
+            request.owner = resolve_quota_owner(service.state, request.user)
             self._on_authenticated(request)
         # `claim` is set if this node runs on a user's device. Record that someone else has reached it.
         if service.claim is not None and request.user != service.claim.user:
             service.reached_ms = service.wall_ms()
         # An access key acts under a generated name. An account with a name of that form is still a user.
-        request.is_access_key = is_key_user(request.user) and request.user not in service.machine.state.users
+        request.is_access_key = is_key_user(request.user) and request.user not in service.state.users
         if request.is_access_key:
             check_access_key(request)  # The route must allow keys, and a peer in the path must be the caller.
         if route.is_limited_per_session:

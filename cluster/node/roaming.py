@@ -148,7 +148,7 @@ class AddressMonitor:
         notified: set[str] = set()
         while True:
             is_recent = loop.time() < old_leases_expired_at
-            state = service.machine.state
+            state = service.state
             due = [
                 (peer_id, peer)
                 for peer_id, peer in state.peers.items()

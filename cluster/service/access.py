@@ -44,7 +44,7 @@ async def authorize(service: Service, request: Request) -> None:
     if route.role:
         require_member(service, request)
     if route.role == "admin":
-        require_admin(service.machine.state, request.group, request.user)
+        require_admin(service.state, request.group, request.user)
 
 
 def require_member(service: Service, request: Request) -> Member:
@@ -52,9 +52,9 @@ def require_member(service: Service, request: Request) -> Member:
 
     A group that does not exist gives the same error, so that non-members cannot probe for group names.
     """
-    membership = queries.membership(service.machine.state, request.group, request.user)
+    membership = queries.membership(service.state, request.group, request.user)
     if membership is None:
-        if service.machine.state.join_requests.get(request.group, request.user) is not None:
+        if service.state.join_requests.get(request.group, request.user) is not None:
             hint = "You have asked to join; an admin of the group must accept."
         else:
             hint = create_or_join_hint(request.group)
@@ -77,7 +77,7 @@ async def require_own_peer(service: Service, request: Request, peer_id: str) -> 
 
 
 def _is_session_of(service: Service, request: Request, peer_id: str) -> bool:
-    peer, session_id = service.machine.state.peers.get(peer_id), request.session.session_id
+    peer, session_id = service.state.peers.get(peer_id), request.session.session_id
     if peer is None or peer.user != request.user:
         return False
     # A session from a device password or an access key names its peer. One from the account password does
@@ -132,7 +132,7 @@ def require_replica(service: Service, request: Request) -> CopyCounter:
 
 def may_use_relay(service: Service, session: SessionClaims, peer_id: str) -> bool:
     """Return whether a peer may use the relay now. The relay repeats this check while it serves the peer."""
-    state, user = service.machine.state, session.user
+    state, user = service.state, session.user
     return (
         service.sessions.is_active(session)
         and peer_id in state.peers_by_user.get(user, ())
@@ -146,7 +146,7 @@ def may_use_relay(service: Service, session: SessionClaims, peer_id: str) -> boo
 
 def require_relay_access(service: Service, request: Request, peer_id: str) -> None:
     """Raise a `ProblemError` with the reason if the caller's peer may not use the relay."""
-    if is_uninvited(service.machine.state, request.user):
+    if is_uninvited(service.state, request.user):
         raise ProblemError(
             kinds.DENIED,
             "Your account was created before this tracker closed registration, so it can use the relay only "

@@ -49,7 +49,7 @@ async def in_slices(
         """Charge the payer, and return the seconds that it must wait."""
         return service.row_rate.charge_after(payer, rows) if payer else 0
 
-    if group not in service.machine.state.groups:
+    if group not in service.state.groups:
         return
     copy_counter, accesses = service.copy_counter(group), 0
     for item in items:
@@ -62,7 +62,7 @@ async def in_slices(
         rows = accesses // ACCESSES_PER_ROW
         if rows >= SLICE_ROWS:
             await asyncio.sleep(charge(rows))
-            if group not in service.machine.state.groups:
+            if group not in service.state.groups:
                 return
             copy_counter, accesses = service.copy_counter(group), 0
     charge(accesses // ACCESSES_PER_ROW)
@@ -75,7 +75,7 @@ async def file_histories(
 
     Raises `ProblemError` if `payer` is over its rate limit at the start.
     """
-    state = service.machine.state
+    state = service.state
     if payer:
         service.row_rate.admit(payer)  # Reject the request before paying for the sort.
     async for copy_counter, name in in_slices(service, group, sorted(state.files.rows(group)), payer):
@@ -93,7 +93,7 @@ async def replication_metrics(service: Service) -> list[Metric]:
         dict.fromkeys(("online", "offline", "stale", "full", "stopped", "waiting"), 0)
     )
     groups, at_risk, under_replicated = [], 0, 0
-    for group, rows in service.machine.state.replicas.items():
+    for group, rows in service.state.replicas.items():
         copy_counter = service.copy_counter(group)
         if any(replica.is_accepted for replica in rows.values()):
             groups.append(group)

@@ -36,7 +36,7 @@ async def next_ca(service: Service, request: Request, _: t.NextCa) -> t.CaKeyRes
     The signing keys of removed nodes expire within seconds, because a stolen one can forge any user's session.
     """
     with _rotation(service) as rotation:
-        if service.machine.state.invites_in_scope(TrackerGrant):
+        if service.state.invites_in_scope(TrackerGrant):
             await service.write_idempotent(RevokeInvite(invite_type="tracker", invite_id=ALL))
         until_ms, removed = service.wall_ms() + RENEWAL_SECONDS * 1000, service.removed_signers()
         for node_id in removed:

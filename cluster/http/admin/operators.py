@@ -76,9 +76,9 @@ async def _identify_operator(service: Service, request: Request) -> Operator:
     if operator is not None:
         # `is_active_operator` means registered and not revoked. Until the cluster has registered its first operator,
         # it is true for every key.
-        if not is_active_operator(service.machine.state, operator.key):
+        if not is_active_operator(service.state, operator.key):
             await service.barrier()  # This node may not have applied the operator's registration yet.
-        if is_active_operator(service.machine.state, operator.key):
+        if is_active_operator(service.state, operator.key):
             return operator
         raise ProblemError(
             kinds.OPERATORS_ONLY,
@@ -194,7 +194,7 @@ async def list_operators(service: Service, request: Request, _: t.ListOperators)
                 expires_at_ms=row.expires_ms,
                 revoked_at_ms=row.revoked_ms or None,
             )
-            for key, row in queries.operators(service.machine.state)
+            for key, row in queries.operators(service.state)
         ]
     )
 
@@ -202,7 +202,7 @@ async def list_operators(service: Service, request: Request, _: t.ListOperators)
 @handler
 async def operators_log(service: Service, request: Request, args: t.OperatorsLog) -> t.OperatorsLogResponse:
     """Return one page of the latest `limit` audit log entries, newest first."""
-    state = service.machine.state
+    state = service.state
     entries, cursor = paginate(
         service,
         request,
@@ -227,7 +227,7 @@ async def revoke_node_operators(service: Service, node_id: str, caller: Operator
     The calling operator is never revoked, even if its key is stored on that node.
     """
     revoked = []
-    for key, row in queries.operators(service.machine.state):
+    for key, row in queries.operators(service.state):
         if row.node_id == node_id and key != caller.key and not row.revoked_ms:
             await service.write_idempotent(RevokeOperator(key, service.wall_ms()))
             revoked.append(row.name)

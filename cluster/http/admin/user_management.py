@@ -46,7 +46,7 @@ async def list_users(service: Service, request: Request, _: t.ListUsers) -> t.Us
     # The query fetches only the rows for one page. A page key is (number, text), and users sort by name
     # alone.
     after, count_max = name_range(request)
-    found = queries.list_users(service.machine.state, after=after, count_max=count_max)
+    found = queries.list_users(service.state, after=after, count_max=count_max)
     users, cursor = paginate(service, request, found, key=lambda user: (0, user.user), view=lambda user: user)
     return t.UsersResponse(users=users, next=cursor)
 
@@ -58,7 +58,7 @@ async def export_user(service: Service, request: Request, args: t.ExportUser) ->
     File versions and audit log entries share one cursor. The peers and join requests are only on the first
     page.
     """
-    state, name = service.machine.state, args.user
+    state, name = service.state, args.user
     user = _user(service, name)
     # The cursor is the key of the last row, so keys must be unique and stable between pages. A version has
     # the key (revision, ""). A log entry has (revision, "GROUP/ORDINAL"), because one revision can log
@@ -89,7 +89,7 @@ async def export_user(service: Service, request: Request, args: t.ExportUser) ->
 
 
 def _user(service: Service, name: str) -> t.UserView:
-    user = queries.show_user(service.machine.state, name)
+    user = queries.show_user(service.state, name)
     if user is None:
         raise RuleError(Error.USER_NOT_FOUND, user=name)
     return user
@@ -98,6 +98,6 @@ def _user(service: Service, name: str) -> t.UserView:
 @handler
 async def show_quotas(service: Service, request: Request, _: t.ShowQuotas) -> t.QuotasResponse:
     """Return the effective quotas and the registration policy."""
-    state = service.machine.state
+    state = service.state
     quotas = {name: state.quota(name) for name in get_args(Quota)}
     return t.QuotasResponse(quotas=quotas, registration=state.registration)

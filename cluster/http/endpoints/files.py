@@ -25,7 +25,7 @@ from state_machine.rules.content.history import group_row
 @handler
 async def list_files(service: Service, request: Request, args: t.ListFiles) -> t.FilesResponse:
     """Return one page of the group's files, oldest first. A client can watch from the returned revision."""
-    state, group, revision = service.machine.state, args.group, service.machine.revision
+    state, group, revision = service.state, args.group, service.machine.revision
     era = group_row(state, group).restored_floor
     files, cursor = paginate(
         service,
@@ -46,7 +46,7 @@ async def _with_copies(service: Service, request: Request, views: list[t.FileVie
     if not request.query.copies:
         return views
     service.row_rate.admit(request)
-    state = service.machine.state
+    state = service.state
     return [
         replace(view, copies=copy_counter.count(view.name, row, view.seeders))
         async for copy_counter, view in in_slices(service, request.group, views, payer=request)
@@ -57,7 +57,7 @@ async def _with_copies(service: Service, request: Request, views: list[t.FileVie
 @handler
 async def show_file(service: Service, request: Request, args: t.ShowFile) -> t.FileResponse:
     """Return one version of a file, and the value that authorizes the caller's public links to it, if any."""
-    state, group, name = service.machine.state, args.group, args.name
+    state, group, name = service.state, args.group, args.name
     file = file_view(state, group, name, find_version(state, group, name, args.version))
     grant = queries.public_link_grant(state, group, name, request.user, request.session.session_id)
     return t.FileResponse(file=file, public_link_grant=grant)
@@ -66,8 +66,8 @@ async def show_file(service: Service, request: Request, args: t.ShowFile) -> t.F
 @handler
 async def list_versions(service: Service, request: Request, args: t.ListVersions) -> t.VersionsResponse:
     name = _current_name(service, request, args) if args.file_id else args.name
-    find_file(service.machine.state, args.group, name)
-    all_versions = queries.list_versions(service.machine.state, args.group, name)
+    find_file(service.state, args.group, name)
+    all_versions = queries.list_versions(service.state, args.group, name)
     revision = service.machine.revision
     versions, cursor = paginate(
         service, request, all_versions, key=lambda info: (info.version, ""), view=lambda info: info
@@ -79,7 +79,7 @@ async def list_versions(service: Service, request: Request, args: t.ListVersions
 
 def _current_name(service: Service, request: Request, args: t.ListVersions) -> str:
     """Return the name of the file with `args.file_id`. Raises `RuleError` if the group has no such file."""
-    files = service.machine.state.files.rows(args.group)
+    files = service.state.files.rows(args.group)
     if args.name in files and files[args.name].first_revision == args.file_id:
         return args.name
     service.row_rate.take(request, len(files) // SCANNED_PER_ROW)

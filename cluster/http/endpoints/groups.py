@@ -31,7 +31,7 @@ from state_machine.state.rows import LogEntry
 async def list_groups(
     service: Service, request: Request, args: t.ListGroups | t.ListAllGroups
 ) -> t.GroupsResponse:
-    state, user = service.machine.state, request.user
+    state, user = service.state, request.user
     # A user who may not see all groups sees only the groups that the user is in or has asked to join.
     if isinstance(args, t.ListGroups) and (args.own or not sees_all_groups(state, user)):
         found = queries.own_groups(state, user)
@@ -49,7 +49,7 @@ async def show_group(
     service: Service, request: Request, args: t.ShowGroup | t.ListMembers
 ) -> t.GroupResponse:
     """Show a group. A non-member sees only its name, its owner and the number of members."""
-    state = service.machine.state
+    state = service.state
     group = queries.show_group(state, args.group, request.user)
     if group is None or not may_see_group(state, request.user, args.group):
         raise RuleError(Error.GROUP_NOT_FOUND, group=args.group)
@@ -85,7 +85,7 @@ def _members_page(service: Service, request: Request) -> tuple[list[t.MemberView
     return paginate(
         service,
         request,
-        service.machine.state.human_members(request.group).items(),
+        service.state.human_members(request.group).items(),
         key=lambda item: (roles.index(item[1].role), f"{item[1].role_epoch:020}/{item[0]}"),
         view=lambda item: t.MemberView(user=item[0], role=item[1].role, since=rfc3339(item[1].since_ms)),
     )
@@ -99,7 +99,7 @@ async def list_join_requests(
     requests, cursor = paginate(
         service,
         request,
-        queries.list_join_requests(service.machine.state, args.group).items(),
+        queries.list_join_requests(service.state, args.group).items(),
         key=lambda item: (item[1].revision, item[0]),
         view=lambda item: t.JoinRequestView(
             user=item[0],
@@ -113,7 +113,7 @@ async def list_join_requests(
 @handler
 async def group_log(service: Service, request: Request, args: t.GroupLog) -> t.AuditLogResponse:
     """Return one page of the group's audit log, oldest first."""
-    rows = keyed_log(queries.group_log(service.machine.state, args.group))
+    rows = keyed_log(queries.group_log(service.state, args.group))
     entries, cursor = paginate(
         service, request, rows, key=lambda row: row[0], view=lambda row: log_view(row[1])
     )

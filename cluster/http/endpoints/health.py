@@ -133,7 +133,7 @@ class _ServiceMetrics(Collector):
         announcements.add_metric(["no"], service.announcer.local)
         announcements.add_metric(["yes"], service.announcer.logged)
         yield announcements
-        rows = queries.table_row_counts(service.machine.state)
+        rows = queries.table_row_counts(service.state)
         yield gauge_by("kind", "trimaran_state", "Number of rows in the replicated state", rows)
         yield from _operating_metrics(service)
         yield from self._replica_metrics
@@ -141,7 +141,7 @@ class _ServiceMetrics(Collector):
 
 def _operating_metrics(service: Service) -> Iterable[Metric]:
     """Yield the metrics for routine maintenance: operator certificate expiry and the time of the last backup."""
-    state = service.machine.state
+    state = service.state
     expiries: dict[str, float] = {}  # An operator may have certificates on several devices.
     for _, operator in queries.operators(state):
         if not operator.revoked_ms:

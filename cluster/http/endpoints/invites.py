@@ -84,7 +84,7 @@ async def _is_account_password(service: Service, request: Request, password: str
     stolen session could be used to revoke the user's chosen password. A device's own random password is not
     the account's.
     """
-    state, user = service.machine.state, request.user
+    state, user = service.state, request.user
     if password is None or queries.peer_with_password(state, user, hash_secret(password)) is not None:
         return False
     return await check_password(service, request, user, password, queries.password_hash(state, user))
@@ -139,7 +139,7 @@ async def list_invites(
     if group and request.query.consistency == "stale":
         # The dispatcher skips its barrier for a stale read, but the caller's role must be up to date.
         await service.barrier()
-    state, now_ms = service.machine.state, service.wall_ms()
+    state, now_ms = service.state, service.wall_ms()
     grant_type = GRANTS[args.invite_type]
     # The subject is what the invites belong to, and determines who manages them: a group (its admins), a user
     # (that user), or "" for the cluster (its operators).
@@ -171,16 +171,14 @@ async def revoke_cluster_invite(
 def _created(service: Service, outcome: Applied) -> t.InviteResponse:
     """Build the response from the result of a command that created an invite."""
     invite = msgspec.json.decode(outcome.value, type=Invite[AnyGrant])
-    makes_accounts = invite.grant.type == "group" and may_invite_new_users(
-        service.machine.state, invite.made_by
-    )
+    makes_accounts = invite.grant.type == "group" and may_invite_new_users(service.state, invite.made_by)
     return t.InviteResponse(
         invite=_view(service, invite), makes_accounts=makes_accounts, revision=outcome.revision
     )
 
 
 def _view(service: Service, invite: Invite[AnyGrant]) -> t.InviteView:
-    state, grant = service.machine.state, invite.grant
+    state, grant = service.state, invite.grant
     # A grant's field appears in the response if `InviteView` has a field of that name. `convert` drops the
     # rest.
     fields = asdict(grant) | {

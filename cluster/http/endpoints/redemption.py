@@ -108,9 +108,7 @@ async def login_with_key(service: Service, request: Request, args: t.LoginWithKe
     """
     body = args.body
     await service.barrier()
-    key = service.machine.state.valid_invite(
-        KeyGrant, args.group, hash_secret(body.secret), service.wall_ms()
-    )
+    key = service.state.valid_invite(KeyGrant, args.group, hash_secret(body.secret), service.wall_ms())
     if key is None:
         raise key_inactive_error()
     user = key.key_user
@@ -132,7 +130,7 @@ async def redeem_device_invite(service: Service, request: Request, args: t.Redee
     # An unknown invite is still proposed: the rule rejects it, unless the request is a retry whose result is
     # in the idempotency cache. Such a command names no peer, in case the invite is created in the meantime.
     proven_peer_id = ""
-    if secret_hash in service.machine.state.invites_in_scope(DeviceGrant, body.user):
+    if secret_hash in service.state.invites_in_scope(DeviceGrant, body.user):
         # The certificate is discarded. Issuing it proves that the caller has the key of this peer id.
         await certify(service, body.peer_id, body.csr_pem)
         proven_peer_id = body.peer_id
@@ -166,7 +164,7 @@ async def join_node(service: Service, request: Request, args: t.JoinNode) -> t.J
     await service.barrier()
     # Check the secret first, so that unauthenticated clients cannot cause signing work or Raft log
     # entries.
-    invite = service.machine.state.invites_in_scope(TrackerGrant).get(secret_hash)
+    invite = service.state.invites_in_scope(TrackerGrant).get(secret_hash)
     if invite is None:
         raise command_rejected(RuleRejection(Error.INVITE_INVALID))
     # An invite that a node created is void once that node has been removed. An operator has no node id.

@@ -41,7 +41,7 @@ ASSIGNMENT_ROWS_MAX: Final = 2_000
 @handler
 async def list_copies(service: Service, request: Request, args: t.ListCopies) -> t.CopiesResponse:
     """Return the copy counts of a version, and one page of the peers that have it."""
-    copy_counter, state, name = service.copy_counter(args.group), service.machine.state, args.name
+    copy_counter, state, name = service.copy_counter(args.group), service.state, args.name
     version = find_version(state, args.group, name, args.version)
     key = swarm_key(args.group, name, version.manifest_id)
     service.row_rate.take(request, len(state.swarm_entries.rows(key)))
@@ -60,7 +60,7 @@ async def list_copies(service: Service, request: Request, args: t.ListCopies) ->
 async def show_risk(service: Service, request: Request, args: t.ShowRisk) -> t.RiskResponse:
     """Assess the group's redundancy by scanning the versions of all its files."""
     replicas = await list_replicas(service, request, t.ListReplicas(args.group))
-    risk = redundancy.RiskAssessment(group_row(service.machine.state, args.group).replicated_since_ms)
+    risk = redundancy.RiskAssessment(group_row(service.state, args.group).replicated_since_ms)
     async for copy_counter, name, history in file_histories(service, args.group, request):
         risk.add(copy_counter, name, history)
     return t.RiskResponse(
@@ -79,7 +79,7 @@ async def count_last_copies(
     service: Service, request: Request, args: t.CountLastCopies
 ) -> t.LastCopiesResponse:
     """Count the data that would be lost with one peer, or with all of the caller's peers."""
-    copy_counter, state, group = service.copy_counter(args.group), service.machine.state, args.group
+    copy_counter, state, group = service.copy_counter(args.group), service.state, args.group
     peers = {args.on} if args.on else set(state.peers_by_user.get(request.user, ()))
     service.row_rate.take(request, len(state.removed_files.rows(group)))
     removed = redundancy.count_removed_only_on(state, copy_counter, group, request.user, peers)
@@ -104,7 +104,7 @@ async def list_replicas(service: Service, request: Request, args: t.ListReplicas
     """List the group's replicas. `copies` is the replication factor, and `wanted` is the achievable part."""
     copy_counter = service.copy_counter(args.group)
     replicas = redundancy.replica_views(
-        service.machine.state, copy_counter, args.group, service.members(), service.wall_ms()
+        service.state, copy_counter, args.group, service.members(), service.wall_ms()
     )
     return t.ReplicasResponse(
         copies=copy_counter.replication_factor, wanted=copy_counter.target_count, replicas=replicas
@@ -116,7 +116,7 @@ async def list_assignments(
     service: Service, request: Request, args: t.ListAssignments
 ) -> t.AssignmentsResponse:
     """Return a replica's assignments for the requested files, stopping early at the work limit."""
-    copy_counter, state, group = require_replica(service, request), service.machine.state, args.group
+    copy_counter, state, group = require_replica(service, request), service.state, args.group
     service.row_rate.admit(request)
     assignments = []
     answered = versions = rows = 0
@@ -154,7 +154,7 @@ async def change_claims(service: Service, request: Request, args: c.ChangeClaims
 @handler
 async def list_removed(service: Service, request: Request, args: t.ListRemoved) -> t.RemovedFilesResponse:
     """Return one page of the removed files that the caller may see, in order of removal."""
-    state, group, copy_counter = service.machine.state, args.group, service.copy_counter(args.group)
+    state, group, copy_counter = service.state, args.group, service.copy_counter(args.group)
 
     def view(item: tuple[str, RemovedFile]) -> t.RemovedView | None:
         key, row = item

@@ -28,7 +28,7 @@ async def put_sync_report(service: Service, request: Request, args: t.PutSyncRep
     """
     peer_id = args.peer_id
     report = msgspec.convert(args.report, SyncReport | None, from_attributes=True)
-    stored = service.machine.state.sync_reports.get(args.group, peer_id)
+    stored = service.state.sync_reports.get(args.group, peer_id)
     stored_report = stored.report if stored else None
     # `is_repeated` promises that no earlier report is in flight, which could still overwrite the stored one.
     if args.is_repeated and report == stored_report:
@@ -41,7 +41,7 @@ async def put_sync_report(service: Service, request: Request, args: t.PutSyncRep
 @handler
 async def show_rollout(service: Service, request: Request, args: t.ShowRollout) -> t.RolloutResponse:
     """Summarize which of the syncing devices have a version of a file."""
-    state, group, name = service.machine.state, args.group, args.name
+    state, group, name = service.state, args.group, args.name
     # Version 0 means the current version.
     version = find_version(state, group, name, args.version or None)
     service.row_rate.take(request, len(state.sync_reports.rows(group)) // COPIES_PER_ROW)

@@ -33,7 +33,7 @@ from state_machine.state.rows import peer_of_session, revocation_key
 @handler
 async def issue_token(service: Service, request: Request, args: t.IssueToken) -> t.TokenResponse:
     """Sign a token for one of the caller's peers. An access key's session is limited to its own peer."""
-    peer = service.machine.state.peers.get(args.peer_id)
+    peer = service.state.peers.get(args.peer_id)
     if peer is None or peer.user != request.user:
         raise peer_not_bound_error(args.peer_id)
     if request.is_access_key and peer_of_session(request.session.session_id) != args.peer_id:
@@ -44,8 +44,8 @@ async def issue_token(service: Service, request: Request, args: t.IssueToken) ->
     expires_at_ms = cap_at_key_expiry(
         service, request.user, issued_at_ms + service.group_settings(args.group).token_lifetime_seconds * 1000
     )
-    epoch = queries.token_epoch(service.machine.state, args.group, request.user)
-    group_id = queries.group_id(service.machine.state, args.group)
+    epoch = queries.token_epoch(service.state, args.group, request.user)
+    group_id = queries.group_id(service.state, args.group)
     claims = Claims(
         user=request.user,
         peer_id=args.peer_id,
@@ -73,7 +73,7 @@ async def list_revocations(
     revocations, cursor = paginate(
         service,
         request,
-        queries.revocations(service.machine.state, args.group),
+        queries.revocations(service.state, args.group),
         key=lambda row: (row.epoch, f"{row.user}/{row.manifest_id}"),
         view=lambda row: t.RevocationView(
             group=args.group, user=row.user, manifest_id=row.manifest_id, epoch=row.epoch
@@ -86,7 +86,7 @@ async def list_revocations(
         revocations=revocations,
         next=cursor,
         settings=service.group_settings(args.group),
-        group_id=queries.group_id(service.machine.state, args.group),
+        group_id=queries.group_id(service.state, args.group),
     )
 
 
@@ -98,7 +98,7 @@ async def list_unconfirmed_peers(
 
     They may still accept the revoked tokens.
     """
-    state = service.machine.state
+    state = service.state
     if args.user != request.user:  # Members ask about themselves after they have removed a device.
         require_admin(state, args.group, request.user)
     revocation = state.revocations.get(args.group, revocation_key(args.user, ""))
@@ -115,7 +115,7 @@ async def acknowledge_revocations(
 ) -> t.Done:
     """Record that a peer has stored all revocations up to an epoch."""
     peer_id, epoch = args.peer_id, args.epoch
-    if epoch > (service.machine.state.acknowledged_epochs.get(peer_id) or 0):
+    if epoch > (service.state.acknowledged_epochs.get(peer_id) or 0):
         await service.write_for(request, AcknowledgeRevocations(peer_id, request.user, epoch))
     return t.Done()
 
@@ -132,6 +132,6 @@ async def list_signing_keys(
             public_key=urlsafe_b64encode(key.public_key).rstrip(b"=").decode(),
             valid_until_ms=key.valid_until_ms,
         )
-        for key_id, key in queries.signing_keys(service.machine.state).items()
+        for key_id, key in queries.signing_keys(service.state).items()
     ]
     return t.SigningKeysResponse(keys=keys)
