@@ -101,6 +101,10 @@ class NodeConfig:
     def folder(self) -> DataFolder:
         return DataFolder(self.data_dir)
 
+    def node_info(self, key_fingerprint: str) -> NodeInfo:
+        """Return this node's entry in the membership. The fingerprint is "" in an insecure cluster."""
+        return NodeInfo(self.node_id, str(self.raft), self.http, key_fingerprint)
+
     @property
     def http_hosts(self) -> list[str]:
         """The hosts that this node's certificate must name."""
@@ -316,7 +320,7 @@ def _build_config(folder: DataFolder, sources: _Sources) -> NodeConfig:
         service=sources.get_table("service"),
         raft_settings=sources.get_table("raft_settings"),
     )
-    node = NodeInfo(node_id, str(raft), http, key_fingerprint="")
+    node = config.node_info(key_fingerprint="")
     try:  # The settings classes validate their fields on construction. The cluster id is a placeholder.
         service_settings(config, cluster_id="check")
         raft_settings(config, cluster_id="check", node=node, members=(node,), may_create=False)

@@ -315,7 +315,7 @@ class _Credentials:
         folder = config.folder
         if config.insecure:
             return cls(
-                NodeInfo(config.node_id, str(config.raft), config.http, key_fingerprint=""),
+                config.node_info(key_fingerprint=""),
                 https=None,
                 raft_server=None,
                 raft_client=None,
@@ -337,7 +337,7 @@ class _Credentials:
             fingerprint = certificates.key_fingerprint(certificate.public_key())
             files = folder.ca, folder.certificate, folder.key
             return cls(
-                NodeInfo(config.node_id, str(config.raft), config.http, fingerprint),
+                config.node_info(fingerprint),
                 tls.https_context(*files),
                 tls.raft_server_context(*files),
                 tls.raft_client_context(*files),

@@ -171,7 +171,7 @@ async def _bootstrap(
     if not state.last_index and state.damage:
         raise NodeError(f"{config.data_dir} has no state that can be read. {state.damage}")
     if authority is None:
-        member = NodeInfo(config.node_id, str(config.raft), config.http, key_fingerprint="")
+        member = config.node_info(key_fingerprint="")
     else:
         member = certify_node(config, authority)
         _make_first_operator(config, authority, state)
