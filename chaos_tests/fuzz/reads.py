@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from state_machine import queries, rollout
 from state_machine.copies import CopyCounter
+from state_machine.rules.content.files import file_view
 from state_machine.state.state import State
 
 from .arguments import DAY_MS, Arguments, source_of
@@ -76,5 +77,5 @@ def compare_queries(arguments: Arguments, state: State, secondary: State) -> Non
         first, second = query(state, **values), query(secondary, **values)
         assert first == second, f"{query.__name__}({values}) gives {first}, but {second} on the secondary"
     for group, files in state.files.items():
-        for name in files:
-            queries.show_file(state, group, name)
+        for name, row in files.items():
+            file_view(state, group, name, row)

@@ -10,7 +10,7 @@ import msgspec
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from state_worlds import COMMANDS, HISTORY, copy_of, derived, load, request_hash, request_id, run
+from state_worlds import COMMANDS, HISTORY, copy_of, derived, load, request_hash, request_id, run, show_file
 
 from state_machine import codec, queries
 from state_machine import commands as c
@@ -158,7 +158,7 @@ def test_queries_accept_any_text() -> None:
         assert queries.membership(state, text, "ann") is None
         assert queries.membership(state, "g", text) is None
         assert queries.show_group(state, text, text) is None
-        assert queries.show_file(state, "g", text) is None
+        assert show_file(state, "g", text) is None
         assert queries.swarm_peers(state, "g", "x", text) is None
         assert queries.swarm_peers(state, text, text, text) is None
         assert state.peers.get(text) is None
