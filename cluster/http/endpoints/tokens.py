@@ -13,7 +13,7 @@ For the routes within a group, the dispatcher has just checked the caller's memb
 
 from __future__ import annotations
 
-from base64 import urlsafe_b64encode
+from jwt.utils import base64url_encode
 
 from cluster.api import types as t
 from cluster.api.tokens import Claims
@@ -129,7 +129,7 @@ async def list_signing_keys(
         t.SigningKeyView(
             key_id=key_id,
             node_id=key.node_id,
-            public_key=urlsafe_b64encode(key.public_key).rstrip(b"=").decode(),
+            public_key=base64url_encode(key.public_key).decode(),
             valid_until_ms=key.valid_until_ms,
         )
         for key_id, key in queries.signing_keys(service.state).items()
