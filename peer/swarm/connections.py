@@ -150,7 +150,7 @@ class SwarmConnections:
 
     # --- Outgoing connections ---
 
-    def open(self, swarm: Swarm, group: str, endpoint: Endpoint) -> None:
+    def open(self, swarm: Swarm, endpoint: Endpoint) -> None:
         """Start connecting. The swarm's downloads get `on_connected`, also for an existing connection, or
         `Disconnected`.
         """
@@ -160,11 +160,11 @@ class SwarmConnections:
         if (connection := swarm.connections.get(endpoint.peer_id)) is not None:
             swarm.report_connected(connection)
             return
-        task = asyncio.create_task(self._open_in_turn(swarm, group, endpoint))
+        task = asyncio.create_task(self._open_in_turn(swarm, endpoint))
         self._opening[key] = task
         task.add_done_callback(lambda _: self._opening.pop(key, None))
 
-    async def _open_in_turn(self, swarm: Swarm, group: str, endpoint: Endpoint) -> None:
+    async def _open_in_turn(self, swarm: Swarm, endpoint: Endpoint) -> None:
         """Connect once the shares of the swarm's publisher may have another attempt."""
         attempts = self._attempts.setdefault(
             self._publisher(swarm), asyncio.Semaphore(ATTEMPTS_PER_PUBLISHER_MAX)
@@ -173,16 +173,16 @@ class SwarmConnections:
         async with attempts:
             # Attempts for downloads that have ended meanwhile are dropped, so that the queue cannot build up.
             if swarm.drivers or not must_wait:
-                await self._open(swarm, group, endpoint)
+                await self._open(swarm, endpoint)
 
-    async def _open(self, swarm: Swarm, group: str, endpoint: Endpoint) -> None:
+    async def _open(self, swarm: Swarm, endpoint: Endpoint) -> None:
         """Try the addresses of a peer one after the other."""
         reached = False
         swarm.connect_failures.pop(endpoint.peer_id, None)
         for address in await answering_first(endpoint.addresses, is_encrypted=self._tls is not None):
             try:
                 async with asyncio.timeout(CONNECT_SECONDS + HELLO_SECONDS):
-                    connection = await self._connect(swarm, group, endpoint.peer_id, address)
+                    connection = await self._connect(swarm, endpoint.peer_id, address)
             except (PeerRejectedError, aiohttp.WSServerHandshakeError) as error:
                 reached = True
                 swarm.record_connect_failure(
@@ -202,7 +202,8 @@ class SwarmConnections:
         if endpoint.peer_id not in swarm.connections:
             swarm.feed(ev.Disconnected(endpoint.peer_id, reached))
 
-    async def _connect(self, swarm: Swarm, group: str, peer_id: str, address: str) -> SwarmConnection:
+    async def _connect(self, swarm: Swarm, peer_id: str, address: str) -> SwarmConnection:
+        group = swarm.group.name
         token = self._token(group)
         if token is None or self._http is None:
             raise PeerRejectedError("this peer has no token for the group")

@@ -21,7 +21,7 @@ async def test_the_first_pieces_do_not_wait_for_a_connection(
     ada, ben = await devices.add("ada"), await devices.add("ben")
     await ada.share(source)
 
-    monkeypatch.setattr(SwarmConnections, "open", lambda self, swarm, group, endpoint: None)
+    monkeypatch.setattr(SwarmConnections, "open", lambda self, swarm, endpoint: None)
     async with asyncio.timeout(10):
         report = await ben.get("boats/hull.bin", tmp_path / "there")
     assert (tmp_path / "there/hull.bin").read_bytes() == source.read_bytes()

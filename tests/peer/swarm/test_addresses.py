@@ -111,7 +111,7 @@ async def test_a_forged_url_is_never_requested(
     engine = ada.internals.engine
     (swarm,) = engine.swarms
     invented = (f"{victim.url}/admin/reset?confirm=yes&x=", redirecting.url)
-    engine.connections.open(swarm, "boats", Endpoint("a" * 52, invented))
+    engine.connections.open(swarm, Endpoint("a" * 52, invented))
     await until(lambda: any(request.startswith(b"GET /v2/swarms/") for request in redirecting.requests))
     await until(lambda: swarm.connect_failures)
     assert victim.requests == []
@@ -136,5 +136,5 @@ async def test_a_peer_is_reached_by_its_host_name(devices: Devices, tmp_path: Pa
     await until(lambda: ada.peer_id in swarm.connections)
     engine.connections.drop_peer(swarm, ada.peer_id)
     await until(lambda: not swarm.connections)
-    engine.connections.open(swarm, "boats", endpoint)
+    engine.connections.open(swarm, endpoint)
     await until(lambda: ada.peer_id in swarm.connections)
