@@ -23,6 +23,7 @@ from peer.errors import translated_errors
 from peer.paths import is_utf8
 from peer.rpc.host import Host
 from peer.rpc.shares import browse, versions, working_copies
+from state_machine.schema.operations import Body
 from trimaran.errors import NotFoundError
 from trimaran.reports import Difference, Entry
 
@@ -31,7 +32,7 @@ LISTED_MAX: Final = 500  # Entries per response.
 READ_MAX: Final = 50_000  # Entries of a local folder that are scanned.
 
 
-class BrowseArguments(Struct, frozen=True, forbid_unknown_fields=True):
+class BrowseArguments(Body, frozen=True):
     shared: str
     recursive: bool = False
     search: str = ""
@@ -41,12 +42,12 @@ class BrowseArguments(Struct, frozen=True, forbid_unknown_fields=True):
     limit: Annotated[int, Meta(ge=0, le=LISTED_MAX)] = LISTED_MAX
 
 
-class DiffArguments(Struct, frozen=True, forbid_unknown_fields=True):
+class DiffArguments(Body, frozen=True):
     shared: str
     other: str | None = None
 
 
-class LocalArguments(Struct, frozen=True, forbid_unknown_fields=True):
+class LocalArguments(Body, frozen=True):
     path: str = ""  # Absolute, or relative to the user's home directory.
     search: str = ""
     with_files: bool = False

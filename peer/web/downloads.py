@@ -38,6 +38,7 @@ from peer.rpc.shares import conflicts, files, working_copies
 from peer.rpc.shares.spooling import group_folder
 from peer.web.documents import DocumentStore
 from peer.web.write_locations import check_share_path
+from state_machine.schema.operations import Body
 from trimaran.errors import ConflictError, ErrorDocument, NotFoundError, TrimaranError
 from trimaran.formatting import format_names
 from trimaran.reports import DownloadResult, Progress
@@ -49,14 +50,14 @@ POLL_SECONDS: Final = 0.5  # How often a job checks whether an earlier download 
 _SHOWN_BY_THE_TRANSFER: Final = frozenset({"cancelled", "unfinished", "peer-stopped"})
 
 
-class Get(Struct, frozen=True, forbid_unknown_fields=True):
+class Get(Body, frozen=True):
     """A request to download the share `GROUP/NAME`."""
 
     shared: str
     only: tuple[str, ...] = ()  # Patterns that select files of a folder. Empty means all files.
 
 
-class Agree(Struct, frozen=True, forbid_unknown_fields=True):
+class Agree(Body, frozen=True):
     """The user's confirmation of a prompt."""
 
     shared: str

@@ -17,13 +17,12 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any, Final, Literal
 
-from msgspec import Struct
-
 from peer.rpc.host import Host
 from peer.rpc.shares import conflicts, files, versions, working_copies
 from peer.storage.trash import TRASH
 from peer.web import file_manager
 from peer.web.write_locations import check_share_path
+from state_machine.schema.operations import Body
 from trimaran.errors import NotFoundError
 from trimaran.reports import TrashEntry
 from trimaran.values import parse_shared_name
@@ -31,27 +30,27 @@ from trimaran.values import parse_shared_name
 LISTED_MAX: Final = 200
 
 
-class ListArguments(Struct, frozen=True, forbid_unknown_fields=True):
+class ListArguments(Body, frozen=True):
     group: str
     search: str = ""
 
 
-class GroupArguments(Struct, frozen=True, forbid_unknown_fields=True):
+class GroupArguments(Body, frozen=True):
     group: str
 
 
-class TrashedArguments(Struct, frozen=True, forbid_unknown_fields=True):
+class TrashedArguments(Body, frozen=True):
     id: str
     beside: bool = False  # Restore into a new folder next to the share instead of the original path.
 
 
-class PathArguments(Struct, frozen=True, forbid_unknown_fields=True):
+class PathArguments(Body, frozen=True):
     group: str
     name: str
     path: str = ""  # Relative to the share.
 
 
-class ResolveArguments(Struct, frozen=True, forbid_unknown_fields=True):
+class ResolveArguments(Body, frozen=True):
     group: str
     name: str
     path: str  # As in the `unsynced/GROUP` document.
