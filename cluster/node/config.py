@@ -27,6 +27,7 @@ from urllib.parse import urlsplit
 import msgspec
 import tomlkit
 
+from cluster.api.network.addresses import join_host_port
 from cluster.consensus import NodeInfo
 from cluster.node.data_folder import DataFolder, check_data_format
 from cluster.node.errors import ConfigError
@@ -77,7 +78,7 @@ class HostPort:
     port: int
 
     def __str__(self) -> str:
-        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+        return join_host_port(self.host, self.port)
 
 
 @dataclass(frozen=True, slots=True)

@@ -28,6 +28,7 @@ from typing import Any, TypeVar
 from weakref import WeakValueDictionary
 
 from cluster.api import types as t
+from cluster.api.network.addresses import join_host_port
 from cluster.api.network.ports import free_port
 from cluster.api.tasks import TaskSet, cancel_and_wait
 from cluster.client.errors import TrackerError
@@ -278,9 +279,7 @@ class Engine:
                 code="cannot-listen",
                 hint=f"Choose another address: {command_line('config', 'listen', 'HOST:PORT')}",
             ) from error
-        self.listen_address = (
-            f"[{bound_host}]:{bound_port}" if ":" in bound_host else f"{bound_host}:{bound_port}"
-        )
+        self.listen_address = join_host_port(bound_host, bound_port)
         return bound_host, bound_port
 
     async def stop(self) -> None:

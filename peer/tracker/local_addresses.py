@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterable
 from typing import Final, TypeAlias
 from urllib.parse import urlsplit
 
+from cluster.api.network.addresses import join_host_port
 from state_machine import limits
 
 IpAddress: TypeAlias = ipaddress.IPv4Address | ipaddress.IPv6Address
@@ -103,4 +104,4 @@ def is_loopback(host: str) -> bool:
 
 
 def peer_url(scheme: str, host: str, port: int) -> str:
-    return f"{scheme}://[{host}]:{port}" if ":" in host else f"{scheme}://{host}:{port}"
+    return f"{scheme}://{join_host_port(host, port)}"

@@ -39,3 +39,8 @@ def host_and_port(address: str, *, is_encrypted: bool = True) -> tuple[str, int]
     except ValueError:
         raise ValueError(f"the host is not a valid name or IP address: {address[:300]!a}") from None
     return match["host"] or match["ipv6"], port
+
+
+def join_host_port(host: str, port: int) -> str:
+    """Return `HOST:PORT`, with brackets around an IPv6 address."""
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
