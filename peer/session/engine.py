@@ -191,7 +191,6 @@ class Engine:
         self._is_resumed = False
         self.listen_address = ""
         self.port_mapping: PortMapping | None = None
-        self._limits = Limits()
 
     # --- start and stop -------------------------------------------------------------------------
 
@@ -338,12 +337,8 @@ class Engine:
 
     # --- limits ---------------------------------------------------------------------------------
 
-    def limits(self) -> Limits:
-        return self._limits
-
     def set_limits(self, limits: Limits) -> None:
         now = asyncio.get_running_loop().time()
-        self._limits = limits
         self.server.uploads.limiter.set_rate(limits.up_bytes_per_second, now)
         self.download_limiter.set_rate(limits.down_bytes_per_second, now)
         self.drivers.update_budgets()

@@ -151,15 +151,6 @@ class PieceScheduler:
         return actions
 
     @property
-    def have(self) -> PieceSet:
-        """The verified pieces."""
-        return self.picker.have
-
-    @property
-    def is_complete(self) -> bool:
-        return self.picker.is_complete
-
-    @property
     def connected_peers(self) -> list[str]:
         return [source.peer_id for source in self.peers.connected()]
 

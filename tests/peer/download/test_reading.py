@@ -52,7 +52,7 @@ async def read(device: Device, entry: Entry, start: int = 0, end: int | None = N
 async def settled(device: Device) -> int:
     """Return the number of bytes downloaded for reads, once no read is pending."""
     engine = device.internals.engine
-    await until(lambda: all(driver.scheduler.is_complete for driver in engine.drivers))
+    await until(lambda: all(driver.scheduler.picker.is_complete for driver in engine.drivers))
     return engine.readings.received_bytes
 
 

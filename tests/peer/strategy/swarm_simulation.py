@@ -253,7 +253,7 @@ class Swarm:
     ) -> SimPeer:
         peer = SimPeer(self, name, up, down, delay, have, **traits)
         peer.joined_at = self.now
-        peer.done_at = self.now if peer.download.is_complete else None
+        peer.done_at = self.now if peer.download.picker.is_complete else None
         self.unfinished += peer.done_at is None
         self.peers[name] = peer
         if self.token_seconds:
@@ -617,7 +617,7 @@ class Swarm:
         if flow.asker.token_until <= self.now:
             self._break(flow, Failure.REJECTED)
             return
-        if flow.index >= 0 and not server.download.have >> flow.index & 1:
+        if flow.index >= 0 and not server.download.picker.have >> flow.index & 1:
             self._break(flow, Failure.PIECE_MISSING)
             return
         if server.mute:
@@ -788,4 +788,4 @@ class Swarm:
         )
 
     def missing(self, peer: SimPeer) -> int:
-        return without(full_mask(self.pieces), peer.download.have).bit_count()
+        return without(full_mask(self.pieces), peer.download.picker.have).bit_count()

@@ -84,12 +84,12 @@ def test_after_any_events_no_piece_is_lost_or_counted_twice_and_the_download_com
         for action in download.actions(now):
             match action:
                 case ev.RequestPiece():
-                    assert not download.have >> action.index & 1
+                    assert not download.picker.have >> action.index & 1
                     assert action.length_bytes == (PIECE if action.index < pieces - 1 else PIECE - 7)
                     assert action.peer_id not in banned
                     open_requests[action.request] = action
                 case ev.RequestNext():
-                    assert action.want and not action.want & download.have
+                    assert action.want and not action.want & download.picker.have
                     assert action.peer_id not in banned
                     open_requests[action.request] = action
                 case ev.CancelRequest():
@@ -167,7 +167,7 @@ def test_after_any_events_no_piece_is_lost_or_counted_twice_and_the_download_com
     download.feed(ev.Connected("honest", everything), now)
     for _ in range(40 * (pieces + 4)):
         act()
-        if download.is_complete:
+        if download.picker.is_complete:
             break
         for number, action in list(open_requests.items()):
             known = download.requests.get(number)
@@ -186,8 +186,8 @@ def test_after_any_events_no_piece_is_lost_or_counted_twice_and_the_download_com
             act()
         now = max(now + 0.5, download.wake_at or 0.0)
     act()
-    assert download.is_complete and done
-    assert download.have == everything
+    assert download.picker.is_complete and done
+    assert download.picker.have == everything
     assert not download.peers.is_banned("honest")
 
 
@@ -356,7 +356,7 @@ def seconds_beside_trickling_peers(download: PieceScheduler, trickling_peers: in
             if at <= now:
                 del honest[request]
                 deliver(download, request, index, now)
-        if download.is_complete:
+        if download.picker.is_complete:
             return now
     return float("inf")
 

@@ -167,7 +167,7 @@ def _pieces_of_all_but(swarm: Swarm, without: str) -> int:
     held = 0
     for peer in swarm.peers.values():
         if peer.name != without and peer.alive:
-            held |= peer.download.have
+            held |= peer.download.picker.have
     return held
 
 
@@ -188,7 +188,7 @@ def test_without_a_seeder_a_download_says_why_it_waits_and_continues_when_one_jo
     assert not swarm.run_until_done(120)
     leecher = swarm.peers["leecher0"]
     assert leecher.download.wait_reason in (WaitReason.PIECES_MISSING, WaitReason.NO_PEERS)
-    assert _pieces_of_all_but(swarm, "seeder") == swarm.peers["leecher1"].download.have, (
+    assert _pieces_of_all_but(swarm, "seeder") == swarm.peers["leecher1"].download.picker.have, (
         "all leechers have the same pieces"
     )
     swarm.add_seeder("another", up=5e6)
@@ -266,7 +266,7 @@ def test_downloads_continue_without_trackers_until_their_tokens_expire(minutes: 
     if gone_seconds < TOKEN_SECONDS / 2:
         assert told <= {WaitReason.BUSY}, "a download was delayed"
     else:
-        leechers = [peer for peer in swarm.peers.values() if not peer.download.is_complete]
+        leechers = [peer for peer in swarm.peers.values() if not peer.download.picker.is_complete]
         assert leechers
         assert all(peer.download.wait_reason is WaitReason.TOKEN_EXPIRED for peer in leechers)
         assert told <= {WaitReason.BUSY, WaitReason.TOKEN_EXPIRED}, "a download had no peers"
@@ -288,7 +288,7 @@ def test_downloads_complete_while_many_peers_join_and_leave() -> None:
             swarm.at(0.1 * number + 1.5, leave)
     assert swarm.run(lambda: swarm.now > 7.5 and swarm.all_done(), 60)
     everything = full_mask(swarm.pieces)
-    assert all(peer.download.have == everything for peer in swarm.peers.values() if peer.alive)
+    assert all(peer.download.picker.have == everything for peer in swarm.peers.values() if peer.alive)
 
 
 def test_files_with_one_piece_and_with_none() -> None:
@@ -373,7 +373,9 @@ def test_isolated_clique_rejected_by_the_publisher_finds_other_peers(
     swarm.run(lambda: False, 2.0)
     assert all(set(peer.connections) == {member.name for member in island} - {peer.name} for peer in island)
     swarm.tracker(True)
-    assert swarm.run(lambda: all(peer.download.have for peer in island), 16), "before the others are complete"
+    assert swarm.run(lambda: all(peer.download.picker.have for peer in island), 16), (
+        "before the others are complete"
+    )
     assert swarm.run_until_done(60)
 
 
