@@ -104,7 +104,7 @@ async def test_a_shared_file_is_updated_only_in_a_safe_location(
     ben = await devices.add("ben")
     await devices.promote("ben")
     (tmp_path / "file").write_text("payload")
-    await ben.share(tmp_path / "file", "boats", replace=True)
+    await ben.share(tmp_path / "file", "boats", force=True)
     await error_code(web_ui, "ui.get", shared="boats/file")
     await web_ui.document("gets/boats/file")
     assert source.read_text() == ("payload" if is_allowed else "harmless")
