@@ -396,7 +396,7 @@ def move_not_saved(moved: FolderConfig, error: OSError) -> TrimaranError:
 
 def link_inside_share(folder: FolderConfig) -> TrimaranError:
     return DeniedError(
-        f"{folder.link} leads through a link in another share, which its editors can change. Nothing was published.",
+        f"{folder.link} leads into another share, which its editors can change. Nothing was published.",
         code="unsafe-link",
         hint="Check where it leads, and sync that path instead.",
     )

@@ -27,6 +27,7 @@ from trimaran.values import exact_pattern
 SHARE_OPTIONS: Final = ("exclude", "allow_secrets", "dereference")
 # `share` cannot set `include`, but obeys that of a folder which was synced.
 SHARE_SETTINGS: Final = (*SHARE_OPTIONS, "include")
+_WHOLE_DIRECTORY: Final = "/**/**"  # What a pattern that names a directory amounts to inside it.
 _PERMISSIONS: Final = ("allow_secrets", "allow_unsafe", "allow_mass_deletion", "dereference")
 
 
@@ -46,7 +47,10 @@ def with_options(saved: FolderConfig, given: Mapping[str, Any], reset: Iterable[
     settings = replace(saved, **{option: getattr(FolderOptions(), option) for option in reset})
     for option, value in given.items():
         if isinstance(value, tuple):
-            value = _appended(getattr(settings, option), value)
+            patterns = _appended(getattr(settings, option), value)
+            # A command that only excludes must take effect, even if a later negation has overridden its patterns.
+            only_excludes = option == "exclude" and value == _without_negations(value)
+            value = _joined(patterns, value) if only_excludes else patterns
         if value is not None:
             settings = replace(settings, **{option: value})
     return settings
@@ -85,7 +89,10 @@ def for_new_folder(
         is_replaced = not name and record.state == "synced"
         may_be_copy = record.state != "shared" and mode in (None, record.mode) and has_content(path)
         if record.name == name and (is_replaced or may_be_copy):
-            settings = with_options(replace(record, group=group, path=path), {}, _PERMISSIONS)
+            exclude = _without_negations(record.exclude)  # A negation is a permission too.
+            settings = with_options(
+                replace(record, group=group, path=path, exclude=exclude), {}, _PERMISSIONS
+            )
     return _resolve(settings, records)
 
 
@@ -161,7 +168,11 @@ def _inherit(own: FolderConfig, records: Sequence[FolderConfig]) -> FolderConfig
         if _may_have_files_of(own, record):
             if record.include and not own.include:
                 own = replace(own, include=_translated(record.include, record, own) or ("!*",))
-            own = replace(own, exclude=_joined(_translated(record.exclude, record, own), own.exclude))
+            # People exclude a directory in order to share it separately.
+            exclude = [
+                pattern for pattern in _translated(record.exclude, record, own) if pattern != _WHOLE_DIRECTORY
+            ]
+            own = replace(own, exclude=_joined(exclude, own.exclude))
     return own
 
 
@@ -169,7 +180,9 @@ def _may_have_files_of(new: FolderConfig, earlier: FolderConfig) -> bool:
     """Whether a path is where another record's files were, or has files under the name of one of its shares."""
     if earlier.receives:
         is_elsewhere = (
-            earlier.state == "synced" and earlier.path != new.path and os.path.lexists(earlier.path)
+            earlier.state == "synced"
+            and not may_overlap(earlier.path, new.path)
+            and os.path.lexists(earlier.path)
         )
         if is_elsewhere or not has_content(new.path):
             return False
@@ -180,8 +193,10 @@ def _may_have_files_of(new: FolderConfig, earlier: FolderConfig) -> bool:
 def _translated(patterns: Iterable[str], old: FolderConfig, new: FolderConfig) -> tuple[str, ...]:
     """Return the patterns that match in `new` what these matched in `old`."""
     old_root, new_root = Path(old.path).parts, Path(new.path).parts
-    if not may_overlap(old.path, new.path):
-        # The files have moved, and a group folder has each share under its name.
+    is_in_group_folder = not old.name and new_root[:-1] == old_root
+    is_renamed = is_in_group_folder and new.name in old.share_names and new_root[-1] not in old.share_names
+    if is_renamed or not may_overlap(old.path, new.path):
+        # The files may have moved, and a group folder has each share under its name.
         old_root, new_root = Path(old.name).parts, Path(new.name).parts
     translated = []
     for pattern in patterns:
@@ -204,13 +219,17 @@ def _inside(directory: str, pattern: str) -> Iterator[str]:
         yield pattern
         yield from _inside(directory, f"/{rest}")
     elif Patterns([f"/{first}"]).match(directory):
-        yield f"/{rest or '*'}"
+        yield f"/{rest}" if rest else _WHOLE_DIRECTORY
 
 
 def _appended(saved: Sequence[str], given: Sequence[str]) -> tuple[str, ...]:
     """Add new patterns in place of their opposites. A repeated one stays where it is, so it overrides nothing."""
     opposites = {pattern[1:] if pattern.startswith("!") else f"!{pattern}" for pattern in given}
     return tuple(dict.fromkeys([*(pattern for pattern in saved if pattern not in opposites), *given]))
+
+
+def _without_negations(patterns: Iterable[str]) -> tuple[str, ...]:
+    return tuple(pattern for pattern in patterns if not pattern.startswith("!"))
 
 
 def _joined(earlier: Sequence[str], later: Sequence[str]) -> tuple[str, ...]:

@@ -438,7 +438,7 @@ class Folders:
         target = await asyncio.to_thread(resolve_trusted_links, Path(folder.link), links.append)
         if str(target) == folder.path or not await asyncio.to_thread(target.exists):
             return
-        if any(self._copies.at(str(parent)) for link in links for parent in link.parents):
+        if any(self._copies.at(str(parent)) for path in (*links, target) for parent in path.parents):
             raise errors.link_inside_share(folder)
         await self.move(folder, replace(folder, path=path_as_utf8(target)))
 

@@ -49,7 +49,9 @@ async def test_a_group_folder_that_replaces_another(devices: Devices, docs: Path
     ana = await devices.add("ana")
     await ana.sync.add("boats/docs", docs, exclude=["diary"])
     await ana.sync.remove("boats/docs")
-    await ana.sync.add("boats", tmp_path / "first", allow_secrets=[".env"], quota_bytes=1 << 30)
+    await ana.sync.add(
+        "boats", tmp_path / "first", exclude=["!d*"], allow_secrets=[".env"], quota_bytes=1 << 30
+    )
     write(docs, {".env": "secret"})
     assert (await ana.sync.add("boats", docs.parent)).quota_bytes == 1 << 30
     assert await published(ana, docs) == ["brief"]
@@ -141,3 +143,26 @@ async def test_a_suggested_command_repeats_the_exclusions(
     assert "--name papers --force --exclude=diary" in error.hint
     error = await fails("mass-deletion", ana.share(docs, name="papers", force=True, exclude=["diary"]))
     assert "--name papers" in error.message and error.message.endswith("--exclude=diary")
+
+
+async def test_nested_shares_have_each_others_exclusions(devices: Devices, docs: Path) -> None:
+    ana, raw = await devices.add("ana"), write(docs.parent / "raw", scan="scan", notes="private")
+    await ana.share(docs, exclude=["/diary"])
+    assert (await ana.share(docs.parent, exclude=["/raw", "raw/notes"])).files == 1
+    await ana.share(raw)
+    assert await ana.file_paths("boats/raw") == ["scan"]
+
+
+async def test_a_repeated_exclusion_overrides_a_negation(devices: Devices, docs: Path) -> None:
+    ana = await devices.add("ana")
+    await ana.share(write(docs, more="more text"), exclude=["diary", "!d*"])
+    assert (await ana.share(docs, replace=True, exclude=["diary"])).files == 2
+
+
+async def test_a_share_that_was_renamed_inside_a_stopped_folder(devices: Devices, docs: Path) -> None:
+    ana = await devices.add("ana")
+    await ana.sync.add("boats", docs.parent, exclude=["docs/diary"])
+    await ana.until_sync(lambda report: report.present)
+    await ana.sync.remove("boats")
+    await ana.sync.add("boats/docs", docs.rename(docs.with_name("papers")))
+    assert await published(ana, docs.with_name("papers"), "docs") == ["brief"]

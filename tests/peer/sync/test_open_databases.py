@@ -207,6 +207,13 @@ async def test_a_member_cannot_rename_a_share_to_the_log_of_a_private_database(
     await mal.mv("boats/bait", "notes-wal")
     await ana.until_skipped("notes-wal", "rename-blocked")
 
+    # Nor can a member plant a journal in advance, and collect it under another name.
+    await mal.share(write(tmp_path, {"map-journal": "bait"}) / "map-journal")
+    await arrives(notes.with_name("map-journal"), "bait")
+    notes.with_name("map").write_bytes(notes.read_bytes())
+    await mal.mv("boats/map-journal", "loot")
+    await ana.until_skipped("loot", "rename-blocked")
+
 
 async def test_side_files_are_recognized_by_their_content(devices: Devices, tmp_path: Path) -> None:
     ana, work = await devices.add("ana"), create(tmp_path / "work", "persist").parent
