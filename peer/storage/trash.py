@@ -33,7 +33,7 @@ from msgspec.structs import asdict, replace
 
 from cluster.api.durable_files import sync_folder, sync_open_folder
 from peer.home.records import GroupKey, WorkingCopy
-from peer.paths import METADATA_FOLDER, PART_BYTES_MAX, staging_name
+from peer.paths import METADATA_FOLDER, PART_BYTES_MAX, base_name, staging_name
 from peer.storage import sqlite_files
 from peer.storage.atomic import PROCESS_UMASK, DirEntryRef, Tree, remove_tree, rename_new, sync_file_system
 from peer.storage.index import (
@@ -76,9 +76,7 @@ class Origin(NamedTuple):
         """Return the row of a local change at a new location. With `keeps_depth`, that ends with the whole of `path`."""
         unique = secrets.token_hex(ID_CHARS // 2)
         # The entry keeps its original name after a unique id, so that users can find it by hand.
-        original = (
-            path.rpartition("/")[2].encode()[len(unique) + 1 - PART_BYTES_MAX :].decode(errors="ignore")
-        )
+        original = base_name(path).encode()[len(unique) + 1 - PART_BYTES_MAX :].decode(errors="ignore")
         stored = f"{unique}-{original}"
         return TrashRow(
             stored=f"{stored}/{path}" if keeps_depth else stored,

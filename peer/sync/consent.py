@@ -15,6 +15,7 @@ import msgspec
 from cluster.api import types as t
 from peer.errors import ConsentError
 from peer.home.records import WorkingCopy
+from peer.paths import path_in_share
 from peer.storage.index import TrashReason
 from peer.storage.plan import Plan
 from peer.storage.unsafe_paths import iter_unsafe_paths
@@ -32,7 +33,7 @@ def require_consent(
     target is the user's own, and merely has the share's name.
     """
     own = sorted(
-        step.path.partition("/")[2] or step.path
+        path_in_share(step.path) or step.path
         for step in (*plan.drops, *plan.puts)
         if step.reason is TrashReason.CHANGED
     )

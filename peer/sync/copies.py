@@ -28,7 +28,7 @@ from cluster.api.tasks import finish_in_thread
 from peer.download.context import DownloadContext
 from peer.download.download import Download
 from peer.home.records import FolderConfig, GetRequest, GroupKey, ShareRequest, WorkingCopy
-from peer.paths import may_overlap
+from peer.paths import may_overlap, parent_of
 from peer.sync import errors
 from peer.sync.changes import LocalState
 from peer.sync.planning.situation import Failure, Step
@@ -194,7 +194,7 @@ class WorkingCopies:
         own = self.folders.get((copy.group, copy.path))
         if own is not None and own.name and own.name == copy.synced_as:
             return own
-        parent = self.folders.get((copy.group, copy.path.rpartition("/")[0] or "/"))
+        parent = self.folders.get((copy.group, parent_of(copy.path) or "/"))
         return parent if parent is not None and not parent.name and not copy.has_own_name else None
 
     def effective_folder(self, live: LiveCopy) -> FolderConfig | None:

@@ -13,7 +13,7 @@ from peer.download.errors import no_space
 from peer.errors import is_disk_full
 from peer.home.records import FolderConfig, GetRequest, ShareRequest, WorkingCopy
 from peer.manifest import ManifestError
-from peer.paths import PathError, check_name
+from peer.paths import PathError, check_name, path_in_share
 from peer.sharing.fetcher import NO_PEER_ONLINE
 from trimaran.errors import (
     ConflictError,
@@ -71,7 +71,7 @@ def nothing_included(copy: WorkingCopy) -> TrimaranError:
 
 def target_exists(copy: WorkingCopy, paths: list[str]) -> TrimaranError:
     """Return the error for a download that would overwrite local files, naming the index `paths` if any."""
-    inner = sorted(filter(None, (path.partition("/")[2] for path in paths)))
+    inner = sorted(filter(None, (path_in_share(path) for path in paths)))
     named = f" ({format_names(inner)})" if inner else ""
     return ConflictError(
         f"{copy.path} exists with different content{named}. It was not changed.",
@@ -238,7 +238,7 @@ def stale_copy(copy: WorkingCopy, head: t.FileView, *, is_own_work: bool) -> Tri
 
 def would_delete_excluded(copy: WorkingCopy, paths: list[str]) -> TrimaranError:
     """Return the error for a manual version that lacks index `paths`, because a two-way folder excludes them."""
-    named = format_names(sorted(path.partition("/")[2] or path for path in paths))
+    named = format_names(sorted(path_in_share(path) or path for path in paths))
     return ConflictError(
         f"{label(copy)} has files that this folder's patterns leave out ({named}). Nothing was shared.",
         code="deletes-excluded",

@@ -20,7 +20,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from peer.home.records import FolderConfig, PathIssue, WorkingCopy
-from peer.paths import canonical_name, conflict_copy_path, fold_case
+from peer.paths import base_name, canonical_name, conflict_copy_path, fold_case, parent_of, path_in_share
 from peer.patterns import DEFAULT_IGNORES, SECRETS, Patterns
 from peer.storage.index import FOLDER
 from peer.storage.plan import Plan, Selector, Step
@@ -61,7 +61,7 @@ class _Rules:
     def excludes(self, path: str, *, is_folder: bool) -> bool:
         """Whether a path or a directory above it is ignored, is excluded, or has a secret's name."""
         path = self._normalize(path)
-        parent, relative = path.rpartition("/")[0], path.partition("/")[2]
+        parent, relative = parent_of(path), path_in_share(path)
         if not parent:
             # The user has chosen the path of a single share, whereas members name the shares of a group folder.
             return not self._is_single_share and (
@@ -175,7 +175,7 @@ class PrivatePaths:
         if not is_folder:
             return self._is_secret_file(on_disk, status)
         # A directory may move if its private entries do not depend on its name, like `.DS_Store`.
-        conflict_copy = _with_name(on_disk, conflict_copy_path(step.path, label).rpartition("/")[2])
+        conflict_copy = _with_name(on_disk, base_name(conflict_copy_path(step.path, label)))
         unrelated = _with_name(on_disk, _UNRELATED_NAME)
         for path, is_folder in self._walk(on_disk):
             if (rules := self._matching_rules(path, is_folder=is_folder)) is None:
@@ -196,7 +196,7 @@ class PrivatePaths:
 
     def _is_secret_file(self, path: str, status: os.stat_result) -> bool:
         """Whether a file contains a private key, or marks its directory as one with Trimaran's keys."""
-        location, relative = self._copy.folder / path, path.partition("/")[2]
+        location, relative = self._copy.folder / path, path_in_share(path)
         if not stat.S_ISREG(status.st_mode) or (self._folder.name and not relative):
             return False
         return location.name in secret_folder_markers(location.parent) or (
@@ -209,7 +209,7 @@ class PrivatePaths:
         directory = self._copy.folder
         if self._folder.name:
             # The root of a single share may be a mount point, whose name is on another file system.
-            directory, path = Path(self._copy.path), path.partition("/")[2]
+            directory, path = Path(self._copy.path), path_in_share(path)
         return any(os.path.lexists(directory / other) for other in _spellings(path) if other != path)
 
     def _spelling_on_disk(self, path: str, list_names: Callable[[Path], set[str]]) -> str | None:

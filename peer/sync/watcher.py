@@ -19,7 +19,7 @@ from watchfiles import awatch
 
 from cluster.api.tasks import cancel_and_wait, wait_for_event
 from peer.home.records import FolderConfig, WorkingCopy
-from peer.paths import covering_path, is_internal_name
+from peer.paths import covering_path, is_internal_name, parent_of
 from peer.storage import sqlite_files
 from peer.storage.plan import Selector
 from peer.sync.context import SyncContext
@@ -98,7 +98,7 @@ class Watcher:
         for folder in folders:
             # The scanner takes paths relative to a working copy's parent, so the first component (`top`)
             # names the working copy.
-            parent = (folder.path.rpartition("/")[0] if folder.name else folder.path.rstrip("/")) + "/"
+            parent = (parent_of(folder.path) if folder.name else folder.path.rstrip("/")) + "/"
             by_top: dict[str, set[str]] = {}
             for path in paths:
                 if path == folder.path or path.startswith(folder.path + "/"):

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from cluster.api import types as t
 from peer.errors import translated_errors
 from peer.manifest import Manifest, ManifestError
-from peer.paths import staging_name
+from peer.paths import path_in_share, staging_name
 from peer.rpc.host import Count, Host, handles
 from peer.rpc.shares.files import announce_all_versions, check_message, get_with_consent
 from peer.session.engine import Engine
@@ -199,7 +199,7 @@ async def _update_send_only_folders(host: Host, head: t.FileView) -> r.RestoredF
         if folder is None or folder.receives or copy.share_id != head.file_id:
             continue
         await engine.scanner.scan(live)
-        changes = sorted(repr(path.partition("/")[2] or path) for path in live.local.observation.modified)
+        changes = sorted(repr(path_in_share(path) or path) for path in live.local.observation.modified)
         if not changes and live.local.disk.presence is Presence.PRESENT:
             with suppress(TrimaranError, TimeoutError):
                 async with asyncio.timeout(engine.timings.restore_wait_seconds):

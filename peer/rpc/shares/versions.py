@@ -15,6 +15,7 @@ from cluster.api import types as t
 from peer.errors import require_valid_name
 from peer.home.records import Selection
 from peer.manifest import Manifest
+from peer.paths import path_in_share
 from peer.rpc.host import Host, handles
 from peer.storage.index import TrashReason, TrashRow, is_file
 from peer.storage.plan import Selector, TargetEntry, target_entries
@@ -111,7 +112,7 @@ def differences(old: Manifest, new: Manifest, name: str) -> list[r.Difference]:
     def leaves(manifest: Manifest) -> dict[str, TargetEntry]:
         wanted = target_entries(manifest, name, Selector(Selection()))
         paths = {f"{name}/{path}".rstrip("/") for path in manifest.paths()}
-        return {path.partition("/")[2] or name: wanted[path] for path in paths}
+        return {path_in_share(path) or name: wanted[path] for path in paths}
 
     def size(wanted: TargetEntry | None) -> int | None:
         return wanted.size_bytes if wanted is not None and is_file(wanted.content) else None

@@ -14,7 +14,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import Final, TypeAlias
 
 from peer.manifest import BUSY_PATHS_MAX, BusyPath, Entry, FileEntry, Kind, LinkEntry, Manifest, path_of
-from peer.paths import path_errors, with_ancestors
+from peer.paths import parent_of, path_errors, path_in_share, with_ancestors
 from peer.storage.index import FOLDER, ContentScope, FileStatus, Row, Signature, is_file, link_target
 from peer.storage.plan import FOLDER_ROW, TargetEntry, has_same_content
 from trimaran.formatting import format_count, format_size
@@ -60,7 +60,7 @@ def apply_changes(
         change = accepted[path]
         if change is None or not _can_add(tree, path, change):
             continue
-        for parent in with_ancestors([_parent(path)]):
+        for parent in with_ancestors([parent_of(path)]):
             tree.setdefault(parent, TargetEntry(FOLDER))
             if not _is_folder(rows.get(parent)):
                 updates[parent] = FOLDER_ROW
@@ -85,23 +85,23 @@ def _remove_entries(
     removed = [
         path
         for path, change in changes.items()
-        if (change is None and _parent(path))
+        if (change is None and parent_of(path))
         or (change and not _is_folder(change) and _is_folder(tree.get(path)))
     ]
     updates: RowUpdates = {}
     if not removed:
         return updates
-    entry_counts = Counter(map(_parent, tree))
-    row_counts = Counter(map(_parent, rows))
+    entry_counts = Counter(map(parent_of, tree))
+    row_counts = Counter(map(parent_of, rows))
     for path in sorted(removed, reverse=True):  # Children come before their parents.
         if path in tree and not entry_counts[path]:
             del tree[path]
-            entry_counts[_parent(path)] -= 1
+            entry_counts[parent_of(path)] -= 1
         # A directory that stays in the tree keeps its row while it has rows below it, so that it is deleted
         # with them.
         if path in rows and (path not in tree or not row_counts[path]):
             updates[path] = None
-            row_counts[_parent(path)] -= 1
+            row_counts[parent_of(path)] -= 1
     return updates
 
 
@@ -110,9 +110,9 @@ def _can_add(tree: Tree, path: str, change: Row) -> bool:
     if path in tree:
         # A directory that is still in the tree has entries.
         return _is_folder(change) or not _is_folder(tree[path])
-    if any(parent in tree and not _is_folder(tree[parent]) for parent in with_ancestors([_parent(path)])):
+    if any(parent in tree and not _is_folder(tree[parent]) for parent in with_ancestors([parent_of(path)])):
         return False
-    relative = path.partition("/")[2]
+    relative = path_in_share(path)
     return not relative or not any(path_errors([relative], ()))
 
 
@@ -124,10 +124,6 @@ def _entry_of(row: Row) -> TargetEntry:
 
 def _is_folder(entry: Row | TargetEntry | None) -> bool:
     return entry is not None and entry.content == FOLDER
-
-
-def _parent(path: str) -> str:
-    return path.rpartition("/")[0]
 
 
 def manifest_from_tree(kind: Kind, tree: Tree, busy: Iterable[BusyPath] = ()) -> Manifest:
@@ -149,9 +145,9 @@ def next_manifest(parent: Manifest, before: Tree, after: Tree, busy: Iterable[Bu
 
 def _manifest_entries(tree: Tree) -> Iterator[Entry]:
     """Yield the files, links and empty directories of a tree."""
-    parents = set(map(_parent, tree))
+    parents = set(map(parent_of, tree))
     for path, item in tree.items():
-        relative = path.partition("/")[2]
+        relative = path_in_share(path)
         if item.is_file:
             yield FileEntry(relative, item.size_bytes, item.content, item.executable, item.mtime_ns)
         elif (target := link_target(item.content)) is not None:

@@ -16,7 +16,7 @@ from typing import Final, TypeAlias
 
 from cluster.api import types as t
 from peer.home.records import FolderConfig, GetRequest, PendingPublish, ShareRequest, WorkingCopy
-from peer.paths import covering_path
+from peer.paths import covering_path, path_in_share
 from peer.storage.plan import Policy
 from peer.sync.planning.situation import (
     Adopt,
@@ -607,4 +607,4 @@ def _busy_head(situation: Situation, folder: FolderConfig, head: t.FileView) -> 
 
 def _named(paths: Collection[str]) -> str:
     """Format index paths for a message, without the working copy's own name."""
-    return format_names(sorted(path.partition("/")[2] or path for path in paths))
+    return format_names(sorted(path_in_share(path) or path for path in paths))
