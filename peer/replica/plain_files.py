@@ -70,7 +70,7 @@ def materialize(
             try:
                 if path not in up_to_date:
                     _create(root, share, path, entry.content)
-                if is_file(entry.content) and up_to_date.get(path) != mode:
+                if entry.is_file and up_to_date.get(path) != mode:
                     os.chmod(share.directory.object_path(entry.content), mode)  # noqa: PTH101
             except OSError:  # For example, the file system has no hard links, or rejects this name.
                 is_complete = False

@@ -19,7 +19,6 @@ from peer.download.download import Download
 from peer.download.space import require_disk_space
 from peer.home.records import FolderConfig, WorkingCopy
 from peer.storage.atomic import reflink, remove_tree
-from peer.storage.index import FOLDER, link_target
 from peer.storage.plan import TargetEntry
 from peer.storage.store import open_regular_file
 from peer.storage.threads import OnRead
@@ -54,9 +53,9 @@ async def check_version(
         scratch.mkdir()
         for path, item in sorted(wanted.items()):
             target = scratch / path
-            if item.content == FOLDER:
+            if item.is_folder:
                 target.mkdir()
-            elif (link := link_target(item.content)) is not None:
+            elif (link := item.link_target) is not None:
                 target.symlink_to(link)
             else:
                 is_staged = download.staging.has(item.content)

@@ -22,7 +22,6 @@ from msgspec.structs import replace
 from peer.home.records import FolderConfig, PathIssue, WorkingCopy
 from peer.paths import base_name, canonical_name, conflict_copy_path, fold_case, parent_of, path_in_share
 from peer.patterns import DEFAULT_IGNORES, SECRETS, Patterns
-from peer.storage.index import FOLDER
 from peer.storage.plan import Plan, Selector, Step
 from peer.storage.scanner import ScanOptions
 from peer.storage.secret_files import has_key_suffix, secret_folder_markers, secret_reason
@@ -166,7 +165,7 @@ class PrivatePaths:
     def _exposes(self, step: Step, on_disk: str, label: str) -> bool:
         """Whether a step that keeps or sets aside the entry `on_disk` breaks the rule."""
         if not step.is_conflict:
-            is_folder = step.old is not None and step.old.content == FOLDER
+            is_folder = step.old is not None and step.old.is_folder
             return on_disk != step.path and self._exact.is_private(on_disk, is_folder=is_folder)
         status = (self._copy.folder / on_disk).lstat()
         is_folder = stat.S_ISDIR(status.st_mode)

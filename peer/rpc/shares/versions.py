@@ -17,7 +17,7 @@ from peer.home.records import Selection
 from peer.manifest import Manifest
 from peer.paths import path_in_share
 from peer.rpc.host import Host, handles
-from peer.storage.index import TrashReason, TrashRow, is_file
+from peer.storage.index import TrashReason, TrashRow
 from peer.storage.plan import Selector, TargetEntry, target_entries
 from peer.storage.trash import ID_CHARS, Trash, location, may_hold_links
 from state_machine import commands as c
@@ -115,7 +115,7 @@ def differences(old: Manifest, new: Manifest, name: str) -> list[r.Difference]:
         return {path_in_share(path) or name: wanted[path] for path in paths}
 
     def size(wanted: TargetEntry | None) -> int | None:
-        return wanted.size_bytes if wanted is not None and is_file(wanted.content) else None
+        return wanted.size_bytes if wanted is not None and wanted.is_file else None
 
     before, after = leaves(old), leaves(new)
     removed = before.keys() - after.keys()

@@ -15,7 +15,14 @@ from typing import Final, TypeAlias
 
 from peer.manifest import BUSY_PATHS_MAX, BusyPath, Entry, FileEntry, Kind, LinkEntry, Manifest, path_of
 from peer.paths import parent_of, path_errors, path_in_share, with_ancestors
-from peer.storage.index import FOLDER, ContentScope, FileStatus, Row, Signature, is_file, link_target
+from peer.storage.index import (
+    FOLDER,
+    ContentScope,
+    FileStatus,
+    Row,
+    Signature,
+    TreeEntry,
+)
 from peer.storage.plan import FOLDER_ROW, TargetEntry, has_same_content
 from trimaran.formatting import format_count, format_size
 
@@ -117,13 +124,13 @@ def _can_add(tree: Tree, path: str, change: Row) -> bool:
 
 
 def _entry_of(row: Row) -> TargetEntry:
-    if not is_file(row.content):
+    if not row.is_file:
         return TargetEntry(row.content)
     return TargetEntry(row.content, row.signature.size_bytes, row.executable, row.signature.mtime_ns)
 
 
-def _is_folder(entry: Row | TargetEntry | None) -> bool:
-    return entry is not None and entry.content == FOLDER
+def _is_folder(entry: TreeEntry | None) -> bool:
+    return entry is not None and entry.is_folder
 
 
 def manifest_from_tree(kind: Kind, tree: Tree, busy: Iterable[BusyPath] = ()) -> Manifest:
@@ -150,7 +157,7 @@ def _manifest_entries(tree: Tree) -> Iterator[Entry]:
         relative = path_in_share(path)
         if item.is_file:
             yield FileEntry(relative, item.size_bytes, item.content, item.executable, item.mtime_ns)
-        elif (target := link_target(item.content)) is not None:
+        elif (target := item.link_target) is not None:
             yield LinkEntry(relative, target)
         elif relative and path not in parents:
             yield relative
@@ -204,7 +211,7 @@ def _unverified_row(item: TargetEntry | None, scope: ContentScope) -> Row | None
     """Return a row for an entry. Except for a directory, its signature matches nothing on disk."""
     if item is None:
         return None
-    if item.content == FOLDER:
+    if item.is_folder:
         return FOLDER_ROW
     return Row(item.content, Signature(item.size_bytes, 0, 0), item.executable, FileStatus.CHANGED, scope)
 
@@ -254,7 +261,7 @@ def without_losses(rows: Mapping[str, Row], changes: Mapping[str, Row | None]) -
 
 def _totals(tree: Tree) -> tuple[int, int]:
     """Return the number of files and links, and their size in bytes."""
-    sizes = [item.size_bytes for item in tree.values() if item.content != FOLDER]
+    sizes = [item.size_bytes for item in tree.values() if not item.is_folder]
     return len(sizes), sum(sizes)
 
 
