@@ -10,6 +10,7 @@ from typing import Final
 
 from cluster.api import types as t
 from peer.download.context import DownloadContext
+from peer.download.errors import share_label
 from peer.manifest import Manifest
 from peer.swarm.swarm import SwarmKey
 from trimaran.errors import UnfinishedError
@@ -45,7 +46,7 @@ class ManifestFetches:
         for oldest in list(self._fetches)[:-FETCHES_MAX]:
             self._fetches.pop(oldest).cancel()
         raise UnfinishedError(
-            f"The manifest of {file.group}/{file.name} is still being fetched.",
+            f"The manifest of {share_label(file)} is still being fetched.",
             code="still-fetching",
             hint="Try again in a moment.",
         )

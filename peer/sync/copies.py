@@ -338,7 +338,7 @@ class WorkingCopies:
         try:
             await self.save(live)
         except OSError as error:
-            log.warning("not saved: %s/%s: %s", live.copy.group.name, live.copy.name, error.strerror)
+            log.warning("not saved: %s: %s", live.copy.label, error.strerror)
 
     async def save_or_forget(self, live: LiveCopy) -> None:
         """Save a working copy, or forget it if it has no files and nothing is going to arrive.

@@ -33,11 +33,6 @@ from trimaran.reports import FolderOptions
 TRANSIENT_CODES: Final = ("unauthenticated", "rate-limited", "in-use")
 
 
-def label(copy: WorkingCopy) -> str:
-    """Return GROUP/NAME, or only the name for the share of a send link, which is in no group."""
-    return f"{copy.group.name}/{copy.name}" if copy.group.name else copy.name
-
-
 def require_file_name(name: str) -> None:
     """Raise `IntegrityError` unless a share's name, which a member chose, can be the name of a file."""
     try:
@@ -53,9 +48,8 @@ def unsafe_path_message(pattern: str) -> str:
     return f"it can make other programs run code. If you trust the group, repeat `sync add` with {option}"
 
 
-def nothing_selected(group: str, name: str) -> TrimaranError:
-    """Return the error for patterns that match no file of a share."""
-    shared = f"{group}/{name}".lstrip("/")
+def nothing_selected(shared: str) -> TrimaranError:
+    """Return the error for patterns that match no file of the share GROUP/NAME."""
     hint = f"To list its files: {command_line('ls', shared)}"
     return NotFoundError(f"{shared} has no such file.", code="not-selected", hint=hint)
 
@@ -63,7 +57,7 @@ def nothing_selected(group: str, name: str) -> TrimaranError:
 def nothing_included(copy: WorkingCopy) -> TrimaranError:
     """Return the error for a `get` into a synced folder whose patterns match no file of the share."""
     return NotFoundError(
-        f"The patterns of the synced folder leave out every file of {label(copy)}. Nothing was written.",
+        f"The patterns of the synced folder leave out every file of {copy.label}. Nothing was written.",
         code="not-selected",
         hint="Download it to another directory with --output.",
     )
@@ -92,7 +86,7 @@ def folder_missing(copy: WorkingCopy) -> TrimaranError:
 
 def not_all_written(copy: WorkingCopy, count: int) -> TrimaranError:
     return ConflictError(
-        f"{format_count(count, 'path')} of {label(copy)} could not be written. All others are in {copy.path}.",
+        f"{format_count(count, 'path')} of {copy.label} could not be written. All others are in {copy.path}.",
         code="not-all-written",
         hint="Clear these paths and download it again, or choose a folder on another disk with -o.",
         details=tuple(
@@ -121,7 +115,7 @@ def translate_disk_error(
         return no_space(copy.folder, needed_bytes)
     if error.errno == errno.EFBIG:
         return DeniedError(
-            f"A file of {label(copy)} is too large for the file system of {copy.folder}.",
+            f"A file of {copy.label} is too large for the file system of {copy.folder}.",
             code="file-too-large",
             hint="Choose a folder on another disk with -o. FAT limits files to less than 4 GiB.",
         )
@@ -132,7 +126,7 @@ def translate_disk_error(
             hint="Choose a writable folder with -o.",
         )
     return UnfinishedError(
-        f"Cannot write {label(copy)} to the disk: {error.strerror}.",
+        f"Cannot write {copy.label} to the disk: {error.strerror}.",
         code="disk-trouble",
         hint="The downloaded data is kept. Try again when the disk works.",
     )
@@ -152,9 +146,9 @@ def no_download(group: str, name: str, *, is_complete: bool) -> TrimaranError:
 
 def paused(copy: WorkingCopy) -> TrimaranError:
     return UnfinishedError(
-        f"{label(copy)} was paused by another command. The downloaded data is kept.",
+        f"{copy.label} was paused by another command. The downloaded data is kept.",
         code="unfinished",
-        hint=f"To resume: {command_line('transfer resume', label(copy))}",
+        hint=f"To resume: {command_line('transfer resume', copy.label)}",
     )
 
 
@@ -163,10 +157,10 @@ def gave_up(copy: WorkingCopy, reason: str) -> TrimaranError:
     if not copy.staging:
         hint = "Try again when a peer that has it is reachable. Nothing was written."
         return UnfinishedError(
-            f"{label(copy)} cannot be downloaded now: {reason}.", code="no-peers", hint=hint
+            f"{copy.label} cannot be downloaded now: {reason}.", code="no-peers", hint=hint
         )
     hint = "The downloaded data is kept. Repeat the command to resume."
-    return UnfinishedError(f"{label(copy)} is not complete: {reason}.", code="unfinished", hint=hint)
+    return UnfinishedError(f"{copy.label} is not complete: {reason}.", code="unfinished", hint=hint)
 
 
 def with_advice(copy: WorkingCopy, reason: str) -> str:
@@ -180,7 +174,7 @@ def with_advice(copy: WorkingCopy, reason: str) -> str:
 
 def cancelled(copy: WorkingCopy) -> TrimaranError:
     return UnfinishedError(
-        f"{label(copy)} was cancelled by another command. The downloaded data was deleted.",
+        f"{copy.label} was cancelled by another command. The downloaded data was deleted.",
         code="cancelled",
         hint="Repeat the command to start over.",
     )
@@ -188,7 +182,7 @@ def cancelled(copy: WorkingCopy) -> TrimaranError:
 
 def withdrawn(copy: WorkingCopy, reason: str) -> TrimaranError:
     return DeniedError(
-        f"{label(copy)} is no longer available: {reason}.",
+        f"{copy.label} is no longer available: {reason}.",
         code="withdrawn",
         hint="Downloaded data is kept until you cancel the download.",
     )
@@ -196,7 +190,7 @@ def withdrawn(copy: WorkingCopy, reason: str) -> TrimaranError:
 
 def unexpected(copy: WorkingCopy, error: Exception, log_file: Path) -> TrimaranError:
     return TrimaranError(
-        f"{label(copy)}: unexpected error ({type(error).__name__}).",
+        f"{copy.label}: unexpected error ({type(error).__name__}).",
         code="unexpected",
         hint=f"The details are in {log_file}. Downloaded data is kept.",
     )
@@ -217,11 +211,10 @@ def stale_copy(copy: WorkingCopy, head: t.FileView, *, is_own_work: bool) -> Tri
     is_part = copy.base is not None and copy.base.version_id == head.version_id
     why = "Your copy has only a part of version" if is_part else "The group now has version"
     if copy.base is None:
-        download = command_line("get", label(copy), output="DIR")
+        download = command_line("get", copy.label, output="DIR")
         merge = f"To keep both, run `{download}`, repeat your changes there, and share that."
     else:
-        download = command_line("get", label(copy), output=copy.output, replace=True)
-        merge = f"To download it and move your changes to the trash, run `{download}`."
+        merge = f"To download it and move your changes to the trash, run `{copy.update_command}`."
     force = _share_command(copy, force=True)
     remedies = [
         merge,
@@ -240,7 +233,7 @@ def would_delete_excluded(copy: WorkingCopy, paths: list[str]) -> TrimaranError:
     """Return the error for a manual version that lacks index `paths`, because a two-way folder excludes them."""
     named = format_names(sorted(path_in_share(path) or path for path in paths))
     return ConflictError(
-        f"{label(copy)} has files that this folder's patterns leave out ({named}). Nothing was shared.",
+        f"{copy.label} has files that this folder's patterns leave out ({named}). Nothing was shared.",
         code="deletes-excluded",
         hint="A two-way folder publishes your other changes without them. To delete those files for everyone, add --force.",
     )
@@ -257,10 +250,9 @@ def mass_deletion(copy: WorkingCopy, loss: str, folder: FolderConfig | None = No
     again = _share_command(copy, replace=True, allow_mass_deletion=True)
     if is_filtered or (not copy.is_whole and copy.base is not None):
         again = "repeat `sync add` with --allow-mass-deletion"
-    message = f"{label(copy)} was not published, because {loss}."
+    message = f"{copy.label} was not published, because {loss}."
     if is_two_way:
-        repair = command_line("get", label(copy), output=copy.output, replace=True)
-        message += f" `{repair}` undoes that."
+        message += f" `{copy.update_command}` undoes that."
     return ConflictError(f"{message} If the deletion is intended: {again}", code="mass-deletion")
 
 
@@ -285,7 +277,7 @@ def cannot_compare(copy: WorkingCopy, *, may_replace: bool) -> TrimaranError:
         "publish yours as a new version with --replace" if may_replace else "choose another name with --name"
     )
     return ConflictError(
-        f"{label(copy)} has the same size as yours, but cannot be compared because no peer that has it is reachable. Nothing was shared.",
+        f"{copy.label} has the same size as yours, but cannot be compared because no peer that has it is reachable. Nothing was shared.",
         code="conflict",
         hint=f"Try again when such a peer is online, or {way_out}.",
     )
@@ -293,7 +285,7 @@ def cannot_compare(copy: WorkingCopy, *, may_replace: bool) -> TrimaranError:
 
 def own_name_taken(copy: WorkingCopy) -> TrimaranError:
     return ConflictError(
-        f"You already share different content as {label(copy)}. Nothing was changed.",
+        f"You already share different content as {copy.label}. Nothing was changed.",
         code="conflict",
         hint="To publish a new version, add --replace. Otherwise, choose another name with --name.",
     )
@@ -308,7 +300,7 @@ def being_downloaded(copy: WorkingCopy) -> TrimaranError:
     return ConflictError(
         f"A download into {copy.path} is unfinished. Nothing was shared.",
         code="downloading",
-        hint=f"Wait for it, or cancel it: {command_line('transfer cancel', label(copy))}",
+        hint=f"Wait for it, or cancel it: {command_line('transfer cancel', copy.label)}",
     )
 
 
@@ -404,7 +396,7 @@ def link_inside_share(folder: FolderConfig) -> TrimaranError:
 
 def lost_share(copy: WorkingCopy) -> TrimaranError:
     """Return the error for a share that the trackers have lost, and that this device may not recreate."""
-    message = f"the trackers have lost {label(copy)}; its owner must publish it again from a complete copy"
+    message = f"the trackers have lost {copy.label}; its owner must publish it again from a complete copy"
     return ConflictError(message, code="ahead")
 
 

@@ -19,6 +19,7 @@ from msgspec.structs import replace
 from cluster.api import types as t
 from cluster.api.tasks import finish_even_if_cancelled
 from cluster.client.errors import TrackerError
+from peer.download.errors import share_label
 from peer.download.snapshot import swarm_snapshot
 from peer.errors import path_as_utf8
 from peer.home.records import GetRequest, GroupKey, Selection
@@ -96,7 +97,7 @@ class Gets:
         Selector(selection)  # This raises for an invalid pattern.
         version, key = await self._find_version(group, name, target, number)
         if options.only and version.kind == "file":
-            raise errors.nothing_selected(group, name)
+            raise errors.nothing_selected(share_label(version))
         request = GetRequest(
             version=version,
             is_pinned=number is not None,

@@ -391,7 +391,7 @@ class Reconciler:
         status, previous = _status_after(error), live.failures.get(type(step))
         is_new = previous is None or previous.status != status
         if status.state is SyncState.BLOCKED and is_new and not live.listeners:
-            log.warning("%s: %s", errors.label(copy), error.message)
+            log.warning("%s: %s", copy.label, error.message)
         self._back_off(live, step, status, previous)
         # If another request has replaced this step's request, the outcome belongs to the new request.
         if isinstance(step, s.Get | s.Share) and (copy.request is step.request or not _is_open(copy.request)):

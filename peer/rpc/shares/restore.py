@@ -17,6 +17,7 @@ import msgspec
 from msgspec.structs import replace
 
 from cluster.api import types as t
+from peer.download.errors import share_label
 from peer.errors import translated_errors
 from peer.manifest import Manifest, ManifestError
 from peer.paths import path_in_share, staging_name
@@ -140,7 +141,7 @@ def _suggesting_available_version(
     except (ConflictError, UnfinishedError) as error:
         seeded = [version for version in history if version.seeders and version.version <= number]
         if seeded and seeded[-1].version != number:
-            other = f"{seeded[-1].group}/{seeded[-1].name}@{seeded[-1].version}/{path}".rstrip("/")
+            other = f"{share_label(seeded[-1])}@{seeded[-1].version}/{path}".rstrip("/")
             error.hint = f"Start a device that has version {number}, or go back further: {command_line('restore', other)}"
         raise
 
@@ -175,7 +176,7 @@ async def _last_reachable_id(host: Host, history: Sequence[t.FileView], restored
         except UnfinishedError as error:
             if not is_online:
                 continue
-            rollback = command_line("restore", f"{version.group}/{version.name}", previous=True)
+            rollback = command_line("restore", share_label(version), previous=True)
             raise UnfinishedError(
                 f"An online device has version {version.version}, but cannot be reached. Nothing was restored.",
                 code="no-peers",
@@ -206,7 +207,7 @@ async def _update_send_only_folders(host: Host, head: t.FileView) -> r.RestoredF
                     await get_with_consent(host, head.group, head.name, copy.output, (), "", lambda _: None)
                 continue
         why = f", because it has unpublished changes ({format_names(changes)})" if changes else ""
-        update = command_line("get", f"{head.group}/{head.name}", output=copy.output, replace=True)
+        update = command_line("get", share_label(head), output=copy.output, replace=True)
         warnings.append(
             f"{copy.path} was not updated{why}. It is not published again until you run: {update}"
         )
@@ -276,7 +277,7 @@ def _is_within(path: str, folder: str) -> bool:
 
 def _with_path_from(head: Manifest, earlier: Manifest, path: str, version: t.FileView) -> Manifest:
     """Return `head` with everything at and below `path` taken from `earlier`. Raises TrimaranError."""
-    shared = f"{version.group}/{version.name}@{version.version}"
+    shared = f"{share_label(version)}@{version.version}"
     if not any(_is_within(known, path) for known in earlier.paths()):
         raise NotFoundError(
             f"{shared} has no {path}.",

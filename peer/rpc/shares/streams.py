@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from contextlib import aclosing
 
+from peer.download.errors import share_label
 from peer.rpc.host import Count, Host, SendData, handles
 from peer.rpc.shares import browse
 from peer.rpc.shares.range_reads import read_range
@@ -34,5 +35,5 @@ async def resolve_symlink(host: Host, entry: r.Entry) -> r.Entry:
     """Resolve a symbolic link to its target file, within the version that `entry` came from."""
     version = await browse.resolve_version(host, entry.shared)
     if (version.group_id, version.manifest.id) != (entry.group_id, entry.manifest_id):
-        raise NotFoundError(f"This version of {entry.group}/{entry.name} no longer exists.", code="not-found")
+        raise NotFoundError(f"This version of {share_label(entry)} no longer exists.", code="not-found")
     return await version.find_file()

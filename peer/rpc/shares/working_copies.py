@@ -34,7 +34,7 @@ def partial_copies(host: Host) -> dict[str, dict[str, object]]:
         copy = live.copy
         is_part = not copy.is_complete or (copy.selection.only and not copy.selection.has_name)
         if is_part and _is_current_share(live):
-            found[f"{copy.group.name}/{copy.name}"] = {"is_part": True}
+            found[copy.label] = {"is_part": True}
     return found
 
 

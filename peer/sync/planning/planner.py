@@ -387,7 +387,7 @@ def _why_not_followed(situation: Situation, successor: t.FileView) -> Status | N
     # An access key that may publish may also replace any share.
     if successor.owner == owner or is_open or is_key_user(successor.owner):
         return None
-    label = f"{copy.group.name}/{folder.name}"
+    label = folder.target
     if copy.name == folder.name:
         remedy = command_line("get", label, output=copy.output, replace=True)
     else:  # `get` does not take over the working copy of a renamed share.
@@ -518,9 +518,10 @@ def _exchange(situation: Situation, folder: FolderConfig, head: t.FileView) -> C
     )
     if folder.receives and (must_revert or _has_changed_unsafe_path(situation) or not is_current):
         if base is not None and copy.is_pinned and not has_version(copy, head):
-            again = command_line("get", f"{copy.group.name}/{copy.name}", output=copy.output, replace=True)
             yield Status(
-                SyncState.BLOCKED, "pinned", f"pinned to version {base.version}; to sync again: {again}"
+                SyncState.BLOCKED,
+                "pinned",
+                f"pinned to version {base.version}; to sync again: {copy.update_command}",
             )
         elif copy.is_paused:
             yield PAUSED
@@ -555,8 +556,7 @@ def _compare(situation: Situation) -> Status:
     if head is None:
         return REMOVED
     if not has_version(copy, head) or not copy.is_complete:
-        update = command_line("get", f"{copy.group.name}/{copy.name}", output=copy.output, replace=True)
-        message = f"the group has version {head.version}, by {head.shared_by}; to download it: {update}"
+        message = f"the group has version {head.version}, by {head.shared_by}; to download it: {copy.update_command}"
         return Status(SyncState.BLOCKED, "stale-copy", message)
     # Only the first issue is reported.
     for path, issue in (*copy.issues.items(), *disk.issues.items()):

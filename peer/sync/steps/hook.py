@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 
-from peer.sync import errors
 from peer.sync.context import SyncContext
 from peer.sync.copies import LiveCopy
 from peer.sync.planning.situation import Presence, RunHook, Situation
@@ -38,4 +37,4 @@ async def run_hook(context: SyncContext, live: LiveCopy, situation: Situation, s
         await context.scanner.scan(live)
     if failure:
         raise TrimaranError(failure, code="hook-failed")
-    log.info("%s@%d: the command succeeded", errors.label(copy), copy.base.version)
+    log.info("%s@%d: the command succeeded", copy.label, copy.base.version)

@@ -58,9 +58,7 @@ async def _retire(context: SyncContext, live: LiveCopy, earlier: LiveCopy) -> li
     if others := [other.copy for other in copies.others_within(earlier) if not other.copy.is_removed]:
         copy.is_pinned = True  # Otherwise a synced folder would replace it.
         await copies.save(earlier)
-        return [
-            f"{copy.path} stays at its version, because it is also shared as {others[0].group.name}/{others[0].name}."
-        ]
+        return [f"{copy.path} stays at its version, because it is also shared as {others[0].label}."]
     if (folder := copies.synced_folder(copy)) is not None and folder.name and copy.top != live.copy.name:
         return []
     trashed = await move_to_trash(context, copy)
