@@ -38,7 +38,7 @@ from peer.sharing.held import (
 from peer.storage.index import ContentScope
 from peer.storage.store import Store
 from peer.swarm.swarm import Swarm, SwarmKey
-from peer.tracker.group_view import GroupView
+from peer.tracker.group_view import GroupView, position_of
 from state_machine import limits
 
 log = logging.getLogger("trimaran.peer.sharing")
@@ -653,7 +653,7 @@ def _next_state(
         # The trackers were restored from a snapshot. If they list a child of this version, or a later version
         # from the same era, the snapshot included this version, so it was withdrawn or pruned, not lost.
         was_in_snapshot = any(
-            (version.parent_era, version.parent_id) == (newest.era, newest.version_id)
+            (version.parent_era, version.parent_id) == position_of(newest)
             or (version.era == newest.era and version.version_id > newest.version_id)
             for version in history
         )
@@ -667,8 +667,7 @@ def _next_state(
 
 
 def _have_common_version(some: Iterable[t.FileView], others: Iterable[t.FileView]) -> bool:
-    ids = {(version.era, version.version_id) for version in some}
-    return any((version.era, version.version_id) in ids for version in others)
+    return not set(map(position_of, some)).isdisjoint(map(position_of, others))
 
 
 def _labels(versions: Iterable[t.FileView]) -> list[tuple[int, str, int]]:

@@ -142,6 +142,11 @@ class GroupView:
             self._ids_by_name[head.name] = head.file_id
 
 
+def position_of(version: t.FileView) -> tuple[int, int]:
+    """Return a key that identifies a version and orders it by age, also across restores of the trackers."""
+    return version.era, version.version_id
+
+
 def _is_same_state(one: t.FileView, other: t.FileView) -> bool:
     """Return whether two heads show the same state of a share. Their swarm counts may differ."""
     return (one.era, one.modified_revision) == (other.era, other.modified_revision)

@@ -39,6 +39,7 @@ from peer.sync.planning.situation import (
     Step,
     Update,
 )
+from peer.tracker.group_view import position_of
 from state_machine.schema.names import is_key_user
 from trimaran.formatting import format_names
 from trimaran.hints import command_line
@@ -88,7 +89,7 @@ def compute_sync_status(
         return status
     # The base itself may have been pruned, or lost in a restore of the trackers.
     older_versions = (situation.history or ())[:-1]
-    numbers = [listed.version for listed in older_versions if _position(listed) <= _position(copy.base)]
+    numbers = [listed.version for listed in older_versions if position_of(listed) <= position_of(copy.base)]
     skip = command_line("restore", f"{copy.group.name}/{head.name}@{max(numbers, default='N')}")
     message = f"version {head.version} is only on an offline device of {head.shared_by}; to go on without it: {skip}"
     return Status(status.state, status.code, message)
@@ -128,7 +129,7 @@ def descends_from(history: Sequence[t.FileView], version: t.FileView) -> bool:
         # The three cases are: a version at least as new in the same era, a direct child, and a republication.
         if listed.era == version.era and listed.version_id >= version.version_id:
             return True
-        if (listed.parent_era, listed.parent_id) == (version.era, version.version_id):
+        if (listed.parent_era, listed.parent_id) == position_of(version):
             return True
         if listed.recovered_era == version.era and listed.recovered_id >= version.version_id:
             return True
@@ -150,7 +151,7 @@ def merge_base(situation: Situation) -> t.FileView | None:
     if copy.lost_base is not None and skipping_revert(history, copy.lost_base) is None:
         # Another device may have republished a part of the lost work since this one went back to the ancestor.
         ancestor = _common_ancestor(situation, copy.lost_base)
-        if ancestor is not None and _position(ancestor) > _position(base):
+        if ancestor is not None and position_of(ancestor) > position_of(base):
             return ancestor
     return _before_skipped_changes(situation, base)
 
@@ -159,7 +160,7 @@ def _before_skipped_changes(situation: Situation, base: t.FileView) -> t.FileVie
     """Return the version to merge against if a revert has skipped `base`, and otherwise `base` itself."""
     history = situation.history or ()
     # A version that was withdrawn after the revert must not be published again.
-    is_listed = any(_position(version) == _position(base) for version in history)
+    is_listed = any(position_of(version) == position_of(base) for version in history)
     may_republish = is_listed or history[-1].withdrawn_revision < base.version_id
     revert = skipping_revert(history, base)
     if revert is None or not may_republish or situation.folder is None or not situation.folder.receives:
@@ -197,9 +198,9 @@ def _common_ancestor(situation: Situation, lost: t.FileView) -> t.FileView | Non
     """Return the newest listed or held version from which both the head and a lost version descend."""
     history = situation.history or ()
     lineage = [lost]
-    for held in sorted(situation.held, key=_position, reverse=True):
+    for held in sorted(situation.held, key=position_of, reverse=True):
         # A held version is no ancestor if an earlier restore has lost it.
-        if _position(held) < _position(lost) and descends_from(lineage, held):
+        if position_of(held) < position_of(lost) and descends_from(lineage, held):
             lineage.append(held)
     # A revert inherits the recovery mark of a version that it skips, so after a skip only the listing is reliable.
     has_new_skip = bool(history) and history[-1].last_skip_id != lost.last_skip_id
@@ -210,12 +211,7 @@ def _common_ancestor(situation: Situation, lost: t.FileView) -> t.FileView | Non
         # If a revert that skipped versions was lost too, their absence here must not pass for a change.
         if version.last_skip_id == lost.last_skip_id
     ]
-    return max(ancestors, key=_position, default=None)
-
-
-def _position(version: t.FileView) -> tuple[int, int]:
-    """Return a sort key that orders versions by age, also across restores of the trackers."""
-    return version.era, version.version_id
+    return max(ancestors, key=position_of, default=None)
 
 
 def _is_rollback(situation: Situation, head: t.FileView) -> bool:
@@ -579,8 +575,7 @@ def _compare(situation: Situation) -> Status:
 
 def has_version(copy: WorkingCopy, version: t.FileView) -> bool:
     """Whether a version is the working copy's base. Some of its files may have yet to arrive."""
-    base = copy.base
-    return base is not None and (base.version_id, base.era) == (version.version_id, version.era)
+    return copy.base is not None and position_of(copy.base) == position_of(version)
 
 
 def _keeps_changing(copy: WorkingCopy) -> bool:
