@@ -13,14 +13,13 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 
-from peer.home.records import Selection
 from peer.manifest import Manifest
 from peer.paths import PathError, check_name, covering_path
 from peer.replica.directory import PlainFiles
 from peer.replica.objects import READ_ONLY, ObjectStore, StoredShare, Trashed
 from peer.storage.atomic import PROCESS_UMASK, Tree
 from peer.storage.index import BLOCK_BYTES, FOLDER, Signature, is_file, link_target
-from peer.storage.plan import Selector, TargetEntry, target_entries
+from peer.storage.plan import TargetEntry, target_entries
 from peer.storage.unsafe_paths import first_unsafe_path, iter_unsafe_paths
 
 
@@ -35,7 +34,7 @@ def is_safe_name(name: str) -> bool:
 
 def overhead_bytes(manifest: Manifest) -> int:
     """Estimate the disk space that the plain files of a version take in addition to its objects."""
-    return _overhead_of(target_entries(manifest, "share", Selector(Selection())))
+    return _overhead_of(target_entries(manifest, "share"))
 
 
 def _overhead_of(tree: Mapping[str, TargetEntry]) -> int:
@@ -52,7 +51,7 @@ def materialize(
     """
     name = share.record.plain.name
     unsafe = {f"{name}/{path}" for path in iter_unsafe_paths("", manifest.paths())}
-    tree = target_entries(manifest, name, Selector(Selection()))
+    tree = target_entries(manifest, name)
     size_bytes = _overhead_of(tree)
     if size_bytes > share.record.plain.size_bytes and not has_space(
         size_bytes - share.record.plain.size_bytes

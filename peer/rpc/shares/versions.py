@@ -13,12 +13,11 @@ from msgspec.structs import replace
 
 from cluster.api import types as t
 from peer.errors import require_valid_name
-from peer.home.records import Selection
 from peer.manifest import Manifest
 from peer.paths import path_in_share
 from peer.rpc.host import Host, handles
 from peer.storage.index import TrashReason, TrashRow
-from peer.storage.plan import Selector, TargetEntry, target_entries
+from peer.storage.plan import TargetEntry, target_entries
 from peer.storage.trash import ID_CHARS, Trash, location, may_hold_links
 from state_machine import commands as c
 from state_machine.schema.timestamps import rfc3339
@@ -110,7 +109,7 @@ def differences(old: Manifest, new: Manifest, name: str) -> list[r.Difference]:
     """
 
     def leaves(manifest: Manifest) -> dict[str, TargetEntry]:
-        wanted = target_entries(manifest, name, Selector(Selection()))
+        wanted = target_entries(manifest, name)
         paths = {f"{name}/{path}".rstrip("/") for path in manifest.paths()}
         return {path_in_share(path) or name: wanted[path] for path in paths}
 
