@@ -18,6 +18,7 @@ from peer.manifest import FileEntry
 from peer.sharing.context import SharingContext
 from peer.storage.index import TrashRow
 from peer.storage.staging import staged_bytes
+from peer.storage.trash import total_used_bytes
 
 # Automatic downloads leave this much of each disk free, or a twentieth of a smaller disk.
 FREE_BYTES: Final = 5 << 30
@@ -70,7 +71,7 @@ def require_quota(
 ) -> None:
     """Check that a group's working copies in a folder, their trash and `added_bytes` fit into a quota."""
     trash = _trash_of(context, group, folder)
-    trash_bytes = sum(row.used_bytes for row in trash)
+    trash_bytes = total_used_bytes(trash)
     excess_bytes = (
         context.store.index.used_bytes(group, str(folder)) + trash_bytes + added_bytes - quota_bytes
     )
@@ -95,7 +96,7 @@ def _evict(context: SharingContext, group: GroupKey, trash: list[TrashRow], need
 
     Nothing is evicted if the evictable versions together are too small.
     """
-    evictable_bytes = sum(row.used_bytes for row in context.trash.evictable_rows(trash))
+    evictable_bytes = total_used_bytes(context.trash.evictable_rows(trash))
     if evictable_bytes < needed_bytes:
         return False
     return context.trash.evict_old_versions(group, trash, needed_bytes) >= needed_bytes

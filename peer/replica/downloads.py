@@ -35,7 +35,8 @@ from peer.replica.directory import ShareDirectory
 from peer.replica.inventory import Inventory
 from peer.replica.objects import StoredShare
 from peer.storage.atomic import remove_tree
-from peer.storage.index import TrashRow, disk_bytes
+from peer.storage.index import disk_bytes
+from peer.storage.trash import total_used_bytes
 from state_machine import limits
 from trimaran.errors import TrimaranError
 
@@ -232,7 +233,9 @@ class ReplicaDownloads:
 
     def _stored_bytes(self) -> int:
         """Return the disk space of all shares and of the trash. Blocks."""
-        return self._inventory.share_bytes() + _total_bytes(self._context.trash.rows(self._inventory.folder))
+        return self._inventory.share_bytes() + total_used_bytes(
+            self._context.trash.rows(self._inventory.folder)
+        )
 
     def _available_bytes(self) -> int:
         """Return the space that is free on the disk and within the quota, or that the trash can give up.
@@ -243,7 +246,7 @@ class ReplicaDownloads:
         free_bytes = free_disk_bytes(shutil.disk_usage(folder), keeps_reserve=True)
         if self._quota_bytes:
             free_bytes = min(free_bytes, self._quota_bytes - self._stored_bytes())
-        return free_bytes + _total_bytes(trash.evictable_rows(trash.rows(folder)))
+        return free_bytes + total_used_bytes(trash.evictable_rows(trash.rows(folder)))
 
     def _reserved_bytes(self) -> int:
         """Return the space that jobs have reserved.
@@ -391,10 +394,6 @@ class ReplicaDownloads:
             file_hash: staging.path / file_hash.hex() for file_hash in file_hashes if staging.has(file_hash)
         }
         self._inventory.objects.add(share, staged)
-
-
-def _total_bytes(rows: Iterable[TrashRow]) -> int:
-    return sum(row.used_bytes for row in rows)
 
 
 def _sizes_by_hash(manifest: Manifest, numbers: Iterable[int]) -> dict[bytes, int]:

@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import Final, NamedTuple, Self
 
 from peer.paths import staging_name
+from peer.storage.index import Signature
 
 _DIRECTORY_FLAGS: Final = os.O_RDONLY | os.O_DIRECTORY
 # Flag values as (Linux renameat2(2), macOS renameatx_np(2)).
@@ -47,6 +48,10 @@ class DirEntryRef(NamedTuple):
     def status(self) -> os.stat_result:
         """Return the entry's `lstat` result. Raises OSError."""
         return os.stat(self.name, dir_fd=self.folder, follow_symlinks=False)
+
+    def signature(self) -> Signature:
+        """Return the entry's signature, without following a symlink. Raises OSError."""
+        return Signature.from_stat(self.status())
 
 
 class Tree:

@@ -110,6 +110,16 @@ def _remove_stored(row: TrashRow) -> None:
     remove_tree(Path(row.folder, TRASH, row.stored.partition("/")[0]))
 
 
+def was_modified(row: TrashRow, now: Signature) -> bool:
+    """Whether an entry differs from its row. The inode is ignored, because a rename or a mount may change it."""
+    return (now.size_bytes, now.mtime_ns) != (row.size_bytes, row.mtime_ns)
+
+
+def total_used_bytes(rows: Iterable[TrashRow]) -> int:
+    """Return the disk space that these entries take."""
+    return sum(row.used_bytes for row in rows)
+
+
 def as_local_change(row: TrashRow, now: Signature) -> TrashRow:
     """Reclassify an entry as a local change with signature `now`, and restart its retention period."""
     return replace(
@@ -159,9 +169,7 @@ class Trash:
                 if Path(row.folder, METADATA_FOLDER).is_dir():
                     gone.append(row)
                 continue
-            # The inode is not compared, because some file systems change it on every mount.
-            is_modified = (now.size_bytes, now.mtime_ns) != (row.size_bytes, row.mtime_ns)
-            if is_modified:
+            if was_modified(row, now):
                 row = as_local_change(row, now)
                 changed.append(row)
             rows.append(row)
@@ -200,9 +208,7 @@ class Trash:
         sqlite_files.require_closed(str(copy.folder / path))
         make_trash(copy.folder)
         at = tree.at(path)
-        row = Origin.of(copy).entry(
-            path, Signature.from_stat(at.status()), keeps_depth=may_hold_links(copy.folder / path)
-        )
+        row = Origin.of(copy).entry(path, at.signature(), keeps_depth=may_hold_links(copy.folder / path))
         if known is not None and known.status is FileStatus.UNCHANGED and known.signature == row.signature:
             reason = TrashReason.SHARED if known.is_published else TrashReason.REPLACED
             row = replace(row, reason=reason, content=known.content, scope=known.scope)
