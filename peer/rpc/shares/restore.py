@@ -9,8 +9,9 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-from collections.abc import Container, Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from itertools import chain
 from typing import Final
 
 import msgspec
@@ -19,10 +20,11 @@ from msgspec.structs import replace
 from cluster.api import types as t
 from peer.download.errors import share_label
 from peer.errors import translated_errors
-from peer.manifest import Manifest, ManifestError
+from peer.manifest import Entry, Manifest, ManifestError, path_of
 from peer.paths import path_in_share, staging_name
 from peer.rpc.host import Count, Host, handles
 from peer.rpc.shares.files import announce_all_versions, check_message, get_with_consent
+from peer.rpc.shares.versions import read_history
 from peer.session.engine import Engine
 from peer.sharing.publish import publish_manifest
 from peer.storage.atomic import remove_tree
@@ -82,7 +84,7 @@ async def restore(
         )
     check_message(message)
     await announce_all_versions(host, group, name)
-    history = (await host.read(t.ListVersions(group, name))).versions
+    history = await read_history(host, group, name)
     if path:
         with translated_errors():
             restored = await _update_send_only_folders(
@@ -148,7 +150,7 @@ def _suggesting_available_version(
 
 async def _previous_number(host: Host, group: str, name: str) -> int:
     """Return the number of the version before the head. Half-written versions are skipped, as mirrors skip them."""
-    history = (await host.read(t.ListVersions(group, name))).versions
+    history = await read_history(host, group, name)
     for version in reversed(history[:-1]):
         if not version.is_busy:
             return version.version
@@ -225,7 +227,7 @@ async def _restore_deleted(
     # The restore has taken effect, so a failure from here on only causes the warning.
     with suppress(TimeoutError, TrimaranError):
         async with asyncio.timeout(host.settings.timings.restore_wait_seconds):
-            while not (await host.read(t.ListVersions(group, name))).versions[-1].seeders:  # noqa: ASYNC110
+            while not (await read_history(host, group, name))[-1].seeders:  # noqa: ASYNC110
                 await asyncio.sleep(POLL_SECONDS)
             return restored
     warning = "No online device has all of it yet. It becomes available when a device that has it is online."
@@ -278,24 +280,19 @@ def _is_within(path: str, folder: str) -> bool:
 def _with_path_from(head: Manifest, earlier: Manifest, path: str, version: t.FileView) -> Manifest:
     """Return `head` with everything at and below `path` taken from `earlier`. Raises TrimaranError."""
     shared = f"{share_label(version)}@{version.version}"
-    if not any(_is_within(known, path) for known in earlier.paths()):
+    restored = [entry for entry, _ in earlier.entries_below("") if _is_within(path_of(entry), path)]
+    if not restored:
         raise NotFoundError(
             f"{shared} has no {path}.",
             code="not-found",
             hint=f"To list its files: {command_line('ls', shared)}",
         )
-    files = [entry for entry in head.files if not _is_within(entry.path, path)]
-    files += [entry for entry in earlier.files if _is_within(entry.path, path)]
-    links = [link for link in head.links if not _is_within(link.path, path)]
-    links += [link for link in earlier.links if _is_within(link.path, path)]
-    empty = [
-        folder
-        for folder in head.empty_folders
-        if not _is_within(folder, path) and not _is_within(path, folder)
-    ]
-    empty += [folder for folder in earlier.empty_folders if _is_within(folder, path)]
+    # An empty folder above the path is about to have entries.
+    empty = [folder for folder in head.empty_folders if not _is_within(path, folder)]
+    current: Iterable[Entry] = chain(head.files, head.links, empty)
+    kept = [entry for entry in current if not _is_within(path_of(entry), path)]
     try:
-        return Manifest.of(head.kind, files, empty, links, busy=head.busy)
+        return Manifest.of(head.kind, kept + restored, busy=head.busy)
     except ManifestError as error:
         raise ConflictError(
             f"{path} does not fit into the current version: {error}. Nothing was restored.",

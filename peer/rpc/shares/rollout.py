@@ -134,6 +134,4 @@ def _details(report: r.Rollout) -> tuple[str, ...]:
 
 def _again(report: r.Rollout, *, wait: bool = False, expect: int = 0) -> str:
     version = f"{report.group}/{report.name}@{report.version}"
-    if wait:
-        return command_line("rollout", version, key=report.key or None, wait=True, expect=expect or None)
-    return command_line("rollout", version, key=report.key or None)
+    return command_line("rollout", version, key=report.key or None, wait=wait, expect=expect or None)

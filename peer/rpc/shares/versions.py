@@ -16,6 +16,7 @@ from peer.errors import require_valid_name
 from peer.manifest import Manifest
 from peer.paths import path_in_share
 from peer.rpc.host import Host, handles
+from peer.rpc.shares.files import show_file
 from peer.storage.index import TrashReason, TrashRow
 from peer.storage.plan import TargetEntry, target_entries
 from peer.storage.trash import ID_CHARS, Trash, location, may_hold_links
@@ -38,14 +39,14 @@ async def rename(host: Host, shared: str, new_name: str) -> r.RenamedFile:
     before: list[t.FileView] = []
     # The rename reports a missing share itself, unless it is a retry of a rename that succeeded.
     with suppress(NotFoundError):
-        before = await _history(host, group, name)
+        before = await read_history(host, group, name)
     answer = await host.write(c.RenameFile(group, name, new_name))
     if (engine := host.running_engine) is not None and (
         view := engine.agent.views.by_name(group)
     ) is not None:
         engine.agent.views.apply(view.key, answer.file)  # The user's next command may use the new name.
     try:
-        after = await _history(host, group, new_name)
+        after = await read_history(host, group, new_name)
     except TrimaranError:  # The rename took effect, so this call must not fail.
         before, after = before[-1:], [answer.file]
     renumbered = [
@@ -60,13 +61,13 @@ async def rename(host: Host, shared: str, new_name: str) -> r.RenamedFile:
 async def set_editors(host: Host, shared: str, editors: Literal["owner", "all"] | None) -> t.FileView:
     group, name = parse_shared_name(shared)
     if editors is None:
-        return (await host.read(t.ShowFile(group, name))).file
+        return await show_file(host, shared)
     return (await host.write(c.SetFileEditors(group, name, editors))).file
 
 
-async def _history(host: Host, group: str, name: str) -> list[t.FileView]:
-    answer = await host.read(t.ListVersions(group, name))
-    return sorted(answer.versions, key=lambda file: file.version)
+async def read_history(host: Host, group: str, name: str) -> list[t.FileView]:
+    """Read the versions of a share from the trackers, oldest first. Raises `TrimaranError`."""
+    return (await host.read(t.ListVersions(group, name))).versions
 
 
 @handles(Client.diff)
