@@ -241,9 +241,6 @@ class Gets:
         if context.is_in_replica(target):
             raise errors.in_replica(target)
 
-        def at_target() -> list[LiveCopy]:
-            return [live for live in copies.at(str(target)) if live.copy.group == group]
-
         siblings = [
             live for live in copies.for_share(group, version.file_id) if live.copy.folder == target.parent
         ]
@@ -260,10 +257,11 @@ class Gets:
                             if isinstance(error, TrimaranError) and error.code == "rename-blocked":
                                 raise errors.not_renamed(live.copy, error) from error
                     break
-        for live in at_target():
+        at_target = [live for live in copies.at(str(target)) if live.copy.group == group]
+        for live in at_target:
             if live.copy.share_id == version.file_id:
                 return live
-        for live in at_target():
+        for live in at_target:
             # Reuse a working copy whose share no longer exists, if the new share has the same name.
             if (
                 copies.current_version(live) is None
@@ -384,9 +382,8 @@ def _selected(request: GetRequest) -> tuple[Selection, int]:
 def _must_wait(live: LiveCopy, new: GetRequest) -> bool:
     """Whether a new request must wait, because another command is waiting for a different result."""
     own = live.copy.request
-    if isinstance(own, GetRequest):
-        return bool(live.listeners) and live.outcome is not None and _selected(own) != _selected(new)
-    return live.outcome is not None and bool(live.listeners)
+    is_same = isinstance(own, GetRequest) and _selected(own) == _selected(new)
+    return bool(live.listeners) and live.outcome is not None and not is_same
 
 
 def _waiting(version: t.FileView, code: str, reason: str) -> Progress:

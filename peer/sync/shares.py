@@ -99,12 +99,9 @@ class Shares:
                     with suppress(OSError):
                         await finish_even_if_cancelled(self._forget_if_unused(live))
             warnings = await self._drop_queued(group, share_name, keep=live)
-        has_other_name = name is None and share_name != unicodedata.normalize("NFC", path.name)
-        inherited = (
-            (*result.inherited_options, f"--name={shell_line(share_name)}")
-            if has_other_name
-            else result.inherited_options
-        )
+        inherited = result.inherited_options
+        if name is None and share_name != unicodedata.normalize("NFC", path.name):
+            inherited += (f"--name={shell_line(share_name)}",)
         return replace(result, inherited_options=inherited, warnings=(*result.warnings, *warnings))
 
     def queued_outcome(self, group: str, name: str) -> asyncio.Future[Any] | None:
