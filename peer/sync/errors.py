@@ -65,7 +65,7 @@ def nothing_included(copy: WorkingCopy) -> TrimaranError:
 
 def target_exists(copy: WorkingCopy, paths: list[str]) -> TrimaranError:
     """Return the error for a download that would overwrite local files, naming the index `paths` if any."""
-    inner = sorted(filter(None, (path_in_share(path) for path in paths)))
+    inner = sorted(filter(None, map(path_in_share, paths)))
     named = f" ({format_names(inner)})" if inner else ""
     return ConflictError(
         f"{copy.path} exists with different content{named}. It was not changed.",

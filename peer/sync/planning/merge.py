@@ -15,14 +15,7 @@ from typing import Final, TypeAlias
 
 from peer.manifest import BUSY_PATHS_MAX, BusyPath, Entry, FileEntry, Kind, LinkEntry, Manifest, path_of
 from peer.paths import parent_of, path_errors, path_in_share, with_ancestors
-from peer.storage.index import (
-    FOLDER,
-    ContentScope,
-    FileStatus,
-    Row,
-    Signature,
-    TreeEntry,
-)
+from peer.storage.index import FOLDER, ContentScope, FileStatus, Row, Signature, TreeEntry
 from peer.storage.plan import FOLDER_ROW, TargetEntry, has_same_content
 from trimaran.formatting import format_count, format_size
 
