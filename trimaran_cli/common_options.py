@@ -15,6 +15,8 @@ from cyclopts import Group, Parameter
 
 from trimaran.settings import ConfigEntry, HomeOptions
 
+from .output import Output
+
 # The program's own help documents these options once, so the help of each command hides them.
 _GROUP = Group("Global options", show=False)
 
@@ -29,6 +31,10 @@ class CommonOptions(HomeOptions):
     )
     json: bool = False
     quiet: Annotated[bool, Parameter(name=["--quiet", "-q"])] = False
+
+    @property
+    def output(self) -> Output:
+        return Output(json=self.json, quiet=self.quiet)
 
 
 DEFAULTS = CommonOptions()

@@ -34,7 +34,6 @@ from trimaran.hints import command_line
 from trimaran.home import has_tracker, tracker_folder
 
 from .common_options import CommonOptions, login_name
-from .output import Output
 
 _NEW_OPERATOR = (
     f"Issue a new one on a device with a tracker: {command_line('cluster operator add', data_dir='DIR')}"
@@ -90,7 +89,7 @@ async def _renew_if_due(common: CommonOptions, client: TrackerClient, certificat
         write_durably(certificate, response.certificate_pem.encode())
     except (TrackerError, OSError) as error:
         if expires_at - now < WARNING:
-            Output.from_options(common).note(
+            common.output.note(
                 f"The operator's certificate expires on {format_time(expires_at)}, and could not be renewed: {error}"
             )
 

@@ -25,8 +25,6 @@ from trimaran.errors import ErrorDocument, TrimaranError
 from trimaran.formatting import printable
 from trimaran.reports import DownloadSource, SwarmPeer
 
-from .common_options import CommonOptions
-
 _WRAPPED_COLUMNS = frozenset({"NAME", "PATH", "ADDRESS"})  # These columns wrap if the terminal is too narrow.
 _WRAPPED_WIDTH_MIN = 16
 _UNLIMITED_WIDTH = 4096
@@ -40,10 +38,6 @@ class Output:
 
     json: bool = False
     quiet: bool = False
-
-    @classmethod
-    def from_options(cls, common: CommonOptions) -> Output:
-        return cls(json=common.json, quiet=common.quiet)
 
     @property
     def is_terminal(self) -> bool:

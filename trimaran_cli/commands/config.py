@@ -13,7 +13,6 @@ from cyclopts import Parameter
 from trimaran.settings import SETTINGS, environment_variable
 from trimaran_cli.client import CommandClient
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
-from trimaran_cli.output import Output
 
 
 def config(
@@ -35,7 +34,7 @@ def config(
         trimaran config
         trimaran config limit_upload 2M
     """
-    out, key = Output.from_options(common), key and key.replace("-", "_")
+    out, key = common.output, key and key.replace("-", "_")
     if key in SETTINGS and value:
         SETTINGS[key].parse(value)  # The daemon cannot check a value against this working directory.
     with CommandClient(common) as client:

@@ -65,7 +65,7 @@ def start(
         trimaran start
         trimaran start --foreground --listen 0.0.0.0:7300
     """
-    out = Output.from_options(common)
+    out = common.output
     options = common.with_flags(
         listen=listen,
         advertise=advertise,
@@ -165,4 +165,4 @@ def stop(*, common: CommonOptions = DEFAULTS) -> None:
         message = f"Stopped {stopped}. To start again: {command_line('start')}"
     else:
         message = "The daemon is not running."
-    Output.from_options(common).result({"stopped": was_running}, message)
+    common.output.result({"stopped": was_running}, message)

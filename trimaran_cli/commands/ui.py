@@ -15,7 +15,6 @@ from cyclopts import Parameter
 
 from trimaran_cli.client import CommandClient
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
-from trimaran_cli.output import Output
 
 
 def ui(
@@ -34,7 +33,7 @@ def ui(
     """
     with CommandClient(common) as client:
         address = client.ui()
-    Output.from_options(common).result({"address": address}, f"Web UI: {address}")
+    common.output.result({"address": address}, f"Web UI: {address}")
     if not print_only and _has_screen():
         webbrowser.open(address)
 

@@ -9,7 +9,6 @@ from pathlib import Path
 
 from trimaran.errors import Exit, IntegrityError
 from trimaran_cli.common_options import CommonOptions
-from trimaran_cli.output import Output
 
 from .narrator import Narrator
 from .network import Network
@@ -19,7 +18,7 @@ from .scenario import Scenario
 async def run_demo(*, file: str, keep: bool, kill: bool, picture: str, common: CommonOptions) -> int:
     """Run the demo and stop everything that it started. Returns the exit code."""
     folder = Path(tempfile.mkdtemp(prefix="trimaran-demo-"))
-    out = Output.from_options(common)
+    out = common.output
     narrator = Narrator(out, record=bool(picture))
     network = Network(folder)
     try:

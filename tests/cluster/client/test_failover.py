@@ -32,7 +32,6 @@ from cluster.client.idempotency import new_idempotency_key
 from peer.errors import translate_tracker_error
 from testkit.network.ports import free_ports
 from trimaran_cli.common_options import DEFAULTS
-from trimaran_cli.output import Output
 
 
 class Unanswering:
@@ -344,7 +343,7 @@ async def test_unknown_outcome_is_mentioned_once_in_the_message(
 ) -> None:
     with pytest.raises(UnknownOutcome) as caught:
         await client(await tracker(drop)).remove_node("n3")
-    Output.from_options(DEFAULTS).error(translate_tracker_error(caught.value))
+    DEFAULTS.output.error(translate_tracker_error(caught.value))
     assert capsys.readouterr().err.count("may have taken effect") == 1
 
 

@@ -22,7 +22,6 @@ from trimaran_cli.commands.common.arguments import PasswordFromStdin, UserName, 
 from trimaran_cli.commands.common.impact import dry_run, revoking_keys
 from trimaran_cli.commands.common.passwords import current_password, is_password_given, new_password
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
-from trimaran_cli.output import Output
 
 
 def register(
@@ -47,7 +46,7 @@ def register(
 
         trimaran register ana --trackers https://a:7000,https://b:7000 --ca ca.pem
     """
-    out = Output.from_options(common)
+    out = common.output
     peer_settings(common)  # Fail before the password prompt if no tracker is configured.
     password = new_password(password_stdin, "TRIMARAN_PASSWORD", "Password: ")
     with CommandClient(common) as client:
@@ -67,7 +66,7 @@ def login(
 
         trimaran login ana
     """
-    out, report = Output.from_options(common), None
+    out, report = common.output, None
     if not common.tracker_urls:
         raise usage_error(
             "No tracker is known.", f"A new device logs in with a device invite. {DEVICE_INVITE_HINT}"
@@ -95,7 +94,7 @@ def logout(*, common: CommonOptions = DEFAULTS) -> None:
         trimaran logout
     """
     with CommandClient(common) as client:
-        Output.from_options(common).result(client.account.logout(), "Logged out.")
+        common.output.result(client.account.logout(), "Logged out.")
 
 
 def passwd(
@@ -113,7 +112,7 @@ def passwd(
 
         trimaran passwd
     """
-    out = Output.from_options(common)
+    out = common.output
     # `dry_run` finds the access keys that the change revokes. `revoking_keys` asks for confirmation before
     # the block if devices use them, and lists them after it.
     with (

@@ -51,7 +51,7 @@ def list_devices(*, common: CommonOptions = DEFAULTS) -> None:
         rows.append(
             (name, format_time(device.since), state, _origin(device, names), ", ".join(device.addresses))
         )
-    Output.from_options(common).result_table(
+    common.output.result_table(
         devices, ("DEVICE", "SINCE", "STATE", "ADDED BY", "ADDRESSES"), rows, empty="You have no devices."
     )
 
@@ -74,7 +74,7 @@ def remove(
 
         trimaran device remove laptop
     """
-    out = Output.from_options(common)
+    out = common.output
     # `removed` is the device's row from before the removal, `added` the devices that it may have added, and
     # `after` the access that it may still have. Each stays None if its lookup fails. None means unknown,
     # whereas an empty list means that there are none.
@@ -135,7 +135,7 @@ def lost(
         f"Permanently remove {device}? If it ran a tracker, all invites and access keys are revoked too.",
         yes=yes,
     )
-    out = Output.from_options(common)
+    out = common.output
     with CommandClient(common) as client:
         report = client.devices.lost(device)
     out.result(report, report.link or f"{report.user} can invite the replacement from another device.")

@@ -19,7 +19,6 @@ from trimaran_cli.client import CommandClient
 from trimaran_cli.commands.common.arguments import GroupName, Yes, check_name
 from trimaran_cli.commands.common.impact import dry_run, revoking_keys
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
-from trimaran_cli.output import Output
 
 app = App(
     name="key", help="Create, list and revoke access keys, with which servers and CI jobs access a group."
@@ -51,7 +50,7 @@ def create(
 
         trimaran key create crew --name ci --expires 90d
     """
-    out = Output.from_options(common)
+    out = common.output
     seconds = None if expires is None else parse_time(expires, "--expires")
     with CommandClient(common) as client:
         created = client.keys.create(group, name, write=write, valid_seconds=seconds)
@@ -81,7 +80,7 @@ def list_keys(group: GroupName, /, *, common: CommonOptions = DEFAULTS) -> None:
     """
     with CommandClient(common) as client:
         keys = client.keys.list(group)
-    Output.from_options(common).result_table(
+    common.output.result_table(
         keys,
         ("NAME", "ACCESS", "CREATED BY", "CREATED", "EXPIRES", "ONLINE", "LAST HOUR"),
         [
@@ -116,7 +115,7 @@ def revoke(group: GroupName, name: KeyName, /, *, yes: Yes = False, common: Comm
 
         trimaran key revoke crew ci
     """
-    out = Output.from_options(common)
+    out = common.output
     with CommandClient(common) as client:
         # The list of keys stands in for a dry run, so that an outage cannot skip the confirmation.
         impact = dry_run(out, lambda: Impact(keys=client.keys.list(group)), yes=yes)

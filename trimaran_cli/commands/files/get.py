@@ -104,7 +104,7 @@ def get(
         trimaran get crew/dataset@3 --include 'train/*.parquet' --output data
         trimaran get crew/dataset --replace
     """
-    out = Output.from_options(common)
+    out = common.output
     rate = parse_rate(limit_download) if limit_download else None
     source, *others = {classify_source(name) for name in shared}
     if len(shared) > 1 and (others or source is not Source.IN_GROUP):

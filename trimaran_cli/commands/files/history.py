@@ -61,7 +61,7 @@ def log(shared: SharedName, /, *, common: CommonOptions = DEFAULTS) -> None:
         for version in versions
     ]
     columns = ("VERSION", "SHARED BY", "WHEN", "SIZE", "AVAILABLE", "COPIES", "MESSAGE")
-    Output.from_options(common).result_table(versions, columns, rows, empty=f"{shared} has no versions.")
+    common.output.result_table(versions, columns, rows, empty=f"{shared} has no versions.")
 
 
 def diff(
@@ -92,9 +92,7 @@ def diff(
         )
         for change in found
     ]
-    Output.from_options(common).result_table(
-        found, ("CHANGE", "PATH", "SIZE"), rows, empty="Both have the same content."
-    )
+    common.output.result_table(found, ("CHANGE", "PATH", "SIZE"), rows, empty="Both have the same content.")
 
 
 def _sizes(difference: Difference) -> str:
@@ -122,7 +120,7 @@ def mv(
     """
     with CommandClient(common) as client:
         file = client.mv(shared, new_name)
-    out, renamed = Output.from_options(common), f"{file.group}/{file.name}"
+    out, renamed = common.output, f"{file.group}/{file.name}"
     lines = [f"Renamed {shared} to {renamed}."]
     if file.renumbered:
         changes = format_names([f"{old} is now {new}" for old, new in reversed(file.renumbered)])
@@ -167,7 +165,7 @@ def rm(
         raise usage_error(
             "--purge is for a whole share. A withdrawn version is always erased from the replicas."
         )
-    out = Output.from_options(common)
+    out = common.output
     if not purge:
         confirm(f"Only an admin can restore it. Delete {shared} from the group, for all members?", yes=yes)
         with CommandClient(common) as client:
@@ -227,7 +225,7 @@ def restore(
         trimaran restore crew/campaign@12/brief.odt
         trimaran restore crew/dataset
     """
-    out = Output.from_options(common)
+    out = common.output
     if orphaned:
         confirm(
             f"They replace the current version, even if it is newer. Publish the orphaned versions of {shared}?",

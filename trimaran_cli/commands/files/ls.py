@@ -68,7 +68,7 @@ def ls(
         raise usage_error(
             "--deleted needs a group.", f"For example: {command_line('ls', 'GROUP', deleted=True)}"
         )
-    out = Output.from_options(common)
+    out = common.output
     with CommandClient(common) as client:
         path = path or client.only_group()
         if peers:

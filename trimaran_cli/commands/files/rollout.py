@@ -55,7 +55,7 @@ def rollout(
     """
     if timeout and not wait:
         raise usage_error("--timeout requires --wait.", "Add: --wait")
-    out = Output.from_options(common)
+    out = common.output
     last_line, last_printed_at = "", -NOTE_SECONDS_MIN
 
     def note(report: Rollout) -> None:

@@ -19,7 +19,6 @@ from trimaran_cli.client import CommandClient
 from trimaran_cli.commands.common.arguments import Yes
 from trimaran_cli.commands.common.prompts import confirm
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
-from trimaran_cli.output import Output
 
 Below = Annotated[Path | None, Parameter(name="PATH", help="Only files that were at or below this path.")]
 
@@ -50,7 +49,7 @@ def list_trash(below: Below = None, /, *, common: CommonOptions = DEFAULTS) -> N
         )
         for item in listed
     ]
-    out = Output.from_options(common)
+    out = common.output
     out.result_table(
         listed, ("ID", "WHEN", "WHY", "VERSION", "SIZE", "PATH"), rows, empty="The trash is empty."
     )
@@ -81,7 +80,7 @@ def restore(
     """
     with CommandClient(common) as client:
         found = client.trash.restore(what, output)
-    out, restored = Output.from_options(common), [item for item in found if not item.stays]
+    out, restored = common.output, [item for item in found if not item.stays]
     where = restored[0].stored_at if len(restored) == 1 else format_count(len(restored), "file")
     out.result(found, f"Restored {where}.")
     if staying := [item.path for item in found if item.stays]:
@@ -107,4 +106,4 @@ def empty(below: Below = None, /, *, yes: Yes = False, common: CommonOptions = D
             confirm(f"Delete {format_count(len(listed), 'file')} permanently{yours}?", yes=yes)
         deleted = client.trash.empty(below)
     size = format_size(sum(item.size_bytes for item in deleted))
-    Output.from_options(common).result(deleted, f"Deleted {format_count(len(deleted), 'file')}, {size}.")
+    common.output.result(deleted, f"Deleted {format_count(len(deleted), 'file')}, {size}.")

@@ -43,7 +43,6 @@ from trimaran_cli.operator_access import (
     with_cluster_of,
     with_remembered_cluster,
 )
-from trimaran_cli.output import Output
 
 from . import cluster_operator, cluster_user
 from .cluster_status import fetch_status, print_status, status_document
@@ -82,7 +81,7 @@ async def status(
 
 
 async def _poll_status(common: CommonOptions, *, watch: bool, count: int) -> int:
-    out = Output.from_options(common)
+    out = common.output
     # What the previous poll saw: a summary of the status, or the code of its error. Only changes are printed.
     last_seen: object = None
     printed = 0
@@ -156,7 +155,7 @@ async def config(
     settings = {"registration": shown.registration, **shown.quotas}
     if key is not None:
         settings = {key: settings[key]}
-    Output.from_options(common).result_table(settings, ("SETTING", "VALUE"), settings.items(), empty="")
+    common.output.result_table(settings, ("SETTING", "VALUE"), settings.items(), empty="")
 
 
 async def _change_setting(client: TrackerClient, key: Literal["registration", Quota], value: str) -> None:
@@ -189,7 +188,7 @@ async def log(
     """
     async with operator_client(common, operator) as client:
         entries = (await client.operators_log(limit=max(1, limit))).entries
-    Output.from_options(common).result_table(
+    common.output.result_table(
         {"entries": entries},
         ("TIME", "OPERATOR", "ADDRESS", "ACTION", "DETAILS", "OUTCOME"),
         [
@@ -227,7 +226,7 @@ async def remove(
     confirm(f"Permanently remove the node {node_id}?", yes=yes)
     async with operator_client(common, operator) as client:
         done = await client.remove_node(node_id)
-    out = Output.from_options(common)
+    out = common.output
     out.result(
         {"revision": done.revision, "revoked_operators": done.revoked_operators},
         f"Removed {node_id} from the cluster.",
@@ -258,9 +257,7 @@ async def move_leader(
     """
     async with operator_client(common, operator) as client:
         done = await client.transfer_leadership(node_id or None)
-    Output.from_options(common).result(
-        {"revision": done.revision}, f"The leader is {done.leader or node_id}."
-    )
+    common.output.result({"revision": done.revision}, f"The leader is {done.leader or node_id}.")
 
 
 @app.command
@@ -289,7 +286,7 @@ async def snapshot(
 
         trimaran cluster snapshot backups/ --with-keys --keep 30
     """
-    out = Output.from_options(common)
+    out = common.output
     folder = operator_folder(common, operator)
     ca_key = DataFolder(folder).ca_key if with_keys else None
     passphrase = os.environ.get(PASSPHRASE_VARIABLE, "")
@@ -340,7 +337,7 @@ async def rotate_ca(
         trimaran cluster rotate-ca
     """
     confirm("Replace the cluster's CA, and revoke all unused invites and all access keys?", yes=yes)
-    out = Output.from_options(common)
+    out = common.output
     async with operator_client(common, operator, pins_own_node=True) as client:
         await client.pin([node.key_fingerprint for node in (await client.list_nodes()).nodes])
         pin, node_ids = await ca_rotation.rotate_ca(client, out.note)

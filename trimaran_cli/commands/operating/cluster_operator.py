@@ -30,7 +30,6 @@ from trimaran_cli.operator_access import (
     operator_client,
     with_cluster_of,
 )
-from trimaran_cli.output import Output
 
 app = App(name="operator", help="Add, list and revoke the operators of the cluster.")
 
@@ -67,7 +66,7 @@ async def add(
         # Later operator commands then find the certificate without `--operator`.
         record_data_folder(common.home_folder, node_folder)
     folder = output_folder or node_folder
-    Output.from_options(common).result(
+    common.output.result(
         {"name": name, "key": issued.key, "folder": str(folder), "expires_at_ms": issued.expires_at_ms},
         f"{name} is an operator until {format_time(rfc3339(issued.expires_at_ms))}. The certificate is in {folder}.",
     )
@@ -83,7 +82,7 @@ async def list_operators(*, operator: OperatorFolder = "", common: CommonOptions
     """
     async with operator_client(common, operator) as client:
         operators = (await client.list_operators()).operators
-    Output.from_options(common).result_table(
+    common.output.result_table(
         {"operators": operators},
         ("OPERATOR", "KEY", "STATE", "EXPIRES", "STORED ON"),
         [
@@ -132,6 +131,6 @@ async def revoke(
                 f"To list the keys: {command_line('cluster operator list')}",
             )
         done = await client.revoke_operator(found[0].key)
-    Output.from_options(common).result(
+    common.output.result(
         {"revision": done.revision, "key": found[0].key}, f"{found[0].name} is no longer an operator."
     )

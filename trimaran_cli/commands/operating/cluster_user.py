@@ -24,7 +24,6 @@ from trimaran_cli.commands.common.passwords import new_password
 from trimaran_cli.commands.common.prompts import confirm
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.operator_access import operator_client
-from trimaran_cli.output import Output
 
 app = App(name="user", help="List, disable and delete the users of the cluster, and reset their credentials.")
 
@@ -59,9 +58,7 @@ async def list_users(
         for user in users
     ]
     heads = ("USER", "REGISTERED", "STATE", "DEVICES ONLINE", "NEWEST DEVICE", "GROUPS")
-    Output.from_options(common).result_table(
-        exported or users, heads, rows, empty="The cluster has no users."
-    )
+    common.output.result_table(exported or users, heads, rows, empty="The cluster has no users.")
 
 
 @app.command
@@ -76,7 +73,7 @@ async def disable(
     """
     async with operator_client(common, operator) as client:
         done = await client.disable_user(user)
-    Output.from_options(common).result(
+    common.output.result(
         {"revision": done.revision}, f"Disabled {user}, and stopped all sessions and transfers."
     )
 
@@ -93,7 +90,7 @@ async def enable(
     """
     async with operator_client(common, operator) as client:
         done = await client.enable_user(user)
-    Output.from_options(common).result({"revision": done.revision}, f"{user} can log in again.")
+    common.output.result({"revision": done.revision}, f"{user} can log in again.")
 
 
 @app.command
@@ -112,7 +109,7 @@ async def delete(
     confirm(f"Permanently delete the user {user}?", yes=yes)
     async with operator_client(common, operator) as client:
         done = await client.delete_user(user)
-    Output.from_options(common).result(
+    common.output.result(
         {"revision": done.revision},
         f"{user} is deleted. The name stays reserved, and still appears on shared files, in audit logs and in snapshots.",
     )
@@ -145,7 +142,7 @@ async def reset(
         trimaran cluster user reset ben
         trimaran cluster user reset ben --set-password
     """
-    out = Output.from_options(common)
+    out = common.output
     seconds = parse_time(expires, "--expires")
     confirm(f"Revoke the password of {user}, and lock out all of their devices?", yes=yes)
     password = new_password(password_stdin) if set_password or password_stdin else None

@@ -35,7 +35,6 @@ from trimaran.home import has_tracker, tracker_folder
 from trimaran.reports import Invite
 from trimaran_cli.common_options import CommonOptions
 from trimaran_cli.operator_access import operator_client
-from trimaran_cli.output import Output
 
 
 def _client(common: CommonOptions, operator: str) -> AbstractAsyncContextManager[TrackerClient]:
@@ -71,7 +70,7 @@ async def create(
             response = await client.create_cluster_invite(AccountGrant(), hash_secret(secret), valid_seconds)
         show(msgspec.convert(asdict(response.invite) | {"link": secret}, Invite))
         return
-    out = Output.from_options(common)
+    out = common.output
     node = (node_id, str(host_port(raft, field="raft", source="--raft"))) if node_id else None
     async with _client(common, operator) as client:
         link = (await new_invite_link(client, "tracker"))._replace(node=node)
@@ -117,7 +116,7 @@ async def revoke(
     show(done.invites_revoked, done.revision)
     for invite in invites:
         if invite.node and invite_id in (ALL, invite.id):
-            Output.from_options(common).note(
+            common.output.note(
                 f"{invite.node} had used its invite, and has the CA's key. "
                 f"Replace that key: {command_line('cluster rotate-ca')}"
             )

@@ -75,7 +75,7 @@ async def local(
 
         trimaran tracker local --data-dir trackers
     """
-    out = Output.from_options(common)
+    out = common.output
     folder = Path(data_dir).expanduser().absolute()
 
     def report_death(node_id: str, exit_code: int) -> None:
@@ -171,7 +171,7 @@ async def init(
         record_data_folder(common.home_folder, folder)
     ca = None if config.insecure else str(config.folder.ca)
     cluster_id = ClusterIdentity.load(config.folder).cluster_id
-    out = Output.from_options(common)
+    out = common.output
     out.result(
         _node_document(config) | {"cluster_id": cluster_id, "ca": ca, "created": not exists},
         f"The node {config.node_id} {'exists' if exists else 'was created'} in {config.data_dir}.",
@@ -218,10 +218,9 @@ def run(
         log_level=log_level,
     )
     config = load_config(Path(data_dir) if data_dir else None, flags=flags, environment=os.environ)
-    out = Output.from_options(common)
 
     def report_ready(_node: RunningNode) -> None:
-        out.result(
+        common.output.result(
             _node_document(config) | {"pid": os.getpid()},
             f"The node {config.node_id} serves {config.http} (process {os.getpid()}).",
         )

@@ -34,7 +34,6 @@ from trimaran.formatting import format_count, format_time
 from trimaran.hints import command_line
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.operator_access import with_cluster_of
-from trimaran_cli.output import Output
 
 from .cluster_status import REPLACE, ClusterStatus, fetch_status
 
@@ -76,7 +75,7 @@ async def doctor(
         findings, saved = _check_snapshot(find_snapshot(target))
     else:
         findings, saved = await _check_node(common, load_config(target, environment={}))
-    Output.from_options(common).result_table(
+    common.output.result_table(
         {"checks": findings} | saved,
         ("CHECK", "STATE", "FOUND"),
         [

@@ -92,7 +92,7 @@ async def restore(
         trimaran tracker restore /var/lib/trimaran --revoke member:crew/ben
         trimaran tracker restore backups --data-dir /var/lib/trimaran --http host1:7000 --raft host1:7100
     """
-    home, out = common.home_folder, Output.from_options(common)
+    home, out = common.home_folder, common.output
     # `--quiet` must not hide a list that the operator has to confirm.
     review = partial(_review_access, out if yes else Output(), revoke, yes=yes)
     # The source defaults to this home's tracker. `--data-dir` implies a snapshot, which has no default.
