@@ -49,14 +49,16 @@ class Output:
         if self.is_terminal:
             _write(b"\x1b[H\x1b[J")
 
-    def result(self, document: object, text: Callable[[], None] | str) -> None:
-        """Print the result: `document` with `--json`, and otherwise `text`, a line or a function that prints."""
+    def result(self, document: object, text: str | list[str] | Callable[[], None]) -> None:
+        """Print the result: `document` with `--json`, and otherwise `text`: one or more lines, or a function that prints."""
         if self.json:
             _write(_json_line(document))
         elif callable(text):
             text()
-        else:
+        elif isinstance(text, str):
             self.lines(text)
+        else:
+            self.lines(*text)
 
     def result_table(
         self, document: object, heads: Sequence[str], rows: Iterable[Sequence[object]], *, empty: str
@@ -76,10 +78,16 @@ class Output:
             self.lines(f"{'' if label == previous else label:<{width}}   {value}")
             previous = label
 
-    def note(self, text: str) -> None:
-        """Print an informational line on stderr, unless `--quiet` is set."""
+    def note(self, *lines: str) -> None:
+        """Print informational lines on stderr, unless `--quiet` is set."""
         if not self.quiet:
-            print(printable(text), file=sys.stderr, flush=True)
+            for line in lines:
+                print(printable(line), file=sys.stderr, flush=True)
+
+    def text_note(self, *lines: str) -> None:
+        """Print a note that accompanies only the human-readable result, and is left out with `--json`."""
+        if not self.json:
+            self.note(*lines)
 
     def table(self, heads: Sequence[str], rows: Iterable[Sequence[object]], *, empty: str) -> None:
         """Print aligned columns, or the note `empty` when there are no rows."""

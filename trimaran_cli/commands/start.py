@@ -124,7 +124,7 @@ def _print_report(out: Output, report: StartResult, router_log: Path | None) -> 
             lines.append(
                 f"To start it at boot, without a login: {shell_line('loginctl', 'enable-linger', login_name())}"
             )
-    out.result(report, lambda: out.lines(*lines))
+    out.result(report, lines)
 
 
 def _started_lines(report: StartResult, router_log: Path | None) -> list[str]:

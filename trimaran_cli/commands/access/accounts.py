@@ -78,8 +78,10 @@ def login(
                 report = client.account.login(user, on_note=out.note)
         except TrimaranError as error:
             if error.code == "bad-credentials":
-                out.note(f"The password that is stored for {user} no longer works.")
-                out.note(f"If you have no other password, use a device invite. {DEVICE_INVITE_HINT}")
+                out.note(
+                    f"The password that is stored for {user} no longer works.",
+                    f"If you have no other password, use a device invite. {DEVICE_INVITE_HINT}",
+                )
             elif error.code != "password-needed":
                 raise
         report = report or client.account.login(user, current_password(password_stdin), on_note=out.note)

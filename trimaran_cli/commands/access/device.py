@@ -156,8 +156,7 @@ def lost(
             f"This invite logs one device in as {report.user}, until {format_time(report.expires_at)}. "
             f"On the replacement, run: {command_line('join')}"
         )
-    for warning in report.warnings:
-        out.note(warning)
+    out.note(*report.warnings)
     if report.node_ids and not report.is_ca_rotated:
         raise UnfinishedError(
             "The device is removed, but the CA was not rotated.", code="rotation-unfinished"
@@ -202,6 +201,8 @@ def _note_trackers(out: Output, device: str, trackers: dict[str, str]) -> None:
         f"If {device} ran your tracker {named}, it has the CA key and still controls the cluster. "
         "To lock it out, run these commands on a device with another tracker:"
     )
-    out.note(f"  {command_line('cluster remove', node)}")
-    out.note(f"  {command_line('cluster rotate-ca')}")
-    out.note(f"Then check what a thief may have changed: {command_line('cluster log')}")
+    out.note(
+        f"  {command_line('cluster remove', node)}",
+        f"  {command_line('cluster rotate-ca')}",
+        f"Then check what a thief may have changed: {command_line('cluster log')}",
+    )

@@ -56,16 +56,15 @@ def create(
         created = client.keys.create(group, name, write=write, valid_seconds=seconds)
     until = f" until {format_time(created.expires_at)}" if created.expires_at else ""
     out.result(created, str(created.key))
-    if not out.json:
-        out.note(
-            f"This key grants {'write' if write else 'read'} access to {group}{until}. It is shown only once."
-        )
-        out.note(f"Put it in TRIMARAN_KEY on any device, and run: {command_line('ls', group)}")
-        out.note(
-            "It is revoked when you stop being an admin, change your password, or remove one of your devices, "
-            "and when the CA is rotated."
-        )
-        out.note(f"To revoke it: {command_line('key revoke', group, name)}")
+    out.text_note(
+        f"This key grants {'write' if write else 'read'} access to {group}{until}. It is shown only once.",
+        f"Put it in TRIMARAN_KEY on any device, and run: {command_line('ls', group)}",
+    )
+    out.text_note(
+        "It is revoked when you stop being an admin, change your password, or remove one of your devices, "
+        "and when the CA is rotated."
+    )
+    out.text_note(f"To revoke it: {command_line('key revoke', group, name)}")
     if created.warning:
         out.note(created.warning)
 

@@ -34,9 +34,7 @@ def dry_run(out: Output, fetch_impact: Callable[[], Impact], *, yes: bool) -> Im
             raise  # Otherwise a short outage would skip the confirmation.
     except TrimaranError:
         pass  # The change itself fails with a more useful error.
-    if not out.json:
-        for warning in impact.last_copies:
-            out.note(warning)
+    out.text_note(*impact.last_copies)
     return impact
 
 

@@ -273,7 +273,7 @@ def _get_torrent(
         document |= {"group": shared.group, "name": shared.name, "manifest_id": shared.manifest_id}
         when = " when a tracker is reachable" if shared.is_waiting else ""
         lines.append(f"  shared as {shared.group}/{shared.name}{when}")
-    out.result(document, lambda: out.lines(*lines))
+    out.result(document, lines)
 
 
 def _print_report(out: Output, report: DownloadResult) -> None:
@@ -317,4 +317,4 @@ def _print_report(out: Output, report: DownloadResult) -> None:
         )
     if report.sha256:
         lines.append(f"  sha256 {report.sha256}")
-    out.result(document, lambda: out.lines(*lines))
+    out.result(document, lines)

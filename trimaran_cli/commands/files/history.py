@@ -120,7 +120,7 @@ def mv(
     """
     with CommandClient(common) as client:
         file = client.mv(shared, new_name)
-    out, renamed = common.output, f"{file.group}/{file.name}"
+    renamed = f"{file.group}/{file.name}"
     lines = [f"Renamed {shared} to {renamed}."]
     if file.renumbered:
         changes = format_names([f"{old} is now {new}" for old, new in reversed(file.renumbered)])
@@ -128,7 +128,7 @@ def mv(
             f"Its versions have new numbers, because {renamed} has already used the old ones: {changes}.",
             f"Change the scripts that name a version. To see all numbers: {command_line('log', renamed)}",
         ]
-    out.result(file, lambda: out.lines(*lines))
+    common.output.result(file, lines)
 
 
 def rm(
@@ -243,5 +243,4 @@ def restore(
     out.result(share, summary)
     if share.source_version and not share.is_unchanged:
         out.note("Synced folders update automatically. Update other working copies with `get --replace`.")
-    for warning in share.warnings:
-        out.note(warning)
+    out.note(*share.warnings)

@@ -115,9 +115,9 @@ def _list_files(client: Client, out: Output, path: str) -> None:
         [(format_size(size_bytes), name) for name, size_bytes in files],
         empty=f"{path} has no files.",
     )
-    if files and not out.json:
+    if files:
         share = "/".join(path.split("/")[:2])
-        out.note(f"To download some of them: {command_line('get', f'{share}/PATH')}")
+        out.text_note(f"To download some of them: {command_line('get', f'{share}/PATH')}")
 
 
 def _list_deleted(client: Client, out: Output, group: str) -> None:
@@ -136,8 +136,8 @@ def _list_deleted(client: Client, out: Output, group: str) -> None:
     ]
     columns = ("NAME", "ID", "SIZE", "VERSIONS", "DELETED BY", "RETAINED UNTIL", "REPLICAS")
     out.result_table(shares, columns, rows, empty=f"{group} has no deleted shares that you can see.")
-    if shares and not out.json:
-        out.note(f"An admin can restore one: {command_line('restore', f'{group}/NAME')}")
+    if shares:
+        out.text_note(f"An admin can restore one: {command_line('restore', f'{group}/NAME')}")
 
 
 def _print_peers(out: Output, share: FileInfo) -> None:

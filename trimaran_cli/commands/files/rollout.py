@@ -60,13 +60,9 @@ def rollout(
 
     def note(report: Rollout) -> None:
         nonlocal last_line, last_printed_at
-        if (
-            report.summary != last_line
-            and time.monotonic() - last_printed_at >= NOTE_SECONDS_MIN
-            and not out.json
-        ):
+        if report.summary != last_line and time.monotonic() - last_printed_at >= NOTE_SECONDS_MIN:
             last_line, last_printed_at = report.summary, time.monotonic()
-            out.note(last_line)
+            out.text_note(last_line)
 
     timeout_seconds = parse_time(timeout, "--timeout") if timeout else None
     with CommandClient(common) as client:

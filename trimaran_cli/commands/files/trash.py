@@ -53,8 +53,8 @@ def list_trash(below: Below = None, /, *, common: CommonOptions = DEFAULTS) -> N
     out.result_table(
         listed, ("ID", "WHEN", "WHY", "VERSION", "SIZE", "PATH"), rows, empty="The trash is empty."
     )
-    if listed and not out.json:
-        out.note(f"To restore one: {command_line('trash restore', 'ID')}")
+    if listed:
+        out.text_note(f"To restore one: {command_line('trash restore', 'ID')}")
 
 
 @app.command

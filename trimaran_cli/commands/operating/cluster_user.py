@@ -156,12 +156,12 @@ async def reset(
     assert expires_at is not None, "a device invite always expires"
     out.result(
         {"link": str(link), "user": user, "expires_at": expires_at},
-        lambda: out.lines(
+        [
             f"All devices of {user} are locked out. This invite works once, until {format_time(expires_at)}:",
             "",
             f"  {link}",
             "",
             f"Anyone who uses it is logged in as {user}, so verify who asked for it.",
             f"On the new device, {user} runs: {command_line('join')}",
-        ),
+        ],
     )

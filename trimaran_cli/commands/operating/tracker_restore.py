@@ -172,8 +172,10 @@ async def restore(
     start = (
         command_line("start") if is_home_tracker else command_line("tracker run", data_dir=config.data_dir)
     )
-    out.note(f"To start the node: {start}")
-    out.note(f"Then add more nodes: {command_line('invite create', tracker=True)}")
+    out.note(
+        f"To start the node: {start}",
+        f"Then add more nodes: {command_line('invite create', tracker=True)}",
+    )
 
 
 def _embedded_tracker_flags(home: Path, flags: Mapping[str, Any]) -> dict[str, str]:
