@@ -24,7 +24,7 @@ from typing import Any, Final, Literal, NamedTuple, Self
 from msgspec import Struct
 
 from trimaran.errors import TrimaranError, usage_error
-from trimaran.home import CONFIG_FILE, STATE_FILE, check_home_format, home_folder, saved_ca_path
+from trimaran.home import CONFIG_FILE, STATE_FILE, check_home_format, expand_path, home_folder, saved_ca_path
 from trimaran.ownership import reject_foreign_home, reject_foreign_owner
 from trimaran.values import (
     parse_address,
@@ -47,7 +47,7 @@ class Setting(NamedTuple):
 
 def absolute_path(text: str) -> str:
     """Return the absolute path with `~` expanded. An empty string stays empty."""
-    return text and str(Path(text).expanduser().absolute())
+    return text and str(expand_path(text))
 
 
 SETTINGS: Final = {
@@ -133,7 +133,7 @@ class HomeOptions:
     def ca_file(self) -> Path | None:
         """The configured CA file, or else the home's own copy. None for plain HTTP, or to use the system's CAs."""
         if self.ca:
-            return Path(self.ca).expanduser().absolute()
+            return expand_path(self.ca)
         kept = saved_ca_path(self.home_folder)
         return kept if kept.exists() and not self.insecure else None
 

@@ -8,6 +8,7 @@ import tempfile
 from pathlib import Path
 
 from trimaran.errors import Exit, IntegrityError
+from trimaran.home import expand_path
 from trimaran_cli.common_options import CommonOptions
 
 from .narrator import Narrator
@@ -23,7 +24,7 @@ async def run_demo(*, file: str, keep: bool, kill: bool, picture: str, common: C
     network = Network(folder)
     try:
         story = Scenario(network, narrator, out, kill)
-        document = await story.run(Path(file).expanduser().absolute() if file else None)
+        document = await story.run(expand_path(file) if file else None)
         narrator.say("Stopping all trackers and peers.")
     finally:
         await network.stop()

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from pathlib import Path
+
+from trimaran.home import expand_path
 
 from .questions import Questions
 
@@ -34,7 +35,7 @@ def _get(ask: Questions) -> list[str]:
 def _share(ask: Questions) -> list[str]:
     path = ask.path("Which file or folder")
     group = ask.group_to_share_with()
-    own_name = Path(path).expanduser().absolute().name
+    own_name = expand_path(path).name
     name = ask.text("Its name in the group", own_name)
     return ["share", path, "--group", group, *(["--name", name] if name != own_name else [])]
 

@@ -11,11 +11,10 @@ from __future__ import annotations
 import os
 import threading
 from contextlib import suppress
-from pathlib import Path
 
 from trimaran.errors import TrimaranError
 from trimaran.formatting import format_count
-from trimaran.home import has_tracker
+from trimaran.home import expand_path, has_tracker
 from trimaran.settings import HomeOptions
 from trimaran_cli.client import CommandClient
 
@@ -42,7 +41,7 @@ class MenuSession:
         """Use these trackers in all commands. Without a CA certificate the connections are not encrypted."""
         os.environ["TRIMARAN_TRACKERS"] = addresses
         if ca:
-            os.environ["TRIMARAN_CA"] = str(Path(ca).expanduser().absolute())
+            os.environ["TRIMARAN_CA"] = str(expand_path(ca))
         else:
             os.environ["TRIMARAN_INSECURE"] = "1"
 

@@ -9,7 +9,6 @@ node. The docstrings of the commands are their `--help` text.
 from __future__ import annotations
 
 import time
-from pathlib import Path
 from typing import Annotated
 
 from cyclopts import App, Parameter
@@ -21,6 +20,7 @@ from state_machine.schema.timestamps import rfc3339
 from trimaran.errors import usage_error
 from trimaran.formatting import format_time
 from trimaran.hints import command_line
+from trimaran.home import expand_path
 from trimaran_cli.commands.common.arguments import DataDir, OperatorFolder, Yes
 from trimaran_cli.commands.common.prompts import confirm
 from trimaran_cli.common_options import DEFAULTS, CommonOptions, login_name
@@ -58,7 +58,7 @@ async def add(
     """
     name = name or login_name()
     node_folder = given_or_own_node_folder(common, data_dir)
-    output_folder = Path(output).expanduser().absolute() if output else None
+    output_folder = expand_path(output) if output else None
     issued = await issue_operator_certificate(
         with_cluster_of(common, node_folder), node_folder, name, output_folder
     )

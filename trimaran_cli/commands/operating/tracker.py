@@ -30,7 +30,7 @@ from cluster.node.process import RunningNode
 from peer.embedded_tracker.node import record_data_folder, recorded_data_folder
 from trimaran.errors import ConflictError, UnavailableError, usage_error
 from trimaran.hints import command_line, option_words, shell_line
-from trimaran.home import lock_holder
+from trimaran.home import expand_path, lock_holder
 from trimaran_cli.commands.common.arguments import DataDir, NodeHttp, NodeRaft
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.operator_access import given_flags
@@ -76,7 +76,7 @@ async def local(
         trimaran tracker local --data-dir trackers
     """
     out = common.output
-    folder = Path(data_dir).expanduser().absolute()
+    folder = expand_path(data_dir)
 
     def report_death(node_id: str, exit_code: int) -> None:
         reason = signal.Signals(-exit_code).name if exit_code < 0 else f"exit code {exit_code}"
@@ -158,7 +158,7 @@ async def init(
         name=name,
         insecure=common.insecure,
     )
-    folder = Path(data_dir).expanduser().absolute()
+    folder = expand_path(data_dir)
     exists = if_needed and DataFolder(folder).cluster.exists()
     if exists:
         config = load_config(folder, environment={})

@@ -32,6 +32,7 @@ from state_machine.queries import table_row_counts
 from state_machine.schema.timestamps import rfc3339
 from trimaran.formatting import format_count, format_time
 from trimaran.hints import command_line
+from trimaran.home import expand_path
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.operator_access import with_cluster_of
 
@@ -69,7 +70,7 @@ async def doctor(
         trimaran tracker doctor /var/lib/trimaran
         trimaran tracker doctor /var/lib/trimaran-snapshots
     """
-    target = Path(path).expanduser().absolute() if path else recorded_data_folder(common.home_folder)
+    target = expand_path(path) if path else recorded_data_folder(common.home_folder)
     # A path without `node.toml` is a snapshot, or a directory of snapshots.
     if path and target is not None and not DataFolder(target).settings.exists():
         findings, saved = _check_snapshot(find_snapshot(target))

@@ -32,7 +32,7 @@ from trimaran.daemon.connection import has_daemon
 from trimaran.errors import ConflictError, usage_error
 from trimaran.formatting import format_time
 from trimaran.hints import command_line
-from trimaran.home import has_tracker, saved_ca_path, tracker_folder
+from trimaran.home import expand_path, has_tracker, saved_ca_path, tracker_folder
 from trimaran.ownership import reject_foreign_owner
 from trimaran_cli.commands.common.arguments import DataDir, NodeHttp, NodeRaft, Yes
 from trimaran_cli.commands.common.prompts import confirm
@@ -99,8 +99,8 @@ async def restore(
     if not source and (data_dir or not has_tracker(home)):
         raise usage_error("Name a stopped node's data directory, or a snapshot.", "Nothing was done.")
     # `path` is what is restored, and `target` the new node's directory. For a node they must be the same.
-    path = Path(source or tracker_folder(home)).expanduser().absolute()
-    target = Path(data_dir).expanduser().absolute() if data_dir else path
+    path = expand_path(source or tracker_folder(home))
+    target = expand_path(data_dir) if data_dir else path
     for given in filter(None, (source, ca_key)):
         reject_foreign_owner(Path(given))
     is_home_tracker = target.resolve() == tracker_folder(home).resolve()
