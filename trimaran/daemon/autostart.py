@@ -111,17 +111,10 @@ def _desktop_argument(text: str) -> str:
 
 def _service_file(home: Path) -> Path:
     """Return the path of the service file. A hash in its name lets several homes coexist."""
-    return _service_directory() / f"trimaran-{hashlib.sha256(os.fsencode(home)).hexdigest()[:8]}{_suffix()}"
-
-
-def _service_directory() -> Path:
+    name = f"trimaran-{hashlib.sha256(os.fsencode(home)).hexdigest()[:8]}"
     if sys.platform == "darwin":
-        return Path.home() / "Library" / "LaunchAgents"
-    return Path(os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config") / "systemd" / "user"
-
-
-def _suffix() -> str:
-    return ".plist" if sys.platform == "darwin" else ".service"
+        return Path.home() / f"Library/LaunchAgents/{name}.plist"
+    return Path(os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config") / f"systemd/user/{name}.service"
 
 
 def _enable_link(file: Path) -> Path:

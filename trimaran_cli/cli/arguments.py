@@ -102,9 +102,9 @@ def expand_stdio_dashes(words: Sequence[str]) -> list[str]:
 def selected_home(arguments: Sequence[str]) -> Path:
     """Return the home that a command line selects, even if the line is invalid. Crash logs are written there."""
     home = os.environ.get("TRIMARAN_HOME", "")
-    for index, word in enumerate(arguments):
-        if word == "--home" and index + 1 < len(arguments):
-            home = arguments[index + 1]
-        elif word.startswith("--home="):
-            home = word.partition("=")[2]
+    for before, word in pairwise(["", *arguments]):
+        if word.startswith("--home="):
+            home = word.removeprefix("--home=")
+        elif before == "--home":
+            home = word
     return home_folder(home)

@@ -114,22 +114,21 @@ def _run(arguments: list[str]) -> int:
         reject_foreign_owner(
             Path(folder)
         )  # This raises if another user has created it in a place such as /tmp.
-    if (
-        common is not None
-        and common.home_folder == NO_HOME
-        and words[0] not in ("tracker", "cluster", "demo")
-    ):
-        raise usage_error("This user has no home folder.", "Name a folder with --home DIR, or TRIMARAN_HOME.")
     treat_signals_as_ctrl_c()
-    # An empty `key` means that no access key is set. `_use_key` unsets it, so `_run` recurses only once.
-    key = "" if common is None else key_in_environment()
-    if common is not None and words[0] == "cluster":
-        # If the home hosts a tracker, that tracker runs only while the daemon does. This starts a daemon that
-        # `start` asked for and that has died. It leaves a running one alone.
-        restart_daemon(common)
-    if common is not None and key and words[0] not in _WITHOUT_ACCOUNT:
-        _use_key(common, key)
-        return _run(arguments)  # Parse again, because logging in has saved the cluster's settings.
+    if common is not None:
+        if common.home_folder == NO_HOME and words[0] not in ("tracker", "cluster", "demo"):
+            raise usage_error(
+                "This user has no home folder.", "Name a folder with --home DIR, or TRIMARAN_HOME."
+            )
+        # An empty `key` means that no access key is set. `_use_key` unsets it, so `_run` recurses only once.
+        key = key_in_environment()
+        if words[0] == "cluster":
+            # If the home hosts a tracker, that tracker runs only while the daemon does. This starts a daemon that
+            # `start` asked for and that has died. It leaves a running one alone.
+            restart_daemon(common)
+        if key and words[0] not in _WITHOUT_ACCOUNT:
+            _use_key(common, key)
+            return _run(arguments)  # Parse again, because logging in has saved the cluster's settings.
     # `--install-completion` receives the parser itself, in its parameter `program`.
     injected = {"program": app} if "program" in unparsed else {}
     result = function(*bound.args, **bound.kwargs, **injected)

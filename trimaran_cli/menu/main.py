@@ -62,12 +62,9 @@ def _loop(console: Console, background: MenuSession, dispatch: Dispatch) -> None
             user = background.signed_in_user()
             if user:
                 background.start_peer()  # This keeps the daemon running, and does nothing if repeated.
-            if not user:
-                sections = SIGNED_OUT_MENU
-            elif wants_more:
-                sections = SIGNED_IN_MENU
+                sections = SIGNED_IN_MENU if wants_more else FIRST_RUN_MENU
             else:
-                sections = FIRST_RUN_MENU
+                sections = SIGNED_OUT_MENU
             if shown is None:
                 _print_menu(console, sections, user, background.summary())
                 if user:

@@ -115,15 +115,16 @@ def get(
         )
     with CommandClient(common) as client:
         if output == STDOUT:
-            unsupported = {
-                "--include": include,
-                "--limit-download": rate,
-                "--seed": seed,
-                "--replace": replace,
-                "--checksum": checksum,
-            }
-            if option := next(filter(unsupported.get, unsupported), None):
-                raise usage_error(f"{option} cannot be used with `-o -`.", "Remove it.")
+            _reject_options(
+                "`-o -`",
+                {
+                    "--include": include,
+                    "--limit-download": rate,
+                    "--seed": seed,
+                    "--replace": replace,
+                    "--checksum": checksum,
+                },
+            )
             write_to_stdout(client, shared, discovery.to_discovery, has_bar=not out.quiet)
             return Exit.DONE
         if source is Source.SEND_LINK:
@@ -137,16 +138,15 @@ def get(
             _receive(client, shared[0], output, choices, discovery.to_discovery, out, seed=seed)
             return Exit.DONE
         if source is Source.TORRENT:
-            unsupported = {
-                "--include": include,
-                "--replace": replace,
-                "--checksum": checksum,
-                "--seed without --group": seed and not group,
-            }
-            if option := next(filter(unsupported.get, unsupported), None):
-                raise usage_error(
-                    f"{option} cannot be used with magnet links and torrent files.", "Remove it."
-                )
+            _reject_options(
+                "magnet links and torrent files",
+                {
+                    "--include": include,
+                    "--replace": replace,
+                    "--checksum": checksum,
+                    "--seed without --group": seed and not group,
+                },
+            )
             _get_torrent(client, shared[0], output, rate, group, out)
             exit_code: int = Exit.DONE
         else:
@@ -175,6 +175,13 @@ def get(
             client.start(on_note=out.note)
             out.note(f"The daemon keeps seeding. To stop it: {command_line('stop')}")
         return exit_code
+
+
+def _reject_options(usage: str, options: dict[str, object]) -> None:
+    """Raise `UsageError` for the first of these options that is set."""
+    for option, value in options.items():
+        if value:
+            raise usage_error(f"{option} cannot be used with {usage}.", "Remove it.")
 
 
 def _selected(shared: Sequence[str], include: tuple[str, ...]) -> dict[str, tuple[str, ...]]:
