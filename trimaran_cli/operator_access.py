@@ -31,7 +31,7 @@ from peer.home.account import tracker_client
 from trimaran.errors import DeniedError, usage_error
 from trimaran.formatting import format_time
 from trimaran.hints import command_line
-from trimaran.home import expand_path, has_tracker, tracker_folder
+from trimaran.home import has_tracker, tracker_folder
 
 from .common_options import CommonOptions, login_name
 
@@ -97,13 +97,6 @@ async def _renew_if_due(common: CommonOptions, client: TrackerClient, certificat
 def given_flags(**options: Any) -> dict[str, Any]:
     """Return the node options that have a value. The others come from the environment, `node.toml` or the defaults."""
     return {name: value for name, value in options.items() if value}
-
-
-def given_or_own_node_folder(common: CommonOptions, data_dir: str) -> Path:
-    """Return `data_dir`, or else the data directory of the home's tracker. Raises UsageError if there is neither."""
-    if not data_dir and not has_tracker(common.home_folder):
-        raise usage_error("This home has no tracker.", "Name the node's data folder with --data-dir.")
-    return expand_path(data_dir or tracker_folder(common.home_folder))
 
 
 def operator_folder(common: CommonOptions, folder: str) -> Path:

@@ -95,7 +95,7 @@ def install_completion(*, shell: Shell = None, program: Program) -> None:
     """Install shell completion for commands, options, groups and shares."""
     chosen = shell or _current_shell()
     path = program.install_completion(shell=chosen)
-    path.write_text(path.read_text() + _script_suffix(chosen))
+    path.write_text(path.read_text() + _SCRIPT_SUFFIXES.get(chosen, "").replace("PLACES", _NAME_POSITIONS))
     if chosen == "zsh":
         print("Your .zshrc must also have this line, after the new one: autoload -U compinit && compinit")
     print(f"New shells complete commands and options. The script is {path}")
@@ -121,10 +121,6 @@ def names(command: str, previous: str, typed: str = "", /, *, common: CommonOpti
     matches = [name for name in found if name.startswith(typed) and name.isprintable() and name[0] != "-"]
     for name in matches[:NAMES_MAX]:
         print(name)
-
-
-def _script_suffix(shell: str) -> str:
-    return _SCRIPT_SUFFIXES.get(shell, "").replace("PLACES", _NAME_POSITIONS)
 
 
 def _current_shell() -> Literal["bash", "zsh", "fish", "powershell"]:

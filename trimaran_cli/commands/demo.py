@@ -1,13 +1,21 @@
-"""The `demo` command and its options. The demo package implements the scenario."""
+"""The `demo` command, which sets up and removes the temporary directory. The demo package implements the scenario."""
 
 from __future__ import annotations
 
+import asyncio
+import shutil
+import tempfile
+from pathlib import Path
 from typing import Annotated
 
 from cyclopts import Parameter
 
+from trimaran.errors import IntegrityError
+from trimaran.home import expand_path
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
-from trimaran_cli.demo.main import run_demo
+from trimaran_cli.demo.narrator import Narrator
+from trimaran_cli.demo.network import Network
+from trimaran_cli.demo.scenario import Scenario
 
 
 async def demo(
@@ -26,7 +34,7 @@ async def demo(
     ] = True,
     picture: Annotated[str, Parameter(metavar="SVG", help="Also save the output as an SVG image.")] = "",
     common: CommonOptions = DEFAULTS,
-) -> int:
+) -> None:
     """Watch a download survive the loss of a tracker and a seeder, on this device.
 
     The demo starts three trackers and four peers in a temporary folder, shows the piece map of a download, and compares the copy with
@@ -37,4 +45,28 @@ async def demo(
 
         trimaran demo --file holiday.mkv
     """
-    return await run_demo(file=file, keep=keep, kill=kill, picture=picture, common=common)
+    folder = Path(tempfile.mkdtemp(prefix="trimaran-demo-"))
+    out = common.output
+    narrator = Narrator(out, record=bool(picture))
+    network = Network(folder)
+    try:
+        story = Scenario(network, narrator, out, kill)
+        document = await story.run(expand_path(file) if file else None)
+        narrator.say("Stopping all trackers and peers.")
+    finally:
+        await network.stop()
+        if keep:
+            out.note(f"All logs and files are kept in {folder}.")
+        else:
+            await asyncio.to_thread(shutil.rmtree, folder, ignore_errors=True)
+    narrator.finish(is_equal=document["equal"])
+    if picture:
+        narrator.save_picture(Path(picture))
+    if out.json:
+        out.result(document, "")
+    if not document["equal"]:
+        raise IntegrityError(
+            "The copy differs from the original.",
+            code="integrity",
+            hint="Run the demo again with --keep, and report its folder.",
+        )

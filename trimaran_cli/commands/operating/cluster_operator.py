@@ -20,13 +20,12 @@ from state_machine.schema.timestamps import rfc3339
 from trimaran.errors import usage_error
 from trimaran.formatting import format_time
 from trimaran.hints import command_line
-from trimaran.home import expand_path
+from trimaran.home import expand_path, has_tracker, tracker_folder
 from trimaran_cli.commands.common.arguments import DataDir, OperatorFolder, Yes
 from trimaran_cli.commands.common.prompts import confirm
 from trimaran_cli.common_options import DEFAULTS, CommonOptions, login_name
 from trimaran_cli.operator_access import (
     WARNING,
-    given_or_own_node_folder,
     operator_client,
     with_cluster_of,
 )
@@ -57,7 +56,9 @@ async def add(
         trimaran cluster operator add --data-dir /var/lib/trimaran --name ben -o ben
     """
     name = name or login_name()
-    node_folder = given_or_own_node_folder(common, data_dir)
+    if not data_dir and not has_tracker(common.home_folder):
+        raise usage_error("This home has no tracker.", "Name the node's data folder with --data-dir.")
+    node_folder = expand_path(data_dir or tracker_folder(common.home_folder))
     output_folder = expand_path(output) if output else None
     issued = await issue_operator_certificate(
         with_cluster_of(common, node_folder), node_folder, name, output_folder
