@@ -177,7 +177,7 @@ class LocalCluster:
         self._configs = configs
         self._on_death = on_death
         self._processes: dict[str, asyncio.subprocess.Process] = {}
-        self._watchers: dict[str, asyncio.Task[None]] = {}
+        self._watchers: list[asyncio.Task[None]] = []
         self._is_stopping = False
         self.nodes: list[RunningNode] = []
 
@@ -197,7 +197,7 @@ class LocalCluster:
             async with asyncio.timeout(READY_SECONDS):
                 self.nodes = list(await asyncio.gather(*(self._start(config) for config in self._configs)))
                 if with_quorum:
-                    await asyncio.gather(*(self._wait_until_ready(node) for node in self.nodes))
+                    await asyncio.gather(*map(self._wait_until_ready, self._configs, self.nodes))
         except TimeoutError:
             raise NodeError(
                 f"the trackers did not become ready within {READY_SECONDS:g} s; see {log_file(self._configs[0])} "
@@ -219,7 +219,7 @@ class LocalCluster:
         if not line:
             raise _startup_failure(config, await process.wait())
         node = orjson.loads(line)
-        self._watchers[config.node_id] = asyncio.create_task(self._watch(config.node_id, process))
+        self._watchers.append(asyncio.create_task(self._watch(config.node_id, process)))
         return RunningNode(**{**node, "data_dir": Path(node["data_dir"])})
 
     async def _watch(self, node_id: str, process: asyncio.subprocess.Process) -> None:
@@ -227,8 +227,7 @@ class LocalCluster:
         if not self._is_stopping:
             self._on_death(node_id, code)
 
-    async def _wait_until_ready(self, node: RunningNode) -> None:
-        config = next(config for config in self._configs if config.node_id == node.id)
+    async def _wait_until_ready(self, config: NodeConfig, node: RunningNode) -> None:
         # Use loopback for an embedded tracker, which must also start without a network.
         is_embedded = config.folder.owner.exists()
         url = f"https://{HOST}:{config.http_listen.port}" if is_embedded else node.http
@@ -246,7 +245,7 @@ class LocalCluster:
 
     async def wait(self) -> None:
         """Wait until every node has exited."""
-        await asyncio.gather(*self._watchers.values())
+        await asyncio.gather(*self._watchers)
 
     async def stop(self) -> None:
         """Stop the nodes one at a time in reverse order: SIGTERM first, then SIGKILL after `STOP_SECONDS`."""
@@ -262,4 +261,4 @@ class LocalCluster:
                     with suppress(ProcessLookupError):
                         process.kill()
                     await process.wait()
-        await cancel_and_wait(*self._watchers.values())
+        await cancel_and_wait(*self._watchers)
