@@ -37,11 +37,11 @@ class DocumentStore:
             self._mark_changed(key)
 
     def replace_all(self, prefix: str, documents: Mapping[str, Any]) -> None:
-        """Store these documents, and remove all others whose keys start with `prefix`."""
-        for key in [key for key in self._documents if key.startswith(prefix) and key not in documents]:
-            self.remove(key)
+        """Replace all documents below `prefix`. The keys of `documents` are relative to it."""
+        for key in self.keys_below(prefix) - documents.keys():
+            self.remove(prefix + key)
         for key, document in documents.items():
-            self.put(key, document)
+            self.put(prefix + key, document)
 
     def keys_below(self, prefix: str) -> set[str]:
         """Return the keys that start with `prefix`, without the prefix."""

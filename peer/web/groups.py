@@ -89,10 +89,7 @@ class GroupDocuments:
         known, user = await offline.load_cached_state(self._host), (await accounts.saved(self._host)).user
         for group in known.groups():
             self._describers[group.name] = with_permissions(user or "", group.role)
-            listed = {
-                f"file/{group.name}/{file.name}": self._describers[file.group](file)
-                for file in known.files(group.name)
-            }
+            listed = {file.name: self._describers[file.group](file) for file in known.files(group.name)}
             self._store.put(
                 f"group/{group.name}",
                 msgspec.to_builtins(group)
@@ -196,7 +193,7 @@ class GroupDocuments:
         self._store.put(f"group/{name}", group | {"newest": newest and f"{newest.name}@{newest.version}"})
         self._store.replace_all(
             f"file/{name}/",
-            {f"file/{name}/{file.name}": self._describers[file.group](file) for file in listed},
+            {file.name: self._describers[file.group](file) for file in listed},
         )
 
     async def _read_file(self, shared: str) -> None:

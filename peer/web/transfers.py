@@ -43,14 +43,11 @@ async def poll_transfers(store: DocumentStore, host: Host) -> None:
         store.replace_all(
             "transfer/",
             {
-                f"transfer/{row.group}/{row.name}/{row.manifest_id}": row
+                f"{row.group}/{row.name}/{row.manifest_id}": row
                 for row in working_copies.without_replica_rows(host, rows)
             },
         )
-        store.replace_all(
-            "copy/",
-            {f"copy/{shared}": state for shared, state in working_copies.partial_copies(host).items()},
-        )
+        store.replace_all("copy/", working_copies.partial_copies(host))
         # Count each manifest once, because several groups can share the same content.
         up = {row.manifest_id: row.upload_bytes_per_second for row in rows}
         down = sum(row.rate_bytes_per_second for row in rows) + read_bytes_per_second(host)
@@ -65,11 +62,9 @@ async def poll_synced_folders(store: DocumentStore, host: Host) -> None:
         groups = {report.group for report in reports}
         store.replace_all(
             "synced/",
-            {f"synced/{group}": [report for report in reports if report.group == group] for group in groups},
+            {group: [report for report in reports if report.group == group] for group in groups},
         )
-        store.replace_all(
-            "unsynced/", {f"unsynced/{group}": _unsynced_document(group, reports) for group in groups}
-        )
+        store.replace_all("unsynced/", {group: _unsynced_document(group, reports) for group in groups})
 
 
 def _unsynced_document(group: str, reports: list[SyncFolder]) -> dict[str, object]:
