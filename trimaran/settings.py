@@ -137,6 +137,10 @@ class HomeOptions:
         kept = saved_ca_path(self.home_folder)
         return kept if kept.exists() and not self.insecure else None
 
+    def with_trackers(self, *urls: str) -> Self:
+        """Return these options with exactly these tracker URLs, in order and without duplicates."""
+        return replace(self, trackers=",".join(dict.fromkeys(urls)))
+
     def with_flags(self, **flags: str | bool | None) -> Self:
         """Return these options with the given flags as overrides. Empty flags are ignored. Raises `UsageError`."""
         entries = {key: ConfigEntry(key, as_text(value), "flag") for key, value in flags.items() if value}

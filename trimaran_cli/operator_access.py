@@ -133,14 +133,12 @@ def with_cluster_of(common: CommonOptions, data_dir: Path) -> CommonOptions:
         except ConfigError as error:
             raise usage_error(f"{folder} is not a node's data folder: {error}.") from error
         ca = "" if config.insecure else str(config.folder.ca)
-        # This file lists the cluster's trackers, so that a command works while this node is down.
-        trackers_file = config.folder.trackers
-        others = trackers_file.read_text(encoding="utf-8").split() if trackers_file.exists() else []
-        urls = ",".join(dict.fromkeys([config.http, *others]))
+        # The other members let a command work while this node is down.
+        urls = ",".join(dict.fromkeys([config.http, *config.folder.member_urls()]))
         return replace(common, trackers=urls, ca=common.ca or ca, insecure=config.insecure)
     own = DataFolder(data_dir)  # An operator's directory without a node lists the trackers in a file.
     if own.trackers.exists():
-        urls = ",".join(own.trackers.read_text(encoding="utf-8").split())
+        urls = ",".join(own.member_urls())
         return replace(common, trackers=urls, ca=common.ca or str(own.ca))
     return common
 

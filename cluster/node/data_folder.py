@@ -46,7 +46,7 @@ DATA_FORMAT: Final = 4
 
 
 class DataFolder:
-    """The paths of the files in a data folder. Only `external_url` does I/O."""
+    """The paths of the files in a data folder. Only the methods do I/O."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -70,6 +70,10 @@ class DataFolder:
         self.peer_authority_key = path / "tls" / "peer-authority.key"
         self.operator = path / "operator" / "operator.pem"
         self.operator_key = path / "operator" / "operator.key"
+
+    def member_urls(self) -> list[str]:
+        """Return the URLs of the cluster's nodes as last saved, or an empty list. Raises OSError."""
+        return self.trackers.read_text(encoding="utf-8").split() if self.trackers.exists() else []
 
     def external_url(self) -> str | None:
         """Return the external URL, "" if the router provided none, or None if it was not asked.

@@ -52,7 +52,7 @@ async def disable_if_running_elsewhere(home: Path) -> None:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             return
-        asked = await asyncio.to_thread(_known_urls, config)
+        asked = {config.http, *await asyncio.to_thread(config.folder.member_urls)}
         answers = await _ask(config, asked)
         listed = {node.address for status in answers for node in status.nodes if node.id == config.node_id}
         answers += await _ask(config, listed - asked)
@@ -82,12 +82,6 @@ async def disable_if_duplicate(home: Path) -> None:
 
 def _open_lock(config: NodeConfig) -> TextIO:
     return open(os.open(config.folder.lock, os.O_RDWR | os.O_CREAT, 0o600))
-
-
-def _known_urls(config: NodeConfig) -> set[str]:
-    """Return the node's own last URL, and the member URLs that it saved while it ran."""
-    saved_urls = config.folder.trackers
-    return {config.http, *(saved_urls.read_text().split() if saved_urls.exists() else ())}
 
 
 async def _ask(config: NodeConfig, urls: set[str]) -> list[StatusResponse]:

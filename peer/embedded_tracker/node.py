@@ -105,9 +105,7 @@ async def join_as_tracker(
         config, inviter=link.tracker, ca_pem=options.ca_file.read_text(), secret=link.secret, account=account
     )
     record_data_folder(options.home_folder, config.data_dir)
-    return replace(
-        options, trackers=",".join(dict.fromkeys([*options.tracker_urls, tracker_loopback_url(config)]))
-    )
+    return options.with_trackers(*options.tracker_urls, tracker_loopback_url(config))
 
 
 def _node_id(suffix: str) -> str:
@@ -231,8 +229,7 @@ async def _start(home: Path) -> LocalCluster:
     config = load_config(tracker_folder(home), environment={})
     first_members = {member.node_id for member in ClusterIdentity.load(config.folder).members}
     is_founder = first_members == {config.node_id}
-    member_urls = config.folder.trackers  # The running node lists the URLs of all members here, with its own.
-    is_alone = is_founder and (not member_urls.exists() or len(member_urls.read_text().split()) < 2)
+    is_alone = is_founder and len(config.folder.member_urls()) < 2  # The list includes this node.
     _write_claim(home, config, is_founder=is_founder)
     _note_device(config.folder)
     with suppress(TimeoutError):  # The tracker of a killed daemon may still be shutting down.

@@ -10,7 +10,6 @@ same.
 from __future__ import annotations
 
 import threading
-from dataclasses import replace
 from pathlib import Path
 
 import tomlkit
@@ -65,5 +64,5 @@ def save_new_addresses(options: HomeOptions) -> bool:
     is_same_cluster = ca is not None and saved_ca.exists() and ca.read_bytes() == saved_ca.read_bytes()
     if not is_same_cluster or set(options.tracker_urls) <= set(saved):
         return False
-    replace_trackers(replace(options, trackers=",".join(dict.fromkeys([*options.tracker_urls, *saved]))))
+    replace_trackers(options.with_trackers(*options.tracker_urls, *saved))
     return True

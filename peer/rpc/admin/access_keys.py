@@ -85,9 +85,7 @@ async def _sign_in_again(host: Host, link: InviteLink) -> None:
     options, home = host.options, host.home.folder
     if await asyncio.to_thread(_is_signed_in_with, home, link):
         return
-    options = replace(
-        options, trackers=",".join(dict.fromkeys([*options.tracker_urls, link.tracker, *link.other_trackers]))
-    )
+    options = options.with_trackers(*options.tracker_urls, link.tracker, *link.other_trackers)
     if not await asyncio.to_thread(matches_ca_pin, options, link):
         with suppress(TrackerError):
             async with tracker_client(options) as client:

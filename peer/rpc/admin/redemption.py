@@ -154,7 +154,7 @@ async def _with_address_of(options: HomeOptions, link: InviteLink) -> HomeOption
             await client.with_timeout(TRACKER_SECONDS_MAX).status(at=link.tracker)
     except TrackerError:
         return options
-    return replace(options, trackers=",".join(dict.fromkeys([link.tracker, *options.tracker_urls])))
+    return options.with_trackers(link.tracker, *options.tracker_urls)
 
 
 async def _join_group(options: HomeOptions, link: InviteLink) -> GroupEntryResponse:
