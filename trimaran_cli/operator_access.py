@@ -129,7 +129,7 @@ def with_cluster_of(common: CommonOptions, data_dir: Path) -> CommonOptions:
         if not (folder / "node.toml").exists():
             continue
         try:
-            config = load_config(folder, environment={})
+            config = load_config(folder)
         except ConfigError as error:
             raise usage_error(f"{folder} is not a node's data folder: {error}.") from error
         ca = "" if config.insecure else str(config.folder.ca)

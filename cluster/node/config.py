@@ -113,12 +113,16 @@ class NodeConfig:
 
 
 def load_config(
-    data_dir: Path | None, *, flags: Mapping[str, Any] | None = None, environment: Mapping[str, str]
+    data_dir: Path | None,
+    *,
+    flags: Mapping[str, Any] | None = None,
+    environment: Mapping[str, str] | None = None,
 ) -> NodeConfig:
     """Load the configuration of an existing data folder. Flags that are None are ignored.
 
-    Raises `ConfigError`.
+    Variables apply only if they are passed in `environment`. Raises `ConfigError`.
     """
+    environment = environment or {}
     path = data_dir or environment.get(PREFIX + "DATA_DIR")
     if not path:
         raise ConfigError(

@@ -136,9 +136,7 @@ def _load_existing(
 ) -> list[NodeConfig]:
     configs = [load_config(folder.path, environment=environment) for folder in folders]
     for number, config in enumerate(configs, start=1):
-        expected = parse_config(
-            config.data_dir, flags=_flags(number, base_port, insecure=insecure), environment={}
-        )
+        expected = parse_config(config.data_dir, flags=_flags(number, base_port, insecure=insecure))
         if (config.http, config.raft) != (expected.http, expected.raft):
             raise ConfigError(
                 f"{config.data_dir} was created for {config.http} and Raft on {config.raft}; "

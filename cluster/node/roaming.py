@@ -120,7 +120,7 @@ class AddressMonitor:
     def _save_host(self, host: str) -> None:
         """Save the new host in `node.toml`, where operator commands read the node's address."""
         try:
-            saved = _at_host(load_config(self.config.data_dir, environment={}), host)
+            saved = _at_host(load_config(self.config.data_dir), host)
             write_durably(saved.folder.settings, render_node_toml(saved).encode(), mode=0o600)
         except (ConfigError, OSError) as error:
             _log.warning("the new address cannot be saved: %s", error)

@@ -46,7 +46,7 @@ async def disable_if_running_elsewhere(home: Path) -> None:
     """
     if not await asyncio.to_thread(has_tracker, home):
         return
-    config = await asyncio.to_thread(load_config, tracker_folder(home), environment={})
+    config = await asyncio.to_thread(load_config, tracker_folder(home))
     with await asyncio.to_thread(_open_lock, config) as lock:
         try:  # Holding the lock ensures that any node that responds is not running from this folder.
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -68,7 +68,7 @@ async def disable_if_duplicate(home: Path) -> None:
     """
     if (process := await asyncio.to_thread(lock_holder, tracker_folder(home))) is None:
         return
-    config = await asyncio.to_thread(load_config, tracker_folder(home), environment={})
+    config = await asyncio.to_thread(load_config, tracker_folder(home))
     if any(
         status.has_clone for status in await _ask(config, {f"https://127.0.0.1:{config.http_listen.port}"})
     ):

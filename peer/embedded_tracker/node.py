@@ -145,7 +145,7 @@ def tracker_loopback_url(config: NodeConfig) -> str:
 
 def tracker_node_id(home: Path) -> str | None:
     """Return the node id of the home's tracker, or None if the home has no tracker."""
-    return load_config(tracker_folder(home), environment={}).node_id if has_tracker(home) else None
+    return load_config(tracker_folder(home)).node_id if has_tracker(home) else None
 
 
 def tracker_external_url(home: Path) -> str | None:
@@ -168,7 +168,7 @@ def tracker_report(home: Path, nodes: Mapping[str, bool]) -> str:
 
     `nodes` says whether each node of the cluster is reachable, by node id. It is empty if no tracker responded.
     """
-    config = load_config(tracker_folder(home), environment={})
+    config = load_config(tracker_folder(home))
     if nodes and not nodes.get(config.node_id):
         return (
             "This device's tracker is not running, or is not connected to the cluster. "
@@ -226,7 +226,7 @@ def _note_device(folder: DataFolder) -> None:
 
 async def _start(home: Path) -> LocalCluster:
     """Start the home's tracker. Wait for a quorum only in a single-node cluster, because other nodes may be offline."""
-    config = load_config(tracker_folder(home), environment={})
+    config = load_config(tracker_folder(home))
     first_members = {member.node_id for member in ClusterIdentity.load(config.folder).members}
     is_founder = first_members == {config.node_id}
     is_alone = is_founder and len(config.folder.member_urls()) < 2  # The list includes this node.
@@ -264,7 +264,7 @@ async def running_tracker(home: Path, *, map_port: bool) -> AsyncIterator[None]:
 @asynccontextmanager
 async def _forwarded_port(home: Path) -> AsyncIterator[None]:
     """Keep a port mapping to the home's tracker on the router, and give the tracker its external address."""
-    config = load_config(tracker_folder(home), environment={})
+    config = load_config(tracker_folder(home))
 
     def note(address: str) -> None:
         url = f"https://{address}" if address else ""  # An empty file records that there is no mapping.

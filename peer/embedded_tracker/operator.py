@@ -52,7 +52,7 @@ async def home_operator(options: HomeOptions) -> AsyncIterator[TrackerClient]:
     any node. Tracker errors in the block become `TrimaranError`.
     """
     home = options.home_folder
-    config = load_config(require_operator(home), environment={})
+    config = load_config(require_operator(home))
     node, url = config.folder, tracker_loopback_url(config) if has_tracker(home) else config.http
     # A home that belongs to another cluster keeps its CA, so that it cannot act on this one by mistake.
     options = replace(options, trackers=url, ca=str(options.ca_file or node.ca))
@@ -72,7 +72,7 @@ async def issue_operator_certificate(
 
     The certificate and a new key are written to `output`, or else to the node's directory.
     """
-    config = load_config(node_folder, environment={})
+    config = load_config(node_folder)
     if config.insecure:
         raise usage_error(
             "This cluster has no certificates: every program on a node's machine is an operator."

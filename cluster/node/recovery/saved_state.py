@@ -117,7 +117,7 @@ def read_node(data_dir: Path) -> SavedState:
     """Replay the log in a stopped node's data folder. Raises `ConfigError` and `NodeError`."""
     folder = DataFolder(data_dir.expanduser().absolute())
     cluster = ClusterIdentity.load(folder)
-    node_id = load_config(folder.path, environment={}).node_id
+    node_id = load_config(folder.path).node_id
     moved_log = interrupted_recovery(folder, cluster.cluster_id)
     machine = _RecoveringMachine()
     with _no_running_node(folder):

@@ -161,7 +161,7 @@ async def init(
     folder = expand_path(data_dir)
     exists = if_needed and DataFolder(folder).cluster.exists()
     if exists:
-        config = load_config(folder, environment={})
+        config = load_config(folder)
     elif join:
         config = await init_join(_read_invite(join), folder, flags, os.environ)
     else:

@@ -75,7 +75,7 @@ async def doctor(
     if path and target is not None and not DataFolder(target).settings.exists():
         findings, saved = _check_snapshot(find_snapshot(target))
     else:
-        findings, saved = await _check_node(common, load_config(target, environment={}))
+        findings, saved = await _check_node(common, load_config(target))
     common.output.result_table(
         {"checks": findings} | saved,
         ("CHECK", "STATE", "FOUND"),
