@@ -18,7 +18,7 @@ from typing import Any
 from trimaran.errors import NotFoundError
 from trimaran.formatting import format_count, format_rate, format_size
 from trimaran.reports import DownloadResult, Progress
-from trimaran_cli.output import Output
+from trimaran_cli.output import Output, peer_label
 from trimaran_cli.progress import ProgressDisplay
 
 from .faults import FaultInjector
@@ -157,7 +157,7 @@ class Scenario:
         self.narrator.say(
             f"Complete: {format_size(report.received_bytes)} in {report.seconds:.1f} s, every piece verified. Sources:",
             *(
-                f"{source.user or source.peer_id[:12]}  {format_size(source.bytes)}  "
+                f"{peer_label(source)}  {format_size(source.bytes)}  "
                 f"{format_count(source.pieces, 'piece')}  {source.bytes / max(1, report.received_bytes):.0%}"
                 for source in sorted(report.sources, key=lambda source: -source.bytes)
             ),

@@ -16,8 +16,7 @@ from cluster.api import types as t
 from cluster.api.invite_links import hash_secret
 from cluster.node.errors import NodeError
 from peer.errors import not_signed_in_error
-from peer.home.account import signed_in, stored_sign_in
-from peer.home.identity import load_sign_in
+from peer.home.account import signed_in, signed_in_user, stored_sign_in
 from peer.home.saved_credentials import delete_credentials, saved_credentials
 from peer.home.settings_file import save_new_addresses, save_trackers
 from peer.rpc.host import Host, handles
@@ -82,11 +81,10 @@ async def whoami(host: Host) -> LoginResult:
 
 @handles(Account.saved)
 async def saved(host: Host) -> SavedAccount:
-    sign_in = load_sign_in(host.options.home_folder)
-    if sign_in is None:
-        return SavedAccount(user=None, has_stored_password=False)
+    user = signed_in_user(host.options.home_folder)
     return SavedAccount(
-        user=sign_in.user, has_stored_password=load_saved_password(host.options, sign_in.user) is not None
+        user=user,
+        has_stored_password=user is not None and load_saved_password(host.options, user) is not None,
     )
 
 
