@@ -176,7 +176,7 @@ class GroupDocuments:
                     await self._read_group(name, group)
 
     async def _read_group(self, name: str, group: dict[str, Any]) -> None:
-        is_member, is_admin = group["role"] is not None, group["role"] in ("owner", "admin")
+        is_member = group["role"] is not None
         membership = await members.list_members(self._host, name)
         listed = await files.list_files(self._host, name) if is_member else []
         newest = max(listed, key=lambda file: file.shared_at, default=None)
@@ -187,7 +187,7 @@ class GroupDocuments:
         }
         user = (await accounts.saved(self._host)).user or ""
         group["is_key"] = is_key_user(user)
-        if is_admin or group["role"] == "member":
+        if group["role"] in ("owner", "admin", "member"):
             group |= await groups.config(self._host, name, None)
         self._describers[name] = with_permissions(user, group["role"], group.get("editors"))
         self._store.put(f"group/{name}", group | {"newest": newest and f"{newest.name}@{newest.version}"})
