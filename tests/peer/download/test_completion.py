@@ -183,7 +183,7 @@ async def test_a_mount_point_is_not_replaced(devices: Devices, tmp_path: Path, h
         await ben.share(there)
         new = tmp_path / "new"
         new.write_bytes(b"new")
-        await ada.share(new, name="boat", replace=True)
+        await ada.share(new, name="boat", force=True)
         rejected = await fails("not-all-written", ben.get("boats/boat", there.parent, replace=True))
         assert [detail.partition(": ")[0] for detail in rejected.details] == [str(there), f"{there}/hull"]
         assert read(there) == {"hull": b"old"}

@@ -218,7 +218,7 @@ async def test_queued_shares_are_published_unless_the_group_has_changed_in_confl
     (folder / "new").write_text("changed meanwhile")
     await ben.stop()
     await reachable(devices.trackers)
-    adas = await ada.share(folder / "ada/plan", "boats", replace=True)
+    adas = await ada.share(folder / "ada/plan", "boats", force=True)
 
     await ben.start()
     assert (await rejected_shares(ben)).keys() == {"plan", "gone"}

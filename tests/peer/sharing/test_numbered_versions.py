@@ -31,7 +31,7 @@ async def test_a_version_that_came_during_the_hashing_is_not_replaced(
     with paused_hashing() as is_paused:
         sharing = asyncio.create_task(ada.share(adas, name="plan", replace=True))
         await until(is_paused)
-        assert (await ben.share(bens, name="plan", message="mine", replace=True)).version == 2
+        assert (await ben.share(bens, name="plan", message="mine", force=True)).version == 2
     with pytest.raises(ConflictError, match=r"'ben'.* 2"):
         await sharing
     assert [(file.version, file.shared_by, file.message) for file in await ada.log("boats/plan")] == [

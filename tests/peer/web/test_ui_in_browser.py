@@ -471,7 +471,7 @@ async def test_rows_show_working_copies_and_ignore_the_local_replica(
     await page.get_by_text("N2 is shared.").wait_for()
 
     await ben.sync.add("boats/N2", work, mode="send-only")
-    await ana.share(make_file(tmp_path, "N2/f", 3).parent, "boats", replace=True)
+    await ana.share(make_file(tmp_path, "N2/f", 3).parent, "boats", force=True)
     await page.get_by_text("Publishing paused").wait_for()
     await button(page, "Update N2").click()
     await wait_until_local(page, "N2")
