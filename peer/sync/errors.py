@@ -196,10 +196,9 @@ def unexpected(copy: WorkingCopy, error: Exception, log_file: Path) -> TrimaranE
     )
 
 
-def _share_command(copy: WorkingCopy, **options: object) -> str:
-    """Return a `share` command for a working copy. It repeats the exclusions that a rejected request did not save."""
+def _with_exclusions(copy: WorkingCopy, command: str) -> str:
+    """Add the exclusions of a rejected request, which are not saved, to a suggested `share` command."""
     exclude = copy.request.exclude if isinstance(copy.request, ShareRequest) else ()
-    command = command_line("share", copy.path, group=copy.group.name, name=copy.name, **options)
     return " ".join([command, *FolderOptions(exclude=exclude).flags()])
 
 
@@ -215,7 +214,9 @@ def stale_copy(copy: WorkingCopy, head: t.FileView, *, is_own_work: bool) -> Tri
         merge = f"To keep both, run `{download}`, repeat your changes there, and share that."
     else:
         merge = f"To download it and move your changes to the trash, run `{copy.update_command}`."
-    force = _share_command(copy, force=True)
+    force = _with_exclusions(
+        copy, command_line("share", copy.path, group=copy.group.name, name=copy.name, force=True)
+    )
     remedies = [
         merge,
         f"To overwrite the group's version with yours, run `{force}`.",
@@ -247,7 +248,12 @@ def mass_deletion(copy: WorkingCopy, loss: str, folder: FolderConfig | None = No
     is_two_way = folder is not None and folder.receives
     # A two-way folder's patterns may leave out files, which `share` would delete too.
     is_filtered = folder is not None and is_two_way and folder.selection.has_patterns
-    again = _share_command(copy, replace=True, allow_mass_deletion=True)
+    again = _with_exclusions(
+        copy,
+        command_line(
+            "share", copy.path, group=copy.group.name, name=copy.name, replace=True, allow_mass_deletion=True
+        ),
+    )
     if is_filtered or (not copy.is_whole and copy.base is not None):
         again = "repeat `sync add` with --allow-mass-deletion"
     message = f"{copy.label} was not published, because {loss}."
@@ -317,7 +323,9 @@ def group_replaced(copy: WorkingCopy) -> TrimaranError:
 
 def withdrawn_before_restore(copy: WorkingCopy) -> TrimaranError:
     """Return the error for a lost version that is not republished because it has withdrawn files."""
-    again = _share_command(copy, force=True)
+    again = _with_exclusions(
+        copy, command_line("share", copy.path, group=copy.group.name, name=copy.name, force=True)
+    )
     message = (
         f"the trackers have lost this version, and it has withdrawn files; to publish it anyway: {again}"
     )
