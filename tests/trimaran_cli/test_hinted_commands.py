@@ -89,8 +89,8 @@ def test_the_parser_takes_every_hinted_command(tmp_path: Path, monkeypatch: pyte
         options = {keyword.arg: value(keyword.value) for keyword in call.keywords if keyword.arg}
         if len(options) < len(call.keywords):  # `**{type: True}` selects the type of an invite.
             options["device"] = True
-        if "tracker" in options:  # This is a flag, also where its value is computed.
-            options["tracker"] = True
+        for flag in options.keys() & {"tracker", "wait"}:  # These are flags, even if their value is computed.
+            options[flag] = True
         if "expect" in options:  # This is a number.
             options["expect"] = 2
         lines.add(command_line(ast.literal_eval(call.args[0]), *map(value, call.args[1:]), **options))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from deployment import Deployment, read_text, wait_for_text, write_files
+from deployment import GROUP, Deployment, read_text, wait_for_text, write_files
 
 pytestmark = pytest.mark.long
 
@@ -50,6 +50,7 @@ def test_stale_download_cannot_replace_a_newer_version(deployment: Deployment, e
     )
     thesis = write_files(desktop.folder / "thesis", {"one": "1", "two": "1"})
     desktop.share(thesis)
+    desktop.cli.answer("sync", "editors", f"{GROUP}/thesis", "all")
     laptop.get("thesis", laptop.folder)
     desktop.share(write_files(thesis, {"one": "a week of work"}))
 
