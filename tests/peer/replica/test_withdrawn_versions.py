@@ -62,7 +62,7 @@ def publish_automatically(monkeypatch: pytest.MonkeyPatch) -> None:
         return await publish(client, replace(version, is_automatic=True), **options)
 
     monkeypatch.setattr(TrackerClient, "publish_file", publish_as_watch)
-    monkeypatch.setattr(history, "_HOUR_MS", 1 << 60)  # No hour may end during the test.
+    monkeypatch.setattr(history, "HOUR_MS", 1 << 60)  # No hour may end during the test.
 
 
 @pytest.fixture
