@@ -11,13 +11,14 @@
 The library is a thin RPC client of the local daemon, and imports no other package of the project. The CLI and the web
 UI call the same RPC methods.
 
-All names are imported lazily. `python -m trimaran` loads this module while `sys.path` still contains the working
+The names in `__all__` are imported lazily. `python -m trimaran` loads this module while `sys.path` still contains the working
 directory, where a downloaded file could shadow a real module.
 
 The daemon is the background process that shares this device's files, and any call starts it on demand.
 """
 
-__version__ = "0.2.0"
+from trimaran.version import __version__ as __version__
+
 __all__ = ["Client", "TrimaranError", "connect", "errors", "get", "open", "reports", "share", "timeout"]
 
 # Type checkers treat this name as true. Defining it here avoids importing `typing`.

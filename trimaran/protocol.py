@@ -27,7 +27,7 @@ from typing import Any, Final
 import msgspec
 from msgspec import Struct
 
-import trimaran
+from trimaran import version
 from trimaran.errors import ConflictError, ErrorDocument, Exit, TrimaranError, UnfinishedError
 
 # Asks an on-demand daemon to exit; with the argument `if_idle`, only if it is idle. The result says whether it does.
@@ -78,7 +78,7 @@ def build_id() -> str:
     """Return the build id: the version, and a checksum of the source that declares RPC methods and result types."""
     folder = Path(__file__).parent
     files = [folder / "client.py", *sorted(folder.glob("reports/*.py")), *sorted(folder.glob("rpc/*.py"))]
-    return f"{trimaran.__version__}+{zlib.crc32(b''.join(file.read_bytes() for file in files)):08x}"
+    return f"{version.__version__}+{zlib.crc32(b''.join(file.read_bytes() for file in files)):08x}"
 
 
 def version_mismatch_error(client: str, daemon: str) -> TrimaranError:

@@ -31,10 +31,10 @@ from peer.home.home import Home
 from peer.home.records import ShareKey
 from peer.session.accounts import AccountSession
 from peer.settings import DEFAULT_TIMINGS, PeerSettings, Timings
-from peer.sharing.context import SharingContext
 from peer.sharing.listener import LimitedServer
 from peer.swarm.authorization import Authorizer
 from peer.swarm.cluster_clock import ClusterClock
+from peer.sync.context import SyncContext
 from peer.sync.status.reporter import GroupSyncStatus, Reporter, ShareStatus
 from peer.tracker.agent import TrackerAgent
 from peer.tracker.events import TrackerEvents
@@ -153,7 +153,7 @@ class SimulatedPeer:
             timings=Timings(tracker_check_seconds=10.0),
         )
         agent.views.subscribe(self._view_changed)
-        self._discovery = PeerDiscovery(identity.peer_id, self._client, agent, self._run_in_background)
+        self._discovery = PeerDiscovery(agent, self._run_in_background)
         agent.announcer.own_addresses = [self._address]
         agent.announcer.on_announced = lambda response: self.counts.update(
             lost_leases=int(response.needs_full_announcement)
@@ -176,7 +176,7 @@ class SimulatedPeer:
                 peer_id=account.identity.peer_id,
                 records_owner=ANY_KEY,
             )
-            self._reporter = Reporter(cast(SharingContext, context))
+            self._reporter = Reporter(cast(SyncContext, context))
             self._run_in_background(self._reporter.run_report_loop([GROUP]))
             self._report()
 

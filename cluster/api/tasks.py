@@ -1,9 +1,10 @@
 """Helpers for starting, awaiting and cancelling asyncio tasks, shared by trackers and peers."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Hashable
 from contextlib import suppress
 from typing import Any, ParamSpec, TypeVar
+from weakref import WeakValueDictionary
 
 
 async def cancel_and_wait(*tasks: asyncio.Task[object] | None) -> None:
@@ -47,6 +48,13 @@ async def wait_for_event(event: asyncio.Event, timeout_seconds: float | None) ->
     with suppress(TimeoutError):
         async with asyncio.timeout(timeout_seconds):
             await event.wait()
+
+
+class KeyedLocks(WeakValueDictionary[Hashable, asyncio.Lock]):
+    """One lock for each key. A lock exists only while a task holds it or waits for it."""
+
+    def __call__(self, key: Hashable) -> asyncio.Lock:
+        return self.setdefault(key, asyncio.Lock())
 
 
 class TaskSet(set[asyncio.Task[Any]]):

@@ -3,20 +3,38 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from concurrent.futures import Executor
+from dataclasses import dataclass
 
 from cluster.api.tasks import finish_even_if_cancelled
 from peer.bitfield import PieceSet
-from peer.download.driver import Contribution, DownloadDriver, DriverContext, Sink
+from peer.download.driver import Contribution, DownloadDriver, Sink
+from peer.download.peer_discovery import PeerDiscovery
+from peer.settings import PeerSettings
 from peer.sharing.fetcher import Responders
 from peer.strategy import events as ev
-from peer.swarm.swarm import Swarm
+from peer.strategy.bandwidth import RateLimiter
+from peer.swarm.client import PeerClient
+from peer.swarm.connections import SwarmConnections
+from peer.swarm.response_budget import ResponseBudget
+from peer.swarm.swarm import Swarm, SwarmKey
+from peer.tracker.agent import TrackerAgent
 
 
+@dataclass(eq=False)
 class Drivers:
     """Starts and stops drivers, and divides memory and bandwidth among them. Use only from the event loop."""
 
-    def __init__(self, context: DriverContext) -> None:
-        self._context = context
+    _agent: TrackerAgent
+    _settings: PeerSettings
+    _connections: SwarmConnections
+    _peer_client: PeerClient
+    _response_budget: ResponseBudget
+    _piece_threads: Executor
+    _peer_discovery: PeerDiscovery
+
+    def __post_init__(self) -> None:
+        self.limiter = RateLimiter()
         self._running: list[DownloadDriver] = []
 
     def __iter__(self) -> Iterator[DownloadDriver]:
@@ -37,17 +55,30 @@ class Drivers:
         rate limit or hold the driver. `answered` has the peers that were found while fetching metadata.
         `DownloadDriver` describes the other arguments.
         """
-        context = self._context
-        driver = DownloadDriver(context, swarm, sink, missing, sources, on_answer)
+        driver = DownloadDriver(
+            self._agent,
+            self._settings,
+            self._connections,
+            self._peer_client,
+            self._response_budget,
+            self._piece_threads,
+            self._peer_discovery,
+            self.limiter,
+            swarm,
+            sink,
+            missing,
+            sources,
+            on_answer,
+        )
         self._running.append(driver)
         swarm.drivers.append(driver)
-        if context.agent.trackers_unreachable:
+        if self._agent.trackers_unreachable:
             driver.feed(ev.TrackersUnreachable())
         driver.start()
         self.update_budgets()
         driver.ask_first(answered.seeders())
-        context.peer_discovery.add_peers(driver, answered.peers)
-        context.peer_discovery.find(driver)
+        self._peer_discovery.add_peers(driver, answered.peers)
+        self._peer_discovery.find(driver)
         return driver
 
     async def stop(self, driver: DownloadDriver) -> None:
@@ -58,6 +89,12 @@ class Drivers:
             self._running.remove(driver)
             driver.swarm.drivers.remove(driver)
             self.update_budgets()
+
+    def find_peers(self, key: SwarmKey) -> None:
+        """Ask the trackers for more peers for the drivers of a swarm."""
+        for driver in self._running:
+            if driver.swarm.key == key:
+                self._peer_discovery.find(driver)
 
     def hold(self, driver: DownloadDriver, *, is_held: bool) -> None:
         """Pause or resume a driver. A held driver keeps its connections, but the others get its budget."""
@@ -73,10 +110,10 @@ class Drivers:
         Call this after a limit has changed. Each driver gets at least two pieces, even if that exceeds the
         memory limit.
         """
-        rate = self._context.download_limiter.bytes_per_second
+        rate = self.limiter.bytes_per_second
         running = [driver for driver in self._running if not driver.is_held]
         for driver in running:
-            pieces = max(2, self._context.settings.memory_bytes // driver.piece_bytes // len(running))
+            pieces = max(2, self._settings.memory_bytes // driver.piece_bytes // len(running))
             # A rate of 0 means unlimited, so the lowest nonzero limit applies.
             limits = [limit for limit in (rate / len(running), driver.own_limiter.bytes_per_second) if limit]
             driver.feed(ev.BudgetChanged(pieces, min(limits, default=0.0)))

@@ -6,13 +6,16 @@ A fetch continues in the background after its caller has timed out, so that a la
 from __future__ import annotations
 
 import asyncio
+from dataclasses import dataclass
 from typing import Final
 
 from cluster.api import types as t
-from peer.download.context import DownloadContext
+from cluster.api.tasks import TaskSet
+from peer.download.downloads import Downloads
 from peer.download.errors import share_label
 from peer.manifest import Manifest
 from peer.swarm.swarm import SwarmKey
+from peer.tracker.credentials import Credentials
 from trimaran.errors import UnfinishedError
 
 PATIENCE_SECONDS: Final = 3.0  # The timeout while no peer sends the manifest.
@@ -23,11 +26,15 @@ FETCHES_MAX: Final = 8
 FAILURE_KEPT_SECONDS: Final = 20.0
 
 
+@dataclass(eq=False)
 class ManifestFetches:
     """The running manifest fetches. Use only from the event loop."""
 
-    def __init__(self, context: DownloadContext) -> None:
-        self._context = context
+    _credentials: Credentials
+    _downloads: Downloads
+    _tasks: TaskSet
+
+    def __post_init__(self) -> None:
         # The fetches are in LRU order: the first entry is cancelled next.
         self._fetches: dict[SwarmKey, asyncio.Task[Manifest]] = {}
 
@@ -36,7 +43,7 @@ class ManifestFetches:
 
         Concurrent calls share one fetch. Raises `TrimaranError`, with the code `still-fetching` on timeout.
         """
-        key = self._context.agent.credentials.require_group(file.group), file.manifest_id
+        key = self._credentials.require_group(file.group), file.manifest_id
         fetch = self._fetches.pop(key) if key in self._fetches else self._begin(key, file)
         self._fetches[key] = fetch
         await asyncio.wait([fetch], timeout=seconds_max)
@@ -59,10 +66,8 @@ class ManifestFetches:
             else:
                 fetch.get_loop().call_later(FAILURE_KEPT_SECONDS, self._forget, key, fetch)
 
-        work = self._context.downloads.fetch_manifest(
-            file, PATIENCE_SECONDS, slow_seconds_max=SLOW_SECONDS_MAX
-        )
-        fetch = self._context.run_in_background(work)
+        work = self._downloads.fetch_manifest(file, PATIENCE_SECONDS, slow_seconds_max=SLOW_SECONDS_MAX)
+        fetch = self._tasks.start(work)
         fetch.add_done_callback(on_end)
         return fetch
 

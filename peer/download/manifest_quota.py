@@ -14,15 +14,20 @@ from __future__ import annotations
 import asyncio
 import math
 import time
+from dataclasses import dataclass
 from typing import Final
 
 from cluster.api import types as t
+from cluster.api.tasks import KeyedLocks
 from peer.download import errors
 from peer.home.records import GroupKey
 from peer.manifest import Manifest
 from peer.manifest_folder import file_sizes
-from peer.sharing.context import SharingContext
+from peer.sharing.cleanup import Cleaner
+from peer.sharing.offers import Offers
 from peer.storage.index import disk_bytes
+from peer.storage.store import Store
+from peer.tracker.group_view import GroupViews
 
 # A publisher's allowance equals the folder's quota, but is never less than this.
 QUOTA_BYTES_MIN: Final = 8 << 20
@@ -31,11 +36,17 @@ PIECES_MAX: Final = 1 << 28  # One bit for each takes 32 MiB. A swarm has severa
 RECLAIM_SECONDS: Final = 30.0  # Reclaiming reads all records, so a publisher can trigger it only this often.
 
 
+@dataclass(eq=False)
 class ManifestQuota:
     """Saves manifests, and charges them to their publishers. Use only from the event loop."""
 
-    def __init__(self, context: SharingContext) -> None:
-        self._context = context
+    _views: GroupViews
+    _store: Store
+    _offers: Offers
+    _cleaner: Cleaner
+
+    def __post_init__(self) -> None:
+        self._lock = KeyedLocks()
         self._reclaimed_at: dict[str, float] = {}  # The monotonic time of the last reclaim, by account.
 
     async def store(
@@ -47,11 +58,11 @@ class ManifestQuota:
         case the allowance is `QUOTA_BYTES_DEFAULT`. Raises `NoSpaceError` with the code `over-quota` if the
         manifest does not fit, and `OSError` if the disk is full.
         """
-        offers, publisher = self._context.offers, version.shared_by
+        offers, publisher = self._offers, version.shared_by
         # A replica stores the whole history, which must not count against a synced folder of the same group.
         account = f"{group}/{purpose}/{publisher}"
         quota_bytes = max(quota_bytes or QUOTA_BYTES_DEFAULT, QUOTA_BYTES_MIN)
-        async with self._context.lock(("manifest quota", account)):
+        async with self._lock(account):
             if offers.pieces_after_offer(group, version) > PIECES_MAX:
                 await self._reclaim(group, purpose, account)
                 if offers.pieces_after_offer(group, version) > PIECES_MAX:
@@ -68,7 +79,7 @@ class ManifestQuota:
         An account is charged only once for a manifest. This blocks, and the caller must hold the account's
         lock.
         """
-        store, sizes = self._context.store, file_sizes(manifest)
+        store, sizes = self._store, file_sizes(manifest)
         charges = {name: disk_bytes(sizes[name]) for name in store.index.uncharged(account, sizes)}
         if not charges:
             if store.touch_manifest(manifest.id) is None:  # Its root or one of its pages is corrupt.
@@ -83,16 +94,15 @@ class ManifestQuota:
 
     async def _reclaim(self, group: GroupKey, purpose: str, account: str) -> None:
         """Delete unused manifests. A synced folder first stops offering the publisher's old versions."""
-        context = self._context
         if time.monotonic() < self._reclaimed_at.get(account, -math.inf) + RECLAIM_SECONDS:
             return
         if purpose == "sync":
-            charged = await asyncio.to_thread(context.store.index.charged_manifests, account)
-            copies = await asyncio.to_thread(context.database.copies)
+            charged = await asyncio.to_thread(self._store.index.charged_manifests, account)
+            copies = await asyncio.to_thread(self._store.database.copies)
             in_use = {copy.base.manifest_id for copy in copies if copy.base is not None}
-            await context.offers.drop_old_versions(group, charged, in_use)
+            await self._offers.drop_old_versions(group, charged, in_use)
             # Only the manifest of a head can belong to a download that has no record yet.
-            heads = {head.manifest_id for head in context.agent.views.get(group).shares.values()}
-            await asyncio.to_thread(context.home.expire_manifests, charged - heads)
-        await context.cleaner.clean()
+            heads = {head.manifest_id for head in self._views.get(group).shares.values()}
+            await asyncio.to_thread(self._store.home.expire_manifests, charged - heads)
+        await self._cleaner.clean()
         self._reclaimed_at[account] = time.monotonic()

@@ -13,20 +13,24 @@ import time
 from collections.abc import AsyncGenerator, Callable, Container, Coroutine, Hashable
 from contextlib import aclosing
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, Final
 
 from cluster.api.tasks import TaskSet
 from cluster.client.errors import TrackerError
 from peer.chunks import SMALL_BYTES_MAX, ChunkList, ChunkListError
 from peer.download import errors
-from peer.download.context import DownloadContext
+from peer.download.drivers import Drivers
 from peer.download.reading import Reading
 from peer.errors import is_rejection, translate_tracker_error
 from peer.home.records import GroupKey
 from peer.manifest import ManifestError
 from peer.sharing.fetcher import Fetcher, FetchRequest
+from peer.sharing.offers import Offers
+from peer.storage.store import Store
 from peer.strategy.bandwidth import DisplayRate
 from peer.swarm.swarm import SwarmKey
+from peer.tracker.agent import TrackerAgent
 from peer.tracker.group_view import GroupView
 from trimaran.errors import TrimaranError
 from trimaran.reports import Entry
@@ -50,20 +54,27 @@ class _CachedVersion:
     used_at: float = 0.0  # On the monotonic clock. It is set when the reading closes.
 
 
+@dataclass(eq=False)
 class Readings:
     """All readings of this peer. Use only from the event loop."""
 
-    def __init__(self, context: DownloadContext) -> None:
-        self._context = context
+    _agent: TrackerAgent
+    _store: Store
+    _offers: Offers
+    _fetcher: Fetcher
+    _drivers: Drivers
+    _tasks: TaskSet
+
+    def __post_init__(self) -> None:
         self.received_bytes = 0  # The verified bytes that other peers have sent for reads.
         self._rate = DisplayRate()
         self._open: dict[SwarmKey, Reading] = {}
         self._cached: dict[SwarmKey, _CachedVersion] = {}  # Every key of `_open` is also in here.
         self._reader_count = 0
-        self._tasks: dict[Hashable, asyncio.Task[None]] = {}  # The shared work of `_once`.
+        self._shared_tasks: dict[Hashable, asyncio.Task[None]] = {}  # The shared work of `_once`.
         self._closing = TaskSet()
         self._error: TrimaranError | None = None  # Set by `stop`. Every later read raises it.
-        context.agent.views.subscribe(self._view_changed)
+        self._agent.views.subscribe(self._view_changed)
 
     def bytes_per_second(self) -> int:
         return self._rate.bytes_per_second(time.monotonic())
@@ -121,8 +132,8 @@ class Readings:
     async def _once(self, key: Hashable, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
         """Run `work`, or wait for the running work with the same key. Every caller gets its error."""
         if self._error is None:
-            if (task := self._tasks.get(key)) is None or task.done():
-                task = self._tasks[key] = self._context.run_in_background(work())
+            if (task := self._shared_tasks.get(key)) is None or task.done():
+                task = self._shared_tasks[key] = self._tasks.start(work())
                 task.add_done_callback(lambda done: self._forget_task(key, done))
             await asyncio.wait({task})
             if self._error is None:
@@ -130,8 +141,8 @@ class Readings:
         raise self._error.with_traceback(None)
 
     def _forget_task(self, key: Hashable, task: asyncio.Task[None]) -> None:
-        if self._tasks.get(key) is task:
-            del self._tasks[key]
+        if self._shared_tasks.get(key) is task:
+            del self._shared_tasks[key]
         if not task.cancelled():
             task.exception()  # Retrieve the error, because all callers may have left.
 
@@ -145,16 +156,19 @@ class Readings:
 
         Shares with the same manifest use one reading.
         """
-        context, (group, manifest_id), share_id = self._context, key, entry.file_id
+        (group, manifest_id), share_id = key, entry.file_id
         if (name := self._name_of(key, entry)) is None:
             await self._ensure_token(group.name)
             self._check_access(group)
             share_id, name = await self._find_share(key, entry)
         request = FetchRequest(
-            group, name, manifest_id, lambda *_: self._check_access(group), context.timings.give_up_seconds
+            group,
+            name,
+            manifest_id,
+            lambda *_: self._check_access(group),
+            self._agent.timings.give_up_seconds,
         )
-        fetcher = Fetcher(context, request)
-        manifest = await fetcher.manifest()
+        manifest = await self._fetcher.manifest(request)
         self._check_access(group)
         cached = self._cached.setdefault(key, _CachedVersion())
         cached.names[share_id] = name
@@ -162,20 +176,27 @@ class Readings:
             del cached.names[next(iter(cached.names))]
         if key not in self._open:
             self._close_idle(READINGS_MAX - 1)
-            swarm = context.offers.swarm_of(key, manifest.pieces)
+            swarm = self._offers.swarm_of(key, manifest.pieces)
             swarm.read_names = cached.names.values()  # A live view, which follows renames.
             self._open[key] = Reading(
-                context, swarm, manifest, fetcher.answered, lambda: self._reader_count, self._count
+                self._store,
+                self._drivers,
+                self._agent.timings,
+                swarm,
+                manifest,
+                request.answered,
+                lambda: self._reader_count,
+                self._count,
             )
-        context.agent.views.track(group, share_id)
+        self._agent.views.track(group, share_id)
         # The version may have been withdrawn while its manifest was being fetched.
-        self._view_changed(context.agent.views.get(group), [share_id])
+        self._view_changed(self._agent.views.get(group), [share_id])
         if key not in self._open:
             raise errors.version_gone(group.name, name)
 
     async def _ensure_token(self, group: str) -> None:
         """Get a token for the group. During an outage, an expired token is enough to read local content."""
-        agent = self._context.agent
+        agent = self._agent
         is_known = agent.credentials.group_id(group) is not None
         try:
             if not (is_known and agent.is_outage_confirmed):
@@ -191,13 +212,13 @@ class Readings:
         If no tracker responds, the entry is trusted. Raises `TrimaranError` if the group does not list the
         version.
         """
-        (group, manifest_id), views = key, self._context.agent.views
+        (group, manifest_id), views = key, self._agent.views
         head = views.get(group).by_name(entry.name)
         if head is not None and head.manifest_id == manifest_id:
             return head.file_id, head.name
         try:
-            response = await self._context.agent.fail_fast(
-                self._context.client.list_versions(group.name, entry.name, file_id=entry.file_id)
+            response = await self._agent.fail_fast(
+                self._agent.client.list_versions(group.name, entry.name, file_id=entry.file_id)
             )
         except TrackerError as error:
             if error.code == "not-found":
@@ -213,20 +234,26 @@ class Readings:
 
     async def _chunks(self, key: SwarmKey, reading: Reading, number: int, name: str) -> ChunkList:
         """Return the chunk list of the file at index `number` of the manifest, and fetch it if necessary."""
-        context, entry = self._context, reading.manifest.files[number]
+        entry = reading.manifest.files[number]
         if entry.size_bytes > SMALL_BYTES_MAX and (cached := self._cached.get(key)):
             cached.file_hashes.add(entry.file_hash)
         for is_fetched in (False, True):
-            chunks = await asyncio.to_thread(context.store.chunks, key[0], entry.file_hash, entry.size_bytes)
+            chunks = await asyncio.to_thread(self._store.chunks, key[0], entry.file_hash, entry.size_bytes)
             reading.check()
             if chunks is not None:
                 return chunks
             if not is_fetched:
                 request = FetchRequest(
-                    key[0], name, key[1], lambda *_: reading.check(), context.timings.give_up_seconds
+                    key[0],
+                    name,
+                    key[1],
+                    lambda *_: reading.check(),
+                    self._agent.timings.give_up_seconds,
+                    answered=reading.answered,
                 )
-                fetcher = Fetcher(context, request, reading.answered)
-                await self._once((key, number), lambda: fetcher.chunk_lists(reading.manifest, [number]))  # noqa: B023
+                await self._once(
+                    (key, number), partial(self._fetcher.chunk_lists, request, reading.manifest, [number])
+                )
         raise ChunkListError("a chunk list in the home is corrupt")
 
     # --- access ---------------------------------------------------------------------------------
@@ -235,7 +262,7 @@ class Readings:
         """Raise `TrimaranError` if reads have stopped, access is lost, or another group now has this name."""
         if self._error is not None:
             raise self._error.with_traceback(None)
-        if self._context.agent.credentials.require_group(group.name) != group:
+        if self._agent.credentials.require_group(group.name) != group:
             raise errors.read_of_earlier_group(group.name)
 
     def permissions_changed(self) -> None:
@@ -275,7 +302,7 @@ class Readings:
 
     def tidy(self) -> None:
         """Close idle readings, and drop the versions that are evicted or have long been unused."""
-        cache = self._context.store.cache
+        cache = self._store.cache
         self._close_idle(READINGS_MAX)
         if not self._open:
             cache.release_memory()
@@ -300,7 +327,7 @@ class Readings:
     def _end(self, key: SwarmKey, error: TrimaranError) -> None:
         """Forget a version, drop its cached chunks, and make its readers raise `error`."""
         del self._cached[key]
-        self._context.store.cache.drop(key)
+        self._store.cache.drop(key)
         self._close(key, error, drops_chunks=True)
 
     def _close(self, key: SwarmKey, error: TrimaranError, *, drops_chunks: bool) -> None:
@@ -309,25 +336,25 @@ class Readings:
             return
         reading.end(error)
         reading.swarm.read_names = ()
-        self._context.offers.leave_if_unused(reading.swarm, "the read has ended")
+        self._offers.leave_if_unused(reading.swarm, "the read has ended")
 
         async def close() -> None:
             await reading.stop()
             if drops_chunks:
                 # Responses that were still being verified may have added chunks since the first drop.
-                self._context.store.cache.drop(key)
+                self._store.cache.drop(key)
 
         self._closing.start(close())
 
     async def stop(self, error: TrimaranError | None = None) -> None:
         """End all reads with an error, and delete the cache."""
         self._error = self._error or error or errors.reading_stopped()
-        for task in self._tasks.values():
+        for task in self._shared_tasks.values():
             task.cancel()
         # With `_error` set, every access check fails, so this ends all readings.
         self.permissions_changed()
         await asyncio.gather(*self._closing)
-        await asyncio.to_thread(self._context.store.cache.close)
+        await asyncio.to_thread(self._store.cache.close)
 
 
 def _is_unlisted(view: GroupView, share_id: int, manifest_id: str) -> bool:

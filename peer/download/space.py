@@ -1,4 +1,4 @@
-"""Free space checks for downloads. All functions block, and raise `TrimaranError` if a download does not fit.
+"""Free space checks for downloads.
 
 When space runs out, old versions are evicted from the trash, but only if that makes the download fit.
 """
@@ -7,7 +7,9 @@ from __future__ import annotations
 
 import shutil
 import sys
+import threading
 from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
@@ -15,10 +17,10 @@ from peer.chunks import list_bytes_max
 from peer.download import errors
 from peer.home.records import GroupKey
 from peer.manifest import FileEntry
-from peer.sharing.context import SharingContext
 from peer.storage.index import TrashRow
 from peer.storage.staging import staged_bytes
-from peer.storage.trash import total_used_bytes
+from peer.storage.store import Store
+from peer.storage.trash import Trash, total_used_bytes
 
 # Automatic downloads leave this much of each disk free, or a twentieth of a smaller disk.
 FREE_BYTES: Final = 5 << 30
@@ -36,49 +38,6 @@ def free_disk_bytes(disk: tuple[int, int, int], *, keeps_reserve: bool) -> int:
     return free - (min(FREE_BYTES, total // 20) if keeps_reserve else 0)
 
 
-def require_space_for_lists(context: SharingContext, files: Iterable[FileEntry]) -> None:
-    """Check that the chunk lists of these files leave the reserve of the home's disk free.
-
-    The home may be on a much smaller disk than the files, and sparse files have chunk lists but take no
-    space.
-    """
-    lists_bytes = sum(list_bytes_max(file.size_bytes) for file in files)
-    if lists_bytes > _NEGLIGIBLE_LISTS_BYTES:
-        disk = shutil.disk_usage(context.home.folder)
-        if lists_bytes > free_disk_bytes(disk, keeps_reserve=True):
-            raise errors.home_almost_full()
-
-
-def require_disk_space(
-    context: SharingContext, group: GroupKey, folder: Path, needed_bytes: int, is_automatic: bool
-) -> None:
-    """Check that the disk of `folder` has `needed_bytes` free, evicting old versions if that is enough.
-
-    An automatic download must also leave the reserve free. Raises `OSError` if the disk cannot be accessed.
-    """
-    disk = shutil.disk_usage(folder)
-    lacking_bytes = needed_bytes - free_disk_bytes(disk, keeps_reserve=is_automatic)
-    if not needed_bytes or lacking_bytes <= 0:
-        return
-    if not _evict(context, group, _trash_of(context, group, folder), lacking_bytes):
-        raise (
-            errors.disk_almost_full() if is_automatic else errors.no_space(folder, needed_bytes, disk.free)
-        )
-
-
-def require_quota(
-    context: SharingContext, group: GroupKey, folder: Path, quota_bytes: int, added_bytes: int
-) -> None:
-    """Check that a group's working copies in a folder, their trash and `added_bytes` fit into a quota."""
-    trash = _trash_of(context, group, folder)
-    trash_bytes = total_used_bytes(trash)
-    excess_bytes = (
-        context.store.index.used_bytes(group, str(folder)) + trash_bytes + added_bytes - quota_bytes
-    )
-    if excess_bytes > 0 and not _evict(context, group, trash, excess_bytes):
-        raise errors.over_quota(trash_bytes)
-
-
 def unfinished_bytes(claims: Mapping[Path, int]) -> int:
     """Return the part of a quota that unfinished downloads take. `claims` has their claimed bytes by staging folder.
 
@@ -87,16 +46,64 @@ def unfinished_bytes(claims: Mapping[Path, int]) -> int:
     return sum(max(claimed_bytes, staged_bytes(path)) for path, claimed_bytes in claims.items())
 
 
-def _trash_of(context: SharingContext, group: GroupKey, folder: Path) -> list[TrashRow]:
-    return [row for row in context.trash.rows(folder) if row.group_key == str(group)]
+@dataclass(eq=False)
+class DiskSpace:
+    """Checks free space and quotas. The methods block, and raise `NoSpaceError` if something does not fit."""
 
+    _store: Store
+    _trash: Trash
 
-def _evict(context: SharingContext, group: GroupKey, trash: list[TrashRow], needed_bytes: int) -> bool:
-    """Evict old versions from the trash, and return whether that freed `needed_bytes`.
+    def __post_init__(self) -> None:
+        # Downloads hold this while they check and claim space, so that each sees the claims of the others.
+        self.lock = threading.Lock()
 
-    Nothing is evicted if the evictable versions together are too small.
-    """
-    evictable_bytes = total_used_bytes(context.trash.evictable_rows(trash))
-    if evictable_bytes < needed_bytes:
-        return False
-    return context.trash.evict_old_versions(group, trash, needed_bytes) >= needed_bytes
+    def require_for_lists(self, files: Iterable[FileEntry]) -> None:
+        """Check that the chunk lists of these files leave the reserve of the home's disk free.
+
+        The home may be on a much smaller disk than the files, and sparse files have chunk lists but take no
+        space.
+        """
+        lists_bytes = sum(list_bytes_max(file.size_bytes) for file in files)
+        if lists_bytes > _NEGLIGIBLE_LISTS_BYTES:
+            disk = shutil.disk_usage(self._store.home.folder)
+            if lists_bytes > free_disk_bytes(disk, keeps_reserve=True):
+                raise errors.home_almost_full()
+
+    def require(self, group: GroupKey, folder: Path, needed_bytes: int, is_automatic: bool) -> None:
+        """Check that the disk of `folder` has `needed_bytes` free, evicting old versions if that is enough.
+
+        An automatic download must also leave the reserve free. Raises `OSError` if the disk cannot be accessed.
+        """
+        disk = shutil.disk_usage(folder)
+        lacking_bytes = needed_bytes - free_disk_bytes(disk, keeps_reserve=is_automatic)
+        if not needed_bytes or lacking_bytes <= 0:
+            return
+        if not self._evict(group, self._trash_of(group, folder), lacking_bytes):
+            raise (
+                errors.disk_almost_full()
+                if is_automatic
+                else errors.no_space(folder, needed_bytes, disk.free)
+            )
+
+    def require_quota(self, group: GroupKey, folder: Path, quota_bytes: int, added_bytes: int) -> None:
+        """Check that a group's working copies in a folder, their trash and `added_bytes` fit into a quota."""
+        trash = self._trash_of(group, folder)
+        trash_bytes = total_used_bytes(trash)
+        excess_bytes = (
+            self._store.index.used_bytes(group, str(folder)) + trash_bytes + added_bytes - quota_bytes
+        )
+        if excess_bytes > 0 and not self._evict(group, trash, excess_bytes):
+            raise errors.over_quota(trash_bytes)
+
+    def _trash_of(self, group: GroupKey, folder: Path) -> list[TrashRow]:
+        return [row for row in self._trash.rows(folder) if row.group_key == str(group)]
+
+    def _evict(self, group: GroupKey, trash: list[TrashRow], needed_bytes: int) -> bool:
+        """Evict old versions from the trash, and return whether that freed `needed_bytes`.
+
+        Nothing is evicted if the evictable versions together are too small.
+        """
+        evictable_bytes = total_used_bytes(self._trash.evictable_rows(trash))
+        if evictable_bytes < needed_bytes:
+            return False
+        return self._trash.evict_old_versions(group, trash, needed_bytes) >= needed_bytes

@@ -23,8 +23,9 @@ import hashlib
 import logging
 import re
 import ssl
-from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Callable, Sequence
+from concurrent.futures import Executor, ThreadPoolExecutor
+from dataclasses import dataclass
 from typing import Final, TypeVar
 from urllib.parse import quote, unquote, urlsplit
 
@@ -32,15 +33,17 @@ from aiohttp import web
 from msgspec.structs import replace
 
 from cluster.api.network.acceptor import client_network
-from cluster.api.tasks import finish_even_if_cancelled
+from cluster.api.tasks import KeyedLocks, TaskSet, finish_even_if_cancelled
 from peer.home.records import GroupKey
 from peer.manifest import FileEntry, LinkEntry, Manifest
 from peer.public_links import pages
-from peer.public_links.links import PublicLink, PublicLinkContext, PublicLinks
+from peer.public_links.links import PublicLink, PublicLinks
 from peer.public_links.ranges import content_range, requested_range
 from peer.settings import PublicLinkAddress
 from peer.sharing.listener import SERVER_NAME, LimitedServer
 from peer.sharing.uploads import Uploads, reset
+from peer.storage.store import Store
+from peer.swarm.swarm import Swarms
 from peer.tracker.local_addresses import LocalAddresses
 from trimaran.errors import Exit, TrimaranError, UsageError
 from trimaran.hints import command_line
@@ -62,20 +65,27 @@ _INTERNET_URL: Final = "https://192.0.2.1"
 _THREADS: Final = ThreadPoolExecutor(2, "public-links")
 
 
+@dataclass(eq=False)
 class PublicLinkServer:
     """Serves the public links within the peer's upload limit. Use it only on the event loop."""
 
-    def __init__(self, context: PublicLinkContext, links: PublicLinks, uploads: Uploads) -> None:
-        self._context = context
-        self._links = links
-        self._had_links = len(links) > 0
-        self._uploads = uploads
+    _links: PublicLinks
+    _store: Store
+    _swarms: Swarms
+    _uploads: Uploads
+    _piece_threads: Executor
+    _tasks: TaskSet
+    _advertise: Sequence[str]  # The peer's configured public addresses.
+
+    def __post_init__(self) -> None:
+        self._lock = KeyedLocks()
+        self._had_links = len(self._links) > 0
         self._transfers: dict[asyncio.Transport, PublicLink] = {}  # The connections that are sending a file.
         self._runner: web.ServerRunner | None = None
         self._http: LimitedServer | None = None
         self._start_lock = asyncio.Lock()
         self._port = 0
-        links.on_change = self._abort_invalid_transfers
+        self._links.on_change = self._abort_invalid_transfers
 
     # --- start and stop -------------------------------------------------------------------------
 
@@ -128,7 +138,7 @@ class PublicLinkServer:
             ) from error
         self._http, self._runner = http, runner
         if tls is not None:
-            self._context.run_in_background(_reload_certificate(http, address))
+            self._tasks.start(_reload_certificate(http, address))
 
     async def _save_address(self) -> None:
         """Save the port, which must stay stable, and the base URL, which depends on the current network."""
@@ -136,7 +146,7 @@ class PublicLinkServer:
         host = address.listen.rpartition(":")[0]
         url = address.url  # Set by the user, or else derived from the first local address.
         if not url:
-            advertised = self._context.settings.advertise
+            advertised = self._advertise
             name = urlsplit(advertised[0]).hostname if advertised else None
             local = LocalAddresses("http", name or host.strip("[]"), self._port, lambda: [_INTERNET_URL])
             url = next(iter(await asyncio.to_thread(local.urls)), f"http://127.0.0.1:{self._port}")
@@ -176,7 +186,7 @@ class PublicLinkServer:
         assert self._http is not None
         # A valid secret authenticates the connection for the purpose of the connection limits.
         self._http.mark_authenticated(request.protocol, client_network(request.remote or ""))
-        manifest = await self._run_for(link, lambda: self._context.store.manifest(link.manifest_id))
+        manifest = await self._run_for(link, lambda: self._store.manifest(link.manifest_id))
         group = self._links.group_if_servable(link)  # The link's group, or None while the link is suspended.
         if group is None or manifest is None:
             return _unavailable()
@@ -198,7 +208,7 @@ class PublicLinkServer:
         Loading or listing a large manifest takes seconds. A thread cannot be cancelled, so the next request
         waits until it has finished, even if the client disconnects.
         """
-        async with self._context.lock(("public link", link.link_id)):
+        async with self._lock(link.link_id):
             return await finish_even_if_cancelled(asyncio.get_running_loop().run_in_executor(_THREADS, work))
 
     async def _send_file(
@@ -266,14 +276,14 @@ class PublicLinkServer:
         the hashes of what it reads, because an HTTP client cannot.
         """
         entry, start, end = part
-        context, loop = self._context, asyncio.get_running_loop()
-        swarm = context.swarms.get((group, link.manifest_id))  # Only for upload statistics.
+        loop = asyncio.get_running_loop()
+        swarm = self._swarms.get((group, link.manifest_id))  # Only for upload statistics.
         block = memoryview(b"")  # The bytes from `start` onwards that were read but not yet sent.
         while start < end:
             if not block:
                 read = await loop.run_in_executor(
-                    context.piece_threads,
-                    context.store.read_range,
+                    self._piece_threads,
+                    self._store.read_range,
                     group,
                     entry,
                     start,

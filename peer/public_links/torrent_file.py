@@ -22,8 +22,9 @@ from cluster.api.durable_files import write_durably
 from peer.bencoding import bencode
 from peer.home.records import GroupKey
 from peer.manifest import Manifest
-from peer.public_links.links import PublicLink, PublicLinkContext, PublicLinks, link_path
-from peer.storage.threads import OnRead
+from peer.public_links.links import PublicLink, PublicLinks, link_path
+from peer.storage.store import Store
+from peer.storage.threads import FileThreads, OnRead
 from trimaran.errors import ConflictError, IntegrityError, TrimaranError, UsageError
 from trimaran.hints import command_line
 from trimaran.reports import OnProgress, Progress, State
@@ -32,7 +33,12 @@ PROGRESS_SECONDS: Final = 0.25
 
 
 async def write_torrent(
-    context: PublicLinkContext, links: PublicLinks, link: PublicLink, path: Path, on_progress: OnProgress
+    store: Store,
+    file_threads: FileThreads,
+    links: PublicLinks,
+    link: PublicLink,
+    path: Path,
+    on_progress: OnProgress,
 ) -> None:
     """Write a link's torrent to a new file, and record it in the link. Raises TrimaranError and OSError."""
     if os.path.lexists(path):
@@ -42,10 +48,12 @@ async def write_torrent(
             hint="Choose another file name.",
         )
     group = links.group_if_servable(link)
-    manifest = await asyncio.to_thread(context.store.manifest, link.manifest_id)
+    manifest = await asyncio.to_thread(store.manifest, link.manifest_id)
     if group is None or manifest is None:
         raise _source_changed_error(link)
-    info = _info_dictionary(link, manifest, await _hash_pieces(context, link, group, manifest, on_progress))
+    info = _info_dictionary(
+        link, manifest, await _hash_pieces(store, file_threads, link, group, manifest, on_progress)
+    )
     await asyncio.to_thread(write_durably, path, _torrent(link, info, links.url), mode=0o600)
     link.torrent = str(path)
     link.info_hash = hashlib.sha1(bencode(info)).hexdigest()  # noqa: S324 - BEP 3 requires SHA-1
@@ -53,14 +61,19 @@ async def write_torrent(
 
 
 async def _hash_pieces(
-    context: PublicLinkContext, link: PublicLink, group: GroupKey, manifest: Manifest, on_progress: OnProgress
+    store: Store,
+    file_threads: FileThreads,
+    link: PublicLink,
+    group: GroupKey,
+    manifest: Manifest,
+    on_progress: OnProgress,
 ) -> list[bytes]:
     """Return the SHA-1 of each piece. The store verifies what it reads, so damaged data is never hashed."""
 
     def hash_piece(index: int, _: OnRead) -> bytes:
         digest = hashlib.sha1()  # noqa: S324 - BEP 3 requires SHA-1
         for number, start, end in manifest.files_in(*manifest.piece_range(index)):
-            data = context.store.read_range(group, manifest.files[number], start, end)
+            data = store.read_range(group, manifest.files[number], start, end)
             if data is None:
                 raise _source_changed_error(link)
             digest.update(data)
@@ -69,7 +82,7 @@ async def _hash_pieces(
     hashes = []
     started_at = reported_at = time.monotonic()
     for index in range(manifest.pieces):
-        hashes.append(await context.file_threads.run(partial(hash_piece, index), author=None))
+        hashes.append(await file_threads.run(partial(hash_piece, index), author=None))
         if time.monotonic() - reported_at > PROGRESS_SECONDS:
             reported_at = time.monotonic()
             on_progress(_progress(link, index * manifest.piece_bytes, reported_at - started_at))

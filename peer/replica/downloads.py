@@ -16,6 +16,7 @@ import shutil
 import time
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Set
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -25,18 +26,21 @@ from cluster.api import types as t
 from cluster.api.tasks import cancel_and_wait
 from cluster.client.errors import TrackerError
 from peer.chunks import blake3_digest
-from peer.download.context import DownloadContext
 from peer.download.download import Download
-from peer.download.space import free_disk_bytes, require_disk_space, require_quota, unfinished_bytes
+from peer.download.downloads import Downloads
+from peer.download.space import DiskSpace, free_disk_bytes, unfinished_bytes
 from peer.manifest import Manifest
 from peer.paths import staging_name
 from peer.replica import plain_files
 from peer.replica.directory import ShareDirectory
 from peer.replica.inventory import Inventory
 from peer.replica.objects import StoredShare
+from peer.sharing.offers import Offers
 from peer.storage.atomic import remove_tree
 from peer.storage.index import disk_bytes
-from peer.storage.trash import total_used_bytes
+from peer.storage.store import Store
+from peer.storage.trash import Trash, total_used_bytes
+from peer.tracker.agent import TrackerAgent
 from state_machine import limits
 from trimaran.errors import TrimaranError
 
@@ -91,24 +95,25 @@ class Failure(NamedTuple):
     retry_at: float  # Monotonic time.
 
 
+@dataclass(eq=False)
 class ReplicaDownloads:
     """Plans and runs the downloads of one replica, and tracks their failures and reserved space.
 
     `on_change(name)` asks the replica to reconcile a share. Use only from the event loop.
     """
 
-    def __init__(
-        self,
-        context: DownloadContext,
-        inventory: Inventory,
-        quota_bytes: int,
-        on_change: Callable[[str], None],
-    ) -> None:
-        self._context = context
-        self._inventory = inventory
-        self._quota_bytes = quota_bytes  # 0 is unlimited.
-        self._on_change = on_change
-        self.retry_seconds = context.timings.rescan_seconds
+    _agent: TrackerAgent
+    _store: Store
+    _trash: Trash
+    _offers: Offers
+    _space: DiskSpace
+    _downloads: Downloads
+    _inventory: Inventory
+    _quota_bytes: int  # 0 is unlimited.
+    _on_change: Callable[[str], None]
+
+    def __post_init__(self) -> None:
+        self.retry_seconds = self._agent.timings.rescan_seconds
         self.jobs: dict[Path, Job] = {}  # By staging path. A job is here from `plan` on.
         # By share id and manifest id, because any member can list a manifest id under another share.
         self.failures: dict[int, dict[str, Failure]] = {}
@@ -190,9 +195,8 @@ class ReplicaDownloads:
 
     async def _why_too_large(self, version: t.FileView, needed_bytes: int) -> Problem | None:
         """Return the limit that a new job would exceed, or None. Space is not checked for 0 bytes."""
-        context = self._context
-        is_offered = context.offers.is_offered((self._inventory.group, version.manifest_id))
-        swarm_count = context.agent.announcer.offered_count + len(self.jobs)
+        is_offered = self._offers.is_offered((self._inventory.group, version.manifest_id))
+        swarm_count = self._agent.announcer.offered_count + len(self.jobs)
         if not is_offered and swarm_count >= limits.SWARM_ENTRIES_PER_PEER_MAX:
             return TOO_MANY_VERSIONS
         if needed_bytes and needed_bytes + self._reserved_bytes() > await asyncio.to_thread(
@@ -233,16 +237,14 @@ class ReplicaDownloads:
 
     def _stored_bytes(self) -> int:
         """Return the disk space of all shares and of the trash. Blocks."""
-        return self._inventory.share_bytes() + total_used_bytes(
-            self._context.trash.rows(self._inventory.folder)
-        )
+        return self._inventory.share_bytes() + total_used_bytes(self._trash.rows(self._inventory.folder))
 
     def _available_bytes(self) -> int:
         """Return the space that is free on the disk and within the quota, or that the trash can give up.
 
         Blocks.
         """
-        trash, folder = self._context.trash, self._inventory.folder
+        trash, folder = self._trash, self._inventory.folder
         free_bytes = free_disk_bytes(shutil.disk_usage(folder), keeps_reserve=True)
         if self._quota_bytes:
             free_bytes = min(free_bytes, self._quota_bytes - self._stored_bytes())
@@ -272,8 +274,7 @@ class ReplicaDownloads:
                 others_bytes = await asyncio.to_thread(unfinished_bytes, claims)
                 total_bytes = inventory.share_bytes() + others_bytes + needed_bytes
                 await asyncio.to_thread(
-                    require_quota,
-                    self._context,
+                    self._space.require_quota,
                     inventory.group,
                     inventory.folder,
                     self._quota_bytes,
@@ -291,7 +292,7 @@ class ReplicaDownloads:
     async def _require_disk_space(self, needed_bytes: int) -> None:
         """Check that metadata leaves the disk's reserve free, as a download does for files. Raises NoSpaceError."""
         group, folder = self._inventory.group, self._inventory.folder
-        await asyncio.to_thread(require_disk_space, self._context, group, folder, needed_bytes, True)
+        await asyncio.to_thread(self._space.require, group, folder, needed_bytes, True)
 
     # --- Running ---
 
@@ -325,7 +326,7 @@ class ReplicaDownloads:
             problem = Problem("unexpected", f"unexpected error: {error!r}")
         finally:
             # The version may be withdrawn later, so its staged files are reused only while its job runs.
-            self._context.store.stagings.pop(str(job.staging_path), None)
+            self._store.stagings.pop(str(job.staging_path), None)
         failures = self.failures.setdefault(version.file_id, {})
         # Jobs that were postponed because of an overlap may have waited for this one, so end their backoff.
         if problem is not _OVERLAPPING:
@@ -344,7 +345,7 @@ class ReplicaDownloads:
         """Download the missing objects of a version. Return why it was postponed, or None if it is whole."""
         inventory, version = self._inventory, job.version
         async with (
-            self._context.downloads.open(
+            self._downloads.open(
                 inventory.group,
                 version,
                 job.staging_path,

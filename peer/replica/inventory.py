@@ -13,14 +13,15 @@ import asyncio
 import os
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Set
+from dataclasses import dataclass
 from pathlib import Path
 from typing import TypeVar
 
 import msgspec
 
 from cluster.api import types as t
-from cluster.api.tasks import finish_even_if_cancelled, finish_in_thread
-from peer.download.space import require_disk_space, require_quota
+from cluster.api.tasks import KeyedLocks, finish_even_if_cancelled, finish_in_thread
+from peer.download.space import DiskSpace
 from peer.home.records import GroupKey
 from peer.manifest import Manifest
 from peer.paths import fold_case
@@ -28,14 +29,18 @@ from peer.replica import plain_files
 from peer.replica.directory import PlainFiles, ShareRecord
 from peer.replica.objects import ObjectStore, StoredShare
 from peer.replica.rules import LocalShareState, StoredVersion, is_orphaned
-from peer.sharing.context import SharingContext
+from peer.sharing.offers import Offers
 from peer.storage.index import ContentLocation, FileStatus
+from peer.storage.store import Store
+from peer.storage.trash import Trash
+from peer.tracker.agent import TrackerAgent
 from state_machine.limits import REMOVED_RETENTION_MS
 from trimaran.errors import NoSpaceError
 
 T = TypeVar("T")
 
 
+@dataclass(eq=False)
 class Inventory:
     """Tracks the shares that a replica stores, and applies the trackers' decisions to its directory.
 
@@ -43,20 +48,18 @@ class Inventory:
     only from the event loop, except for the methods of `ObjectSource`, which any thread may call.
     """
 
-    def __init__(
-        self,
-        context: SharingContext,
-        group: GroupKey,
-        folder: Path,
-        quota_bytes: int,
-        on_change: Callable[[str], None],
-    ) -> None:
-        self._context = context
-        self._quota_bytes = quota_bytes  # 0 is unlimited.
-        self._on_change = on_change
-        self.group = group
-        self.folder = folder
-        self.objects = ObjectStore(folder, group, context.store, context.trash)
+    _agent: TrackerAgent
+    _store: Store
+    _trash: Trash
+    _offers: Offers
+    _space: DiskSpace
+    group: GroupKey
+    folder: Path
+    _quota_bytes: int  # 0 is unlimited.
+    _on_change: Callable[[str], None]
+
+    def __post_init__(self) -> None:
+        self.objects = ObjectStore(self.folder, self.group, self._store, self._trash)
         self.shares: dict[int, StoredShare] = {}  # By share id. Empty unless `is_open`.
         self.is_open = False  # The directory is mounted, and belongs to this replica.
         self.is_reconciling = False  # The last round succeeded, so withdrawals are applied promptly.
@@ -69,6 +72,7 @@ class Inventory:
         self.republished: set[int] = set()
         # The share that owns each top-level entry of the directory, by case-folded name.
         self._plain_names: dict[str, StoredShare] = {}
+        self._plain_files_lock = KeyedLocks()  # By share id.
         self._disk_lock = asyncio.Lock()
         self._loop = asyncio.get_running_loop()
 
@@ -88,7 +92,7 @@ class Inventory:
             fold_case(share.record.plain.name): share for share in shares if share.record.plain.name
         }
         self.is_open = True
-        self._context.store.replicas[self.group] = self
+        self._store.replicas[self.group] = self
 
     async def close(self) -> None:
         """Stop serving the directory."""
@@ -98,7 +102,7 @@ class Inventory:
     async def announce(self, share_ids: Iterable[int]) -> None:
         """Tell the trackers and other peers that the stored content of these shares has changed."""
         for share_id in list(share_ids):
-            await self._context.offers.refresh(self.group, share_id, is_thorough=True)
+            await self._offers.refresh(self.group, share_id, is_thorough=True)
 
     def share_bytes(self) -> int:
         """Return the disk space of all shares. Any thread may call this."""
@@ -117,7 +121,7 @@ class Inventory:
         With `for_reading`, the caller intends to read the objects, so a share with a pending withdrawal is
         left out. Without it, the caller only wants to know what is stored.
         """
-        heads = self._context.agent.views.get(self.group).shares
+        heads = self._agent.views.get(self.group).shares
         for file_hash in file_hashes:
             for share in self.objects.holders.get(file_hash, ()):
                 head, signature = heads.get(share.id), share.objects.get(file_hash)
@@ -178,10 +182,10 @@ class Inventory:
         async def record_and_offer() -> None:
             await self.on_disk(self.objects.update_completeness, share, manifest.id)
             await self.on_disk(share.save)
-            await self._context.offers.offer(self.group, listed, manifest)
+            await self._offers.offer(self.group, listed, manifest)
 
         # Until the version is marked as whole, `_update_plain_files` would show the previous one again.
-        async with self._context.lock(("plain files", self.folder, share.id)):
+        async with self._plain_files_lock(share.id):
             newer = (version for version in share.record.versions if version.version_id > listed.version_id)
             if not any(version.was_whole and not version.is_orphaned for version in newer):
                 # The plain files come first, so that they exist when `share --wait` returns.
@@ -282,8 +286,7 @@ class Inventory:
 
     async def _offer(self, share: StoredShare, history: Sequence[t.FileView]) -> None:
         """Offer the stored versions that are not offered yet, as after a revert or adopting a directory."""
-        context = self._context
-        offered_ids = {held.version_id for held in context.offers.offered_versions(self.group, share.id)}
+        offered_ids = {held.version_id for held in self._offers.offered_versions(self.group, share.id)}
         for listed in history:
             if listed.version_id in offered_ids:
                 continue
@@ -291,8 +294,8 @@ class Inventory:
                 continue
             manifest = await asyncio.to_thread(self.objects.manifest, share, listed.manifest_id)
             if manifest is not None:
-                await asyncio.to_thread(context.home.touch_manifest, manifest)
-                await context.offers.offer(self.group, listed, manifest)
+                await asyncio.to_thread(self._store.home.touch_manifest, manifest)
+                await self._offers.offer(self.group, listed, manifest)
 
     # --- Plain files ---
 
@@ -304,7 +307,7 @@ class Inventory:
         record = share.record
         if record.released_at is not None or record.plain.name not in ("", record.name):
             await self._hide(share)
-        async with self._context.lock(("plain files", self.folder, share.id)):
+        async with self._plain_files_lock(share.id):
             arrived = [
                 version for version in record.versions if version.was_whole and not version.is_orphaned
             ]
@@ -346,11 +349,11 @@ class Inventory:
 
         A download checks this too, but a revert or a withdrawal shows another version without a download.
         """
-        context, group, folder = self._context, self.group, self.folder
+        group, folder = self.group, self.folder
         try:
-            require_disk_space(context, group, folder, needed_bytes, is_automatic=True)
+            self._space.require(group, folder, needed_bytes, is_automatic=True)
             if self._quota_bytes:
-                require_quota(context, group, folder, self._quota_bytes, self.share_bytes() + needed_bytes)
+                self._space.require_quota(group, folder, self._quota_bytes, self.share_bytes() + needed_bytes)
         except NoSpaceError:
             return False
         return True
@@ -466,7 +469,7 @@ class Inventory:
                 for version in earlier:
                     version.is_orphaned |= version.number > removals[share.id].version
             elif share.id in heads:
-                response = await self._context.client.list_versions(self.group.name, heads[share.id].name)
+                response = await self._agent.client.list_versions(self.group.name, heads[share.id].name)
                 listed_manifests = {listed.manifest_id for listed in response.versions}
                 for version in earlier:
                     version.is_orphaned |= version.manifest_id not in listed_manifests
@@ -498,7 +501,7 @@ class Inventory:
 
         If the trackers' time is unknown, this device's time is returned for both.
         """
-        return time.time(), self._context.agent.clock.tracker_time_seconds() or time.time()
+        return time.time(), self._agent.clock.tracker_time_seconds() or time.time()
 
 
 def _record_version(record: ShareRecord, listed: t.FileView, era: int, revision: int) -> StoredVersion:

@@ -21,13 +21,19 @@ from cluster.api.batching import batched
 from cluster.api.tasks import cancel_and_wait, wait_for_event
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
-from peer.download.context import DownloadContext
+from peer.download.downloads import Downloads
+from peer.download.space import DiskSpace
 from peer.home.records import GroupKey
 from peer.replica.directory import Owner, read_owner
 from peer.replica.downloads import Job, Problem, ReplicaDownloads
 from peer.replica.inventory import Inventory
 from peer.replica.rules import EvictionStep, LocalShareState, StoreVersions, next_replica_action
 from peer.replica.scrub import Scrubber
+from peer.sharing.offers import Offers
+from peer.storage.store import Store
+from peer.storage.threads import FileThreads
+from peer.storage.trash import Trash
+from peer.tracker.agent import TrackerAgent
 from peer.tracker.group_view import GroupView
 from state_machine.limits import CLAIMS_PER_REQUEST_MAX
 from trimaran.errors import UsageError
@@ -75,15 +81,35 @@ class Replica:
     The event methods schedule work for the next round. Use only from the event loop.
     """
 
-    def __init__(self, context: DownloadContext, config: ReplicaConfig) -> None:
-        self._context = context
+    def __init__(
+        self,
+        agent: TrackerAgent,
+        store: Store,
+        trash: Trash,
+        offers: Offers,
+        space: DiskSpace,
+        downloads: Downloads,
+        file_threads: FileThreads,
+        config: ReplicaConfig,
+    ) -> None:
+        self._agent = agent
         self._group_name = config.group.name
         self.config = config
         self.inventory = Inventory(
-            context, config.group, Path(config.folder), config.quota_bytes, self.mark_dirty
+            agent,
+            store,
+            trash,
+            offers,
+            space,
+            config.group,
+            Path(config.folder),
+            config.quota_bytes,
+            self.mark_dirty,
         )
-        self.downloads = ReplicaDownloads(context, self.inventory, config.quota_bytes, self.mark_dirty)
-        self.scrubber = Scrubber(context, self.inventory, self.mark_dirty)
+        self.downloads = ReplicaDownloads(
+            agent, store, trash, offers, space, downloads, self.inventory, config.quota_bytes, self.mark_dirty
+        )
+        self.scrubber = Scrubber(agent.timings, file_threads, self.inventory, self.mark_dirty)
         self.lock = asyncio.Lock()  # Held during a round.
         self._problem: Problem | None = Problem("starting", "waiting for the trackers")
         self._woken = asyncio.Event()
@@ -98,7 +124,7 @@ class Replica:
         self._republished_manifests: set[str] = set()  # The subset that is listed again and replicated.
         self._checked_era = 0  # The era in which `Inventory.find_orphans` last ran.
         self._is_full = False  # Whether the replica is full, as last reported to the trackers.
-        self._full_round_seconds = context.timings.rescan_seconds
+        self._full_round_seconds = self._agent.timings.rescan_seconds
         # When the next full round is due, on the monotonic clock like the two times below. 0 means at once. A
         # running full round sets it to infinity, and a request during that round lowers it again.
         self._full_round_at = 0.0
@@ -107,8 +133,8 @@ class Replica:
 
     @property
     def _client(self) -> TrackerClient:
-        assert isinstance(self._context.client, TrackerClient), "a replica always belongs to a cluster"
-        return self._context.client
+        assert isinstance(self._agent.client, TrackerClient), "a replica always belongs to a cluster"
+        return self._agent.client
 
     # --- Events ---
 
@@ -196,7 +222,7 @@ class Replica:
             self.inventory.over_replicated_since.clear()
             return RETRY_SECONDS
         seconds = self._full_round_at - time.monotonic()
-        return min(seconds, self._context.timings.stall_seconds) if self.downloads.jobs else seconds
+        return min(seconds, self._agent.timings.stall_seconds) if self.downloads.jobs else seconds
 
     async def _report_stopped(self) -> None:
         """Tell the trackers that the directory is unavailable, so that other replicas take over."""
@@ -207,21 +233,20 @@ class Replica:
     async def _own_listing(self) -> t.ReplicaView | None:
         """Return this replica as the trackers list it, or None if they do not."""
         replicas = (await self._client.list_replicas(self._group_name)).replicas
-        return next((replica for replica in replicas if replica.peer_id == self._context.peer_id), None)
+        return next((replica for replica in replicas if replica.peer_id == self._agent.peer_id), None)
 
     def _access_problem(self) -> Problem | None:
         """Return why this device has lost access to the group, or None if it has not."""
-        context = self._context
-        if context.agent.credentials.is_former_group(*self.config.group):
+        if self._agent.credentials.is_former_group(*self.config.group):
             return GROUP_REPLACED
-        if context.agent.credentials.session_error is not None:
+        if self._agent.credentials.session_error is not None:
             return Problem(
                 "session-ended",
                 "the session has ended. The files are kept. If the trackers were restored from a backup without this "
                 f"user or device, run `{command_line('logout')}`, then `{command_line('join')}` with a new invite. "
-                f"Otherwise: {command_line('login', context.signed_in_as)}",
+                f"Otherwise: {command_line('login', self._agent.user)}",
             )
-        if lost_reason := context.agent.views.get(self.config.group).lost_reason:
+        if lost_reason := self._agent.views.get(self.config.group).lost_reason:
             return Problem("access-lost", f"{lost_reason.partition(';')[0]}. The files are kept")
         return None
 
@@ -236,7 +261,7 @@ class Replica:
             owner = await asyncio.to_thread(read_owner, folder)
         except UsageError as error:
             problem = Problem(error.code, error.message)
-        if owner == Owner(str(self.config.group), self._context.peer_id):
+        if owner == Owner(str(self.config.group), self._agent.peer_id):
             if not inventory.is_open:
                 await inventory.open()
                 await inventory.announce(inventory.shares)
@@ -288,9 +313,9 @@ class Replica:
 
     async def _registration_problem(self) -> Problem | None:
         """Return why the trackers do not count this device as a replica, or None if they do."""
-        context, group = self._context, self._group_name
-        await context.agent.ensure_token(group)
-        if context.agent.credentials.is_former_group(*self.config.group):
+        group = self._group_name
+        await self._agent.ensure_token(group)
+        if self._agent.credentials.is_former_group(*self.config.group):
             return GROUP_REPLACED
         own = await self._own_listing()
         if own is not None and own.accepted:
@@ -345,7 +370,7 @@ class Replica:
 
         The record can be wrong if the disk was replaced, or was disconnected for a while.
         """
-        peer_id, corrections = self._context.peer_id, []
+        peer_id, corrections = self._agent.peer_id, []
         for removal in removed.files:
             share = self.inventory.shares.get(removal.file_id)
             is_stored = share is not None and len(share.objects) > len(share.record.damaged)
@@ -362,10 +387,8 @@ class Replica:
         """
         while True:
             batch = names[:CLAIMS_PER_REQUEST_MAX]
-            response = await self._client.list_assignments(self._group_name, self._context.peer_id, batch)
-            self._full_round_seconds = min(
-                self._context.timings.rescan_seconds, response.patience_seconds / 2
-            )
+            response = await self._client.list_assignments(self._group_name, self._agent.peer_id, batch)
+            self._full_round_seconds = min(self._agent.timings.rescan_seconds, response.patience_seconds / 2)
             self.downloads.retry_seconds = self._full_round_seconds
             for name in batch[: response.answered]:
                 self.downloads.too_large.pop(name, None)
@@ -445,7 +468,7 @@ class Replica:
     async def _send_claims(self, claims: dict[str, int], releases: list[str]) -> t.ClaimsResponse:
         """Send claims and releases. Each request also says whether this replica is full."""
         response = await self._client.change_claims(
-            self._group_name, self._context.peer_id, tuple(claims.items()), tuple(releases), self._is_full
+            self._group_name, self._agent.peer_id, tuple(claims.items()), tuple(releases), self._is_full
         )
         for name in response.deferred:
             self.mark_dirty(name)

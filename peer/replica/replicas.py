@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Collection, Container
+from collections.abc import Callable, Collection, Container
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
@@ -12,8 +13,7 @@ import msgspec
 from msgspec.structs import replace
 
 from cluster.api import types as t
-from cluster.api.tasks import cancel_and_wait
-from peer.download.context import DownloadContext
+from cluster.api.tasks import TaskSet, cancel_and_wait
 from peer.errors import path_as_utf8, translated_errors
 from peer.home.records import GroupKey
 from peer.home.state_db import StateDatabase
@@ -21,8 +21,11 @@ from peer.paths import METADATA_FOLDER
 from peer.replica import directory
 from peer.replica.objects import StoredShare
 from peer.replica.replica import Replica, ReplicaConfig
+from peer.sharing.offers import Offers
 from peer.sharing.publish import publish_manifest
+from peer.storage.store import Store
 from peer.storage.unsafe_paths import reject_group_folder, reject_homes
+from peer.tracker.agent import TrackerAgent
 from peer.tracker.group_view import GroupView
 from trimaran.errors import ConflictError, IntegrityError, NotFoundError
 from trimaran.hints import command_line
@@ -52,6 +55,7 @@ def saved_replica_reports(database: StateDatabase, user: str) -> list[LocalRepli
     ]
 
 
+@dataclass(eq=False)
 class Replicas:
     """Manages the replicas on this device, and implements the commands that change them.
 
@@ -59,13 +63,18 @@ class Replicas:
     `TrimaranError` and `OSError`. Use only from the event loop.
     """
 
-    def __init__(self, context: DownloadContext) -> None:
-        self._context = context
+    _agent: TrackerAgent
+    _store: Store
+    _offers: Offers
+    _tasks: TaskSet
+    _new_replica: Callable[[ReplicaConfig], Replica]
+
+    def __post_init__(self) -> None:
         # All replicas, including removed ones, which still serve their files.
         self._all: dict[GroupKey, Replica] = {}
-        self._tasks: dict[str, asyncio.Task[None]] = {}  # The reconciliation loops, by group name.
-        context.offers.is_replicated = self._is_replicated
-        context.agent.views.subscribe(self._view_changed)
+        self._loops: dict[str, asyncio.Task[None]] = {}  # The reconciliation loops, by group name.
+        self._offers.is_replicated = self._is_replicated
+        self._agent.views.subscribe(self._view_changed)
 
     @property
     def by_group(self) -> dict[str, Replica]:
@@ -74,9 +83,8 @@ class Replicas:
 
     async def load(self) -> None:
         """Open the directories that are mounted. This must precede the first announcement."""
-        context = self._context
-        for config in await asyncio.to_thread(_load_configs, context.database, context.records_owner):
-            replica = self._all[config.group] = Replica(context, config)
+        for config in await asyncio.to_thread(_load_configs, self._store.database, self._agent.records_owner):
+            replica = self._all[config.group] = self._new_replica(config)
             try:
                 await replica.check_folder()
             except OSError as error:  # The first round tries again, and reports the error.
@@ -85,18 +93,18 @@ class Replicas:
     def start(self) -> None:
         """Start the reconciliation loop of each replica that has none yet. This may be called repeatedly."""
         for group, replica in self._all.items():
-            if group.name not in self._tasks:
+            if group.name not in self._loops:
                 # The saved offers are wrong if the directory has changed or disappeared since the daemon last
                 # ran.
-                held_ids = self._context.agent.views.get(group).tracked
-                self._context.run_in_background(replica.inventory.announce(held_ids))
+                held_ids = self._agent.views.get(group).tracked
+                self._tasks.start(replica.inventory.announce(held_ids))
         for name, replica in self.by_group.items():
-            if name not in self._tasks:
-                self._context.agent.join_group(name)
-                self._tasks[name] = self._context.run_in_background(replica.run())
+            if name not in self._loops:
+                self._agent.join_group(name)
+                self._loops[name] = self._tasks.start(replica.run())
 
     async def stop(self) -> None:
-        await cancel_and_wait(*self._tasks.values())
+        await cancel_and_wait(*self._loops.values())
 
     def contains(self, path: Path) -> bool:
         """Whether a resolved path is in the directory of a replica."""
@@ -150,7 +158,7 @@ class Replicas:
         replicas. Otherwise the trackers would count one directory twice.
         """
         reject_group_folder(group.name, folder)
-        await asyncio.to_thread(reject_homes, self._context.home.folder, folder / METADATA_FOLDER)
+        await asyncio.to_thread(reject_homes, self._store.home.folder, folder / METADATA_FOLDER)
         path_as_utf8(folder)
         for replica in self._all.values():
             other = replica.inventory.folder
@@ -162,7 +170,7 @@ class Replicas:
                 raise unusable_folder(folder, "is not empty, and a replica needs its own folder")
         elif owner.group_key != str(group):
             raise unusable_folder(folder, "contains the files of another group")
-        elif owner.peer_id != self._context.peer_id and owner.peer_id in replica_peer_ids:
+        elif owner.peer_id != self._agent.peer_id and owner.peer_id in replica_peer_ids:
             removal = command_line("replica remove", group.name, owner.peer_id)
             raise ConflictError(
                 f"{folder} is the replica folder of another home. Nothing was changed.",
@@ -184,25 +192,25 @@ class Replicas:
 
         The trackers know the replica already.
         """
-        context, previous = self._context, self._all.get(group)
-        await cancel_and_wait(self._tasks.pop(group.name, None))
+        previous = self._all.get(group)
+        await cancel_and_wait(self._loops.pop(group.name, None))
         if (namesake := self.by_group.get(group.name)) is not None and namesake is not previous:
             namesake.config.is_removed = True  # It belongs to a deleted group of this name.
-        await asyncio.to_thread(directory.take_ownership, folder, group, context.peer_id)
+        await asyncio.to_thread(directory.take_ownership, folder, group, self._agent.peer_id)
         if previous is not None and previous.inventory.folder != folder:
-            rows = await asyncio.to_thread(context.store.index.trash, previous.config.folder)
+            rows = await asyncio.to_thread(self._store.index.trash, previous.config.folder)
             await asyncio.to_thread(
-                context.store.index.put_trash, [replace(row, folder=str(folder)) for row in rows]
+                self._store.index.put_trash, [replace(row, folder=str(folder)) for row in rows]
             )
-        replica = Replica(context, ReplicaConfig(group=group, folder=str(folder), quota_bytes=quota_bytes))
+        replica = self._new_replica(ReplicaConfig(group=group, folder=str(folder), quota_bytes=quota_bytes))
         await replica.inventory.open()
         self._all[group] = replica
         await self._save()
         await replica.inventory.announce(
             {*replica.inventory.shares, *(previous.inventory.shares if previous else ())}
         )
-        context.agent.join_group(group.name)
-        await context.offers.flush()  # The trackers must know that this peer is online.
+        self._agent.join_group(group.name)
+        await self._offers.flush()  # The trackers must know that this peer is online.
         await replica.run_round()
         self.start()
         return await replica.report()
@@ -210,7 +218,7 @@ class Replicas:
     async def remove(self, group: str) -> None:
         """Stop a replica. Its files stay on disk, and are served so that other replicas can take over."""
         replica = self.by_group[group]
-        await cancel_and_wait(self._tasks.pop(group, None))
+        await cancel_and_wait(self._loops.pop(group, None))
         replica.config.is_removed = True
         await self._save()
         await replica.inventory.announce(replica.inventory.shares)
@@ -218,8 +226,8 @@ class Replicas:
     async def _save(self) -> None:
         """Save the configurations of all replicas in the home, including those of removed replicas."""
         body = msgspec.msgpack.encode([replica.config for replica in self._all.values()])
-        name = _SETTING_PREFIX + self._context.records_owner
-        await asyncio.to_thread(self._context.database.put_setting, name, body)
+        name = _SETTING_PREFIX + self._agent.records_owner
+        await asyncio.to_thread(self._store.database.put_setting, name, body)
 
     async def reports(self) -> list[LocalReplica]:
         return [await replica.report() for _, replica in sorted(self.by_group.items())]
@@ -265,12 +273,12 @@ class Replicas:
         Incomplete versions are skipped. Raises `ConflictError` if the share is listed as deleted or another
         share has its name, and `IntegrityError` if no version is complete.
         """
-        context, share, label = self._context, self._find_orphan(group, name), f"{group}/{name}"
+        share, label = self._find_orphan(group, name), f"{group}/{name}"
         replica = self.by_group[group]
         inventory, published = replica.inventory, None
         async with replica.lock:
             with translated_errors():
-                head = await context.agent.views.refresh(inventory.group, name)
+                head = await self._agent.views.refresh(inventory.group, name)
             if head is not None and head.file_id != share.id:
                 raise ConflictError(
                     f"Another share has the name {label} now. Nothing was restored.",
@@ -288,7 +296,9 @@ class Replicas:
                 if manifest is None or not version.is_whole:
                     continue
                 published = head = await publish_manifest(
-                    context,
+                    self._agent,
+                    self._store,
+                    self._offers,
                     inventory.group,
                     name,
                     manifest,
@@ -305,7 +315,7 @@ class Replicas:
                 f"then run: {command_line('rm', label, purge=True, orphaned=True)}",
             )
         await replica.run_round(is_full=True)
-        await context.offers.flush()
+        await self._offers.flush()
         return published
 
     async def purge_orphans(self, group: str, name: str) -> None:

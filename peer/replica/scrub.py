@@ -12,15 +12,16 @@ import logging
 import os
 import time
 from collections.abc import Callable, Iterator
+from dataclasses import dataclass
 from itertools import chain
 from typing import Final
 
 from cluster.api.tasks import wait_for_event
 from peer.replica.inventory import Inventory
 from peer.replica.objects import StoredShare
-from peer.sharing.context import SharingContext
+from peer.settings import Timings
 from peer.storage.index import Signature
-from peer.storage.threads import Author, OnRead
+from peer.storage.threads import Author, FileThreads, OnRead
 
 log = logging.getLogger("trimaran.peer.replica")
 
@@ -33,24 +34,23 @@ BATCH_SECONDS: Final = 60.0  # Verification saves its results and its position a
 _Results = dict[bytes, tuple[Signature | None, bool]]
 
 
+@dataclass(eq=False)
 class Scrubber:
     """Verifies the objects of one replica, and records the results in its inventory.
 
     `on_change(name)` asks the replica to reconcile a share. Use only from the event loop.
     """
 
-    def __init__(
-        self, context: SharingContext, inventory: Inventory, on_change: Callable[[str], None]
-    ) -> None:
-        self._context = context
-        self._inventory = inventory
-        self._on_change = on_change
+    _timings: Timings
+    _file_threads: FileThreads
+    _inventory: Inventory
+    _on_change: Callable[[str], None]
 
     async def run_checks(self) -> None:
         """Run the quick check periodically, and after a failed read, until cancelled."""
         inventory = self._inventory
         while True:
-            await wait_for_event(inventory.has_suspects, self._context.timings.rescan_seconds / 2)
+            await wait_for_event(inventory.has_suspects, self._timings.rescan_seconds / 2)
             inventory.has_suspects.clear()
             scan_seconds = await self.check()
             await asyncio.sleep(CHECK_PAUSE_FACTOR * scan_seconds)
@@ -101,7 +101,7 @@ class Scrubber:
                         await self.scrub(share, is_throttled=share.record.scrubbed_at > 0)
                     except OSError as error:
                         log.warning("cannot scrub %s: %s", share.directory.path, error.strerror)
-            await asyncio.sleep(self._context.timings.rescan_seconds)
+            await asyncio.sleep(self._timings.rescan_seconds)
 
     async def scrub(self, share: StoredShare, *, is_throttled: bool) -> bool:
         """Verify the objects and repair the manifests of a share. Return False if an object is damaged.
@@ -153,7 +153,7 @@ class Scrubber:
             return results
 
         author = Author(inventory.group.name, "")  # A share's objects can be from many members.
-        results = await self._context.file_threads.run(verify, throttle, author=author)
+        results = await self._file_threads.run(verify, throttle, author=author)
         if await inventory.on_disk(self._apply, share, results):
             await inventory.announce([share.id])
             self._on_change(share.record.name)

@@ -1,18 +1,12 @@
 """The engine: the composition root of a running peer.
 
-`Engine` creates, starts and stops the components, and routes events between them. Sharing, downloads and sync
-use it as their `SharingContext`, `DownloadContext` and `SyncContext`. The tracker agent
+`Engine` creates, starts and stops the components, and routes events between them. It passes each component its
+collaborators, except that the sync engine reads them through `SyncContext`. The tracker agent
 reports to it through `TrackerEvents`, which documents the event methods.
 
 All components run in one event loop. Blocking work goes to three thread pools: `piece_threads` reads, hashes and writes
 single pieces, and `file_threads` runs long jobs such as hashing a share, so that they do not delay pieces.
 `scan_threads` scans working copies, so that downloads do not delay the detection of local edits.
-
-The *home* is the directory with the device's keys and database. The trackers store groups and file versions,
-and issue a *token* per group, which other peers verify offline. `copies` holds this device's working copies,
-which `reconciler` keeps in sync. A *replica* stores a group's files for redundancy, and *readings* are
-streaming reads. Components read each other from the engine, so the order of construction, start and stop
-matters.
 """
 
 from __future__ import annotations
@@ -23,21 +17,24 @@ import os
 import socket
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
-from weakref import WeakValueDictionary
 
 from cluster.api import types as t
 from cluster.api.network.addresses import join_host_port
 from cluster.api.network.ports import free_port
-from cluster.api.tasks import TaskSet, cancel_and_wait
+from cluster.api.tasks import KeyedLocks, TaskSet, cancel_and_wait
 from cluster.client.errors import TrackerError
 from peer.download.downloads import Downloads
 from peer.download.driver import DownloadDriver
 from peer.download.drivers import Drivers
 from peer.download.manifest_fetches import ManifestFetches
+from peer.download.manifest_quota import ManifestQuota
 from peer.download.peer_discovery import PeerDiscovery
+from peer.download.queue import DownloadQueue
 from peer.download.readings import Readings
+from peer.download.space import DiskSpace
 from peer.errors import as_sentence, not_signed_in_error
 from peer.home.home import Home, record_owner_name
 from peer.home.identity import Identity
@@ -45,11 +42,12 @@ from peer.home.records import GroupKey, ShareKey
 from peer.home.state_db import StateDatabase
 from peer.public_links.links import PublicLinks
 from peer.public_links.server import PublicLinkServer
+from peer.replica.replica import Replica
 from peer.replica.replicas import Replicas
 from peer.router.port_mapping import PortMapping
 from peer.settings import PeerSettings
 from peer.sharing.cleanup import Cleaner
-from peer.sharing.memory_budget import MemoryBudget
+from peer.sharing.fetcher import Fetcher, MetadataClient
 from peer.sharing.offers import Offers
 from peer.sharing.server import PieceServer
 from peer.storage.index import Index, TrashRow
@@ -57,7 +55,6 @@ from peer.storage.store import Store
 from peer.storage.threads import FileThreads
 from peer.storage.trash import Trash
 from peer.strategy import events as ev
-from peer.strategy.bandwidth import RateLimiter
 from peer.swarm.authorization import Authorizer
 from peer.swarm.client import PeerClient
 from peer.swarm.cluster_clock import ClusterClock
@@ -117,9 +114,6 @@ class Engine:
         self.piece_threads = ThreadPoolExecutor(threads, thread_name_prefix="pieces")
         self.file_threads = FileThreads(threads)
         self.scan_threads = FileThreads(threads)
-        self.response_budget = ResponseBudget()
-        self.memory_budget = MemoryBudget()
-        self.download_limiter = RateLimiter()
         tls = None if identity.insecure else identity.client_context
         self.peer_client = PeerClient(tls=tls)
         self.connections = SwarmConnections(
@@ -132,8 +126,8 @@ class Engine:
             tls=tls,
             publisher=self._publisher,
         )
-        self._tasks = TaskSet()
-        self._locks: WeakValueDictionary[object, asyncio.Lock] = WeakValueDictionary()
+        self._tasks = tasks = TaskSet()
+        self.lock = KeyedLocks()
         self.agent: TrackerAgent = TrackerAgent(
             client=self.client,
             identity=identity,
@@ -144,9 +138,6 @@ class Engine:
             user=self.signed_in_as,
             timings=self.timings,
         )
-        # Components hear of changes in a group view in the order of their creation. Offers must come first, so that
-        # withdrawn content is no longer served or reused when the others react.
-        self.offers = Offers(self)
         self.copies = WorkingCopies(self)
         soon = asyncio.get_running_loop().call_soon_threadsafe
         self.store = Store(
@@ -156,12 +147,42 @@ class Engine:
             lambda copy_id, path: soon(self.scanner.mark_suspect, copy_id, path),
         )
         self.trash = Trash(self.store, lambda rows: soon(self._trash_deleted, rows))
-        self.readings: Readings = Readings(self)
-        self.cleaner = Cleaner(self, self._content_in_use)
-        self.drivers = Drivers(self)
-        self.downloads = Downloads(self)
-        self.manifest_fetches = ManifestFetches(self)
-        self.server = PieceServer(
+        agent, store, trash = self.agent, self.store, self.trash
+        self.space = DiskSpace(store, trash)
+        # Components hear of changes in a group view in the order of their creation. Offers must come first, so that
+        # withdrawn content is no longer served or reused when the others react.
+        self.offers = offers = Offers(
+            agent, store, self.swarms, self.connections, self.authorizer, tasks, lambda: self.server.recheck()
+        )
+        self.cleaner = Cleaner(agent, store, trash, offers, self._content_in_use)
+        response_budget = ResponseBudget()
+        self.fetcher = Fetcher(
+            agent.views, store, offers, self.cleaner, MetadataClient(agent, self.peer_client, response_budget)
+        )
+        self.peer_discovery = PeerDiscovery(agent, tasks.start)
+        self.drivers = Drivers(
+            agent,
+            settings,
+            self.connections,
+            self.peer_client,
+            response_budget,
+            self.piece_threads,
+            self.peer_discovery,
+        )
+        self.readings = Readings(agent, store, offers, self.fetcher, self.drivers, tasks)
+        self.downloads = Downloads(
+            agent,
+            store,
+            offers,
+            self.fetcher,
+            ManifestQuota(agent.views, store, offers, self.cleaner),
+            self.drivers,
+            self.space,
+            self.file_threads,
+            DownloadQueue(settings.downloads_max, self.timings),
+        )
+        self.manifest_fetches = ManifestFetches(agent.credentials, self.downloads, tasks)
+        self.server: PieceServer = PieceServer(
             peer_id=self.peer_id,
             swarms=self.swarms,
             authorizer=self.authorizer,
@@ -174,8 +195,16 @@ class Engine:
             connect=self.connections.accept,
             limits_by_network=settings.is_send_link,
         )
-        self.public_links = PublicLinks(self, settings.public_links)
-        self.public_link_server = PublicLinkServer(self, self.public_links, self.server.uploads)
+        self.public_links = PublicLinks(agent, database, offers, tasks, settings.public_links)
+        self.public_link_server = PublicLinkServer(
+            self.public_links,
+            store,
+            self.swarms,
+            self.server.uploads,
+            self.piece_threads,
+            tasks,
+            settings.advertise,
+        )
         self.scanner: Scanner = Scanner(self, self.copies)
         self.hooks = Hooks(self)
         self.folders = Folders(self)
@@ -184,8 +213,10 @@ class Engine:
         self.gets = Gets(self)
         self.shares = Shares(self)
         self.agent.announcer.on_forgotten = self.rollout.reporter.repeat
-        self.replicas = Replicas(self)
-        self.peer_discovery = PeerDiscovery(self.peer_id, self.client, self.agent, self.run_in_background)
+        new_replica = partial(
+            Replica, agent, store, trash, offers, self.space, self.downloads, self.file_threads
+        )
+        self.replicas = Replicas(agent, store, offers, tasks, new_replica)
         self.on_session_ended: Callable[[], None] = lambda: None
         self.on_join_requests: Callable[[], None] = lambda: None
         self._is_resumed = False
@@ -305,10 +336,7 @@ class Engine:
         """Start a task that is cancelled when the engine stops."""
         return self._tasks.start(work)
 
-    # --- for sharing and downloads (SharingContext, DownloadContext) ----------------------------
-
-    def lock(self, key: object) -> asyncio.Lock:
-        return self._locks.setdefault(key, asyncio.Lock())
+    # --- callbacks of the components ------------------------------------------------------------
 
     def is_in_replica(self, path: Path) -> bool:
         return self.replicas.contains(path)
@@ -340,7 +368,7 @@ class Engine:
     def set_limits(self, limits: Limits) -> None:
         now = asyncio.get_running_loop().time()
         self.server.uploads.limiter.set_rate(limits.up_bytes_per_second, now)
-        self.download_limiter.set_rate(limits.down_bytes_per_second, now)
+        self.drivers.limiter.set_rate(limits.down_bytes_per_second, now)
         self.drivers.update_budgets()
 
     # --- events of trackers (TrackerEvents) -----------------------------------------------------

@@ -6,9 +6,13 @@ import asyncio
 import logging
 import sqlite3
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Final
 
-from peer.sharing.context import SharingContext
+from peer.sharing.offers import Offers
+from peer.storage.store import Store
+from peer.storage.trash import Trash
+from peer.tracker.agent import TrackerAgent
 
 log = logging.getLogger("trimaran.peer.sharing")
 
@@ -16,6 +20,7 @@ CLEAN_SECONDS: Final = 3600.0  # The interval between periodic cleanups.
 CLEAN_AFTER_LIST_BYTES: Final = 16 << 20  # Fetching this many bytes of chunk lists triggers a cleanup.
 
 
+@dataclass(eq=False)
 class Cleaner:
     """Deletes unused manifests, unused chunk lists and expired trash.
 
@@ -23,18 +28,21 @@ class Cleaner:
     downloads and replicas still use. It must return a new set of ids, because the cleaner adds to it.
     """
 
-    def __init__(
-        self, context: SharingContext, find_needed: Callable[[], tuple[set[str], set[bytes]]]
-    ) -> None:
-        self._context = context
-        self._find_needed = find_needed
+    _agent: TrackerAgent
+    _store: Store
+    _trash: Trash
+    _offers: Offers
+    _find_needed: Callable[[], tuple[set[str], set[bytes]]]
+
+    def __post_init__(self) -> None:
+        self._lock = asyncio.Lock()
         self._fetched_list_bytes = 0  # The bytes of chunk lists fetched since the last early cleanup.
 
     async def run(self) -> None:
         """Clean up periodically until cancelled."""
-        await asyncio.sleep(self._context.timings.rescan_seconds / 2)
+        await asyncio.sleep(self._agent.timings.rescan_seconds / 2)
         while True:
-            await self.clean(self._context.agent.clock.tracker_time_seconds())
+            await self.clean(self._agent.clock.tracker_time_seconds())
             await asyncio.sleep(CLEAN_SECONDS)
 
     async def note_fetched_lists(self, size_bytes: int) -> None:
@@ -52,7 +60,7 @@ class Cleaner:
 
         Given the trackers' Unix time, also delete expired trash.
         """
-        async with self._context.lock("cleanup"):
+        async with self._lock:
             await asyncio.to_thread(self._clean, trackers_seconds, *self._find_needed())
 
     def _clean(self, trackers_seconds: float | None, manifest_ids: set[str], file_hashes: set[bytes]) -> None:
@@ -60,12 +68,12 @@ class Cleaner:
 
         This blocks, and only logs disk errors.
         """
-        home, store = self._context.home, self._context.store
+        home, store = self._store.home, self._store
         try:
             if trackers_seconds is not None:
-                self._context.trash.delete_expired(trackers_seconds)
-            manifest_ids |= self._context.offers.needed_manifests()
-            for copy in self._context.database.copies():  # This includes those of other users of the home.
+                self._trash.delete_expired(trackers_seconds)
+            manifest_ids |= self._offers.needed_manifests()
+            for copy in self._store.database.copies():  # This includes those of other users of the home.
                 if copy.base is not None:
                     manifest_ids.add(copy.base.manifest_id)
                 if copy.pending is not None:

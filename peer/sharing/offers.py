@@ -18,16 +18,16 @@ import time
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Collection, Container, Iterable, Iterator, Sequence
 from contextlib import asynccontextmanager
+from dataclasses import dataclass
 from typing import Final
 
 from cluster.api import types as t
-from cluster.api.tasks import finish_in_thread
+from cluster.api.tasks import KeyedLocks, TaskSet, finish_in_thread
 from cluster.client.errors import TrackerError
 from peer.bitfield import PieceSet, from_wire, full_mask, to_wire, without
 from peer.errors import is_unreachable_or_unknown, translate_tracker_error
 from peer.home.records import GroupKey, ShareKey
 from peer.manifest import Manifest, Page
-from peer.sharing.context import SharingContext
 from peer.sharing.held import (
     OfferedManifest,
     OfferState,
@@ -37,7 +37,10 @@ from peer.sharing.held import (
 )
 from peer.storage.index import ContentScope
 from peer.storage.store import Store
-from peer.swarm.swarm import Swarm, SwarmKey
+from peer.swarm.authorization import Authorizer
+from peer.swarm.connections import SwarmConnections
+from peer.swarm.swarm import Swarm, SwarmKey, Swarms
+from peer.tracker.agent import TrackerAgent
 from peer.tracker.group_view import GroupView, position_of
 from state_machine import limits
 
@@ -54,12 +57,21 @@ UNLISTED_KEPT_SECONDS: Final = limits.REMOVED_RETENTION_MS / 1000
 EMPTY_KEPT_SECONDS: Final = 86_400.0
 
 
+@dataclass(eq=False)
 class Offers:
     """The held versions of one user, and their swarms. Use only from the event loop."""
 
-    def __init__(self, context: SharingContext) -> None:
-        self._context = context
-        self._views = context.agent.views
+    _agent: TrackerAgent
+    _store: Store
+    _swarms: Swarms
+    _connections: SwarmConnections
+    _authorizer: Authorizer
+    _tasks: TaskSet
+    _on_withdrawn: Callable[[], None]  # Called when a version is no longer served under some name.
+
+    def __post_init__(self) -> None:
+        self._lock = KeyedLocks()
+        self._views = self._agent.views
         # Returns whether this device's replica stores a whole version, given the group, share id and manifest
         # id. `Replicas` replaces this default.
         self.is_replicated: Callable[[GroupKey, int, str], bool] = lambda group, share_id, manifest_id: False
@@ -80,13 +92,12 @@ class Offers:
 
     async def load(self) -> None:
         """Offer what was offered when the daemon last ran. Call this before the tracker agent starts."""
-        context = self._context
-        for held in await asyncio.to_thread(load_offered, context.database, context.records_owner):
+        for held in await asyncio.to_thread(load_offered, self._store.database, self._agent.records_owner):
             self._add(held)
         for key in list(self._by_swarm):
             self._sync_swarm(key)
-        context.run_in_background(self._keep_measuring())
-        context.run_in_background(self._keep_expiring())
+        self._tasks.start(self._keep_measuring())
+        self._tasks.start(self._keep_expiring())
 
     # --- queries --------------------------------------------------------------------------------
 
@@ -109,7 +120,7 @@ class Offers:
 
     def is_whole(self, key: SwarmKey) -> bool:
         """Return whether this peer offers every file of a version."""
-        swarm = self._context.swarms.get(key)
+        swarm = self._swarms.get(key)
         return swarm is not None and bool(swarm.names) and swarm.is_whole
 
     def pieces_after_offer(self, group: GroupKey, version: t.FileView) -> int:
@@ -124,12 +135,12 @@ class Offers:
 
     def needed_manifests(self) -> set[str]:
         """Return the ids of the manifests that must stay in the home. May be called from any thread."""
-        return offered_manifest_ids(self._context.database)
+        return offered_manifest_ids(self._store.database)
 
     async def wait_for_withdrawals(self, group: GroupKey) -> None:
         """Wait until the withdrawals that this peer has missed are applied, or no tracker responds."""
-        self._context.agent.join_group(group.name)
-        await self._context.authorizer.wait_until_unblocked(group.name)
+        self._agent.join_group(group.name)
+        await self._authorizer.wait_until_unblocked(group.name)
         await self._wait_for_writes(group)
 
     async def flush(self) -> None:
@@ -138,7 +149,7 @@ class Offers:
         Raises `TrimaranError`.
         """
         try:
-            await self._context.agent.announcer.flush()
+            await self._agent.announcer.flush()
         except TrackerError as error:
             if not is_unreachable_or_unknown(error):
                 raise translate_tracker_error(error) from error
@@ -210,10 +221,10 @@ class Offers:
         self._remove(released)
 
         def write() -> None:
-            with self._context.database.transaction():
+            with self._store.database.transaction():
                 # Once the rows are gone, this peer would not notice the withdrawal of a version in the trash.
                 # So the share's trash must never be served again.
-                self._context.store.index.mark_trash_local(group, share_id)
+                self._store.index.mark_trash_local(group, share_id)
                 self._save([], released)
 
         self._write_later(group, share_id, write)
@@ -258,7 +269,7 @@ class Offers:
 
         if swarm.key not in self._lacking:
             self._lacking.add(swarm.key)
-            self._context.run_in_background(measure())
+            self._tasks.start(measure())
 
     def reject(self, key: ShareKey, reason: str) -> None:
         """Stop offering a version whose announcement the trackers have dropped, until its share changes."""
@@ -287,8 +298,8 @@ class Offers:
             await self._views.wait_for_histories(group)
             await self._wait_for_writes(group)
 
-        self._context.authorizer.block_until(group.name, done)
-        self._context.run_in_background(wait()).add_done_callback(lambda _: done.set())
+        self._authorizer.block_until(group.name, done)
+        self._tasks.start(wait()).add_done_callback(lambda _: done.set())
 
     def _compare_with_history(self, view: GroupView, share_id: int) -> None:
         """Bring the rows and the swarms of a share up to date with the view."""
@@ -344,7 +355,7 @@ class Offers:
         The files of `unlisted` rows become `WITHDRAWN`, unless a listed version of the share also has them.
         The files of `relisted` rows may be served to the group again.
         """
-        store = self._context.store
+        store = self._store
         remaining = [
             held.manifest_id for held in self._of_share(group, share_id) if held.state is OfferState.LISTED
         ]
@@ -361,7 +372,7 @@ class Offers:
         def write() -> None:
             lost = _hashes_only_in(store, [held.manifest_id for held in unlisted], remaining)
             regained = _hashes_only_in(store, [held.manifest_id for held in relisted], [])
-            with self._context.database.transaction():
+            with self._store.database.transaction():
                 store.index.set_scope(group, share_id, lost, ContentScope.WITHDRAWN)
                 store.index.set_scope(group, share_id, regained, ContentScope.GROUP)
                 self._save(saved, deleted)
@@ -390,7 +401,7 @@ class Offers:
         return ShareKey(held.group.name, (head or held.newest).name, held.manifest_id)
 
     def _is_own(self, version: t.FileView) -> bool:
-        return version.shared_by == self._context.signed_in_as
+        return version.shared_by == self._agent.user
 
     def _is_replicated(self, held: OfferedManifest) -> bool:
         return self.is_replicated(held.group, held.share_id, held.manifest_id)
@@ -409,7 +420,7 @@ class Offers:
         self._publishers[held] = held.newest.shared_by
         self._pieces[held.group, held.newest.shared_by] += held.pieces
         self._views.track(held.group, held.share_id)
-        self._context.agent.join_group(held.group.name)
+        self._agent.join_group(held.group.name)
 
     def _remove(self, rows: Iterable[OfferedManifest]) -> None:
         """Stop offering versions and forget their rows. The caller deletes the rows from the table."""
@@ -427,9 +438,10 @@ class Offers:
 
     def _save(self, saved: Iterable[OfferedManifest], deleted: Iterable[OfferedManifest] = ()) -> None:
         """Write rows to the table. Blocks. A row that was removed meanwhile is not written."""
-        context = self._context
-        with context.database.transaction():
-            save_offered(context.database, context.records_owner, filter(self._is_current, saved), deleted)
+        with self._store.database.transaction():
+            save_offered(
+                self._store.database, self._agent.records_owner, filter(self._is_current, saved), deleted
+            )
 
     def _write_later(self, group: GroupKey, share_id: int, write: Callable[[], None]) -> asyncio.Task[None]:
         """Run a blocking write after the earlier writes of the share. A full disk is only logged.
@@ -439,12 +451,12 @@ class Offers:
 
         async def run() -> None:
             try:
-                async with self._context.lock(("held", group, share_id)):
+                async with self._lock(("held", group, share_id)):
                     await finish_in_thread(write)
             except OSError as error:
                 log.warning("a change in group %s was not saved: %s", group.name, error.strerror or error)
 
-        task = self._context.run_in_background(run())
+        task = self._tasks.start(run())
         self._writes[task] = group
         task.add_done_callback(self._writes.pop)
         return task
@@ -457,7 +469,7 @@ class Offers:
     async def _keep_expiring(self) -> None:
         """Periodically delete the old rows that offer nothing, unless a working copy may still need them."""
         while True:
-            copies = await asyncio.to_thread(self._context.database.copies)
+            copies = await asyncio.to_thread(self._store.database.copies)
             shares = {(copy.group, copy.share_id) for copy in copies}
             bases = {(copy.group, copy.base.manifest_id) for copy in copies if copy.base is not None}
             expired = [
@@ -481,13 +493,13 @@ class Offers:
         The result applies to all rows with this manifest in the group. Only changed rows are saved, and with
         `must_save` also `held`.
         """
-        store, pieces = self._context.store, held.pieces
+        store, pieces = self._store, held.pieces
 
         def look_up() -> tuple[PieceSet, bool]:
             manifest = store.manifest(held.manifest_id)
             return (0, False) if manifest is None else store.available_pieces(held.group, manifest)
 
-        async with self._context.lock(("measure", held.swarm_key)):
+        async with self._lock(("measure", held.swarm_key)):
             if self._is_replicated(held):
                 have, is_whole = full_mask(pieces), True
             else:
@@ -501,7 +513,7 @@ class Offers:
                 row.have, row.is_whole = measured
             self._sync_swarm(held.swarm_key)
         if changed:
-            async with self._context.lock(("held", held.group, held.share_id)):
+            async with self._lock(("held", held.group, held.share_id)):
                 await finish_in_thread(self._save, changed)
 
     def _measure_later(self, group: GroupKey, share_ids: Iterable[int]) -> None:
@@ -525,9 +537,9 @@ class Offers:
 
     def swarm_of(self, key: SwarmKey, pieces: int) -> Swarm:
         """Return the swarm of a version, and create it if there is none."""
-        if (swarm := self._context.swarms.get(key)) is None:
-            swarm = Swarm(self._context.peer_id, *key, pieces)
-            self._context.swarms.add(swarm)
+        if (swarm := self._swarms.get(key)) is None:
+            swarm = Swarm(self._agent.peer_id, *key, pieces)
+            self._swarms.add(swarm)
         return swarm
 
     @asynccontextmanager
@@ -565,9 +577,9 @@ class Offers:
             return
         is_fetching = swarm.key in self._fetching
         if not swarm.read_names:
-            self._context.connections.leave_swarm(swarm, reason)
+            self._connections.leave_swarm(swarm, reason)
             if not is_fetching:
-                self._context.swarms.remove(swarm)
+                self._swarms.remove(swarm)
         elif not is_fetching:
             swarm.is_whole = False
             self._set_pieces(swarm, 0)
@@ -590,10 +602,10 @@ class Offers:
 
     def _sync_swarm(self, key: SwarmKey) -> None:
         """Make a swarm and its announcements agree with the rows."""
-        context, (group, manifest_id) = self._context, key
+        group, manifest_id = key
         offered = {self._share_key(held): held for held in self._listed(key) if self._is_offered(held)}
         measured = next(iter(offered.values()), None)
-        swarm = context.swarms.get(key) if measured is None else self.swarm_of(key, measured.pieces)
+        swarm = self._swarms.get(key) if measured is None else self.swarm_of(key, measured.pieces)
         if swarm is None:
             return
         names = {share_key.name for share_key in offered}
@@ -604,14 +616,14 @@ class Offers:
         for share_key, held in offered.items():
             # A replica's copy keeps counting while another download of its version runs.
             is_kept = self._is_replicated(held)
-            context.agent.announcer.announce(
+            self._agent.announcer.announce(
                 share_key, complete=swarm.is_whole or is_kept, is_in_replica=is_kept
             )
         for name in dropped_names:
-            context.agent.announcer.withdraw(ShareKey(group.name, name, manifest_id))
+            self._agent.announcer.withdraw(ShareKey(group.name, name, manifest_id))
         if dropped_names:
             self.leave_if_unused(swarm, "it is no longer seeded")
-            context.server.recheck()
+            self._on_withdrawn()
 
     def _set_pieces(self, swarm: Swarm, have: PieceSet) -> None:
         """Tell the connected peers which pieces this peer has now."""
@@ -619,9 +631,9 @@ class Offers:
         # A `have` message can only add pieces, so after a loss the peers must reconnect for a new bitfield.
         if lost:
             swarm.remove_pieces(lost)
-            self._context.connections.reopen(swarm)
+            self._connections.reopen(swarm)
         elif new:
-            self._context.connections.push_have(swarm)
+            self._connections.push_have(swarm)
 
 
 def _hashes_only_in(store: Store, manifest_ids: Sequence[str], other_ids: Sequence[str]) -> set[bytes]:

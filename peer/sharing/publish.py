@@ -12,12 +12,16 @@ from peer.errors import translated_errors
 from peer.home.pending_writes import PendingWrites
 from peer.home.records import GroupKey
 from peer.manifest import Manifest
-from peer.sharing.context import SharingContext
+from peer.sharing.offers import Offers
+from peer.storage.store import Store
+from peer.tracker.agent import TrackerAgent
 from state_machine.commands import PublishVersion
 
 
 async def publish_manifest(
-    context: SharingContext,
+    agent: TrackerAgent,
+    store: Store,
+    offers: Offers,
     group: GroupKey,
     name: str,
     manifest: Manifest,
@@ -39,11 +43,11 @@ async def publish_manifest(
     """
     # If this content was withdrawn earlier, a check of the offers that is still running would withdraw it
     # again.
-    await context.offers.wait_for_withdrawals(group)
-    await asyncio.to_thread(context.store.save_manifest, manifest)
+    await offers.wait_for_withdrawals(group)
+    await asyncio.to_thread(store.save_manifest, manifest)
     # A read on this device may learn of the version before the response arrives, and no other peer has the
     # manifest.
-    context.store.fetched.append((group, manifest.id))
+    store.fetched.append((group, manifest.id))
     command = PublishVersion(
         group.name,
         name,
@@ -60,13 +64,13 @@ async def publish_manifest(
         editors=editors,
         recovered_era=recovered.era if recovered else 0,
         recovered_id=recovered.version_id if recovered else 0,
-        machine=context.agent.announcer.machine,
+        machine=agent.announcer.machine,
     )
     with translated_errors():
-        response = await PendingWrites(context.database).run_once(
-            f"{context.records_owner}/publish/{group.name}/{name}",
-            lambda key: context.client.publish_file(command, key=key),
+        response = await PendingWrites(store.database).run_once(
+            f"{agent.records_owner}/publish/{group.name}/{name}",
+            lambda key: agent.client.publish_file(command, key=key),
             body=msgspec.msgpack.encode(command),
         )
-    context.agent.views.apply(group, response.file)
+    agent.views.apply(group, response.file)
     return response.file

@@ -16,7 +16,6 @@ from typing import Final
 
 from cluster.api.tasks import finish_in_thread
 from peer.download.download import Download
-from peer.download.space import require_disk_space
 from peer.home.records import FolderConfig, WorkingCopy
 from peer.storage.atomic import reflink, remove_tree
 from peer.storage.plan import TargetEntry
@@ -46,7 +45,7 @@ async def check_version(
     # The name is unique, because a check that has outlived its daemon may still write to the path that it was
     # given.
     scratch = download.staging_path / f"check-{secrets.token_hex(4)}"
-    require_space = partial(require_disk_space, context, copy.group, copy.folder, is_automatic=True)
+    require_space = partial(context.space.require, copy.group, copy.folder, is_automatic=True)
 
     def copy_version(on_read: OnRead) -> None:
         assert download.staging is not None

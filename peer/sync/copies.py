@@ -25,12 +25,12 @@ from msgspec.structs import replace
 
 from cluster.api import types as t
 from cluster.api.tasks import finish_in_thread
-from peer.download.context import DownloadContext
 from peer.download.download import Download
 from peer.home.records import FolderConfig, GetRequest, GroupKey, ShareRequest, WorkingCopy
 from peer.paths import may_overlap, parent_of
 from peer.sync import errors
 from peer.sync.changes import LocalState
+from peer.sync.context import SyncContext
 from peer.sync.planning.situation import Failure, Step
 from trimaran.errors import TrimaranError
 from trimaran.reports import OnProgress
@@ -114,7 +114,7 @@ class WorkingCopies:
     called on the event loop. Methods that save raise `OSError` if the disk is full.
     """
 
-    def __init__(self, context: DownloadContext) -> None:
+    def __init__(self, context: SyncContext) -> None:
         self._context = context
         self.records: dict[int, WorkingCopy] = {}  # By id. The store's threads read this.
         self.by_id: dict[int, LiveCopy] = {}

@@ -22,13 +22,13 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from cluster.api.tasks import wait_for_event
-from peer.download.context import DownloadContext
 from peer.home.records import WorkingCopy
 from peer.paths import outermost_paths
 from peer.storage.index import Index, Row
 from peer.storage.threads import Author, OnRead
 from peer.storage.update import unchanged_entries
 from peer.sync.changes import Comparison, Observation
+from peer.sync.context import SyncContext
 from peer.sync.copies import LiveCopy, WorkingCopies
 from peer.sync.planning.situation import Presence
 
@@ -54,7 +54,7 @@ class _ScheduledScan:
 class Scanner:
     """Runs the scans of all working copies. Call it on the event loop; the disk is read in worker threads."""
 
-    def __init__(self, context: DownloadContext, copies: WorkingCopies) -> None:
+    def __init__(self, context: SyncContext, copies: WorkingCopies) -> None:
         self._context = context
         self._copies = copies
         self._scheduled: dict[LiveCopy, _ScheduledScan] = {}  # An entry exists while its task runs.

@@ -28,6 +28,7 @@ from typing import Final, TypeVar
 from cluster.api import types as t
 from cluster.api.tasks import TaskSet, cancel_and_wait
 from cluster.client.errors import Unavailable
+from peer.home.home import record_owner_name
 from peer.home.identity import Identity
 from peer.home.records import GroupKey
 from peer.home.state_db import StateDatabase
@@ -70,6 +71,11 @@ class TrackerAgent:
         user: str,
         timings: Timings,
     ) -> None:
+        self.client = client
+        self.peer_id = identity.peer_id
+        self.user = user  # The name that the trackers and other peers know.
+        # The `user` of saved records. It is the same for all access keys.
+        self.records_owner = record_owner_name(user)
         self.clock = clock
         self.timings = timings
         self._events = events

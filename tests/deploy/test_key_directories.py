@@ -21,7 +21,7 @@ INIT = ("tracker", "init", "--node-id", "n1", "--http", "127.0.0.1:7000", "--raf
 def checkout(tmp_path: Path) -> Path:
     """Return a Git repository with the project's build configuration and two of its modules."""
     root = tmp_path / "checkout"
-    for name in ("pyproject.toml", "README.md", "LICENSE", "trimaran/__init__.py", "cluster/__init__.py"):
+    for name in ("pyproject.toml", "README.md", "LICENSE", "trimaran/version.py", "cluster/__init__.py"):
         (root / name).parent.mkdir(exist_ok=True)
         shutil.copy(ROOT / name, root / name)
     subprocess.run(["git", "init", "-q", root], check=True)

@@ -266,7 +266,14 @@ async def _restore_path(
     key = engine.agent.credentials.require_group(group)
     message = message or f"Restore a path from version {number}"
     published = await publish_manifest(
-        engine, key, name, manifest, parent_id=head.version_id, message=message
+        engine.agent,
+        engine.store,
+        engine.offers,
+        key,
+        name,
+        manifest,
+        parent_id=head.version_id,
+        message=message,
     )
     await engine.offers.offer(key, published, manifest)
     await engine.offers.flush()

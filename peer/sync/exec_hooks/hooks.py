@@ -15,7 +15,7 @@ from typing import Final
 from cluster.api import types as t
 from cluster.api.tasks import finish_in_thread
 from peer.home.records import FolderConfig, WorkingCopy
-from peer.sharing.context import SharingContext
+from peer.sync.context import SyncContext
 from peer.sync.exec_hooks import hook_process
 
 _POLL_SECONDS_MIN: Final = 0.02
@@ -28,7 +28,7 @@ class Hooks:
     It must be used on the event loop.
     """
 
-    def __init__(self, context: SharingContext) -> None:
+    def __init__(self, context: SyncContext) -> None:
         self._context = context
         # The working copies whose hook is executing, as opposed to waiting for its turn.
         self.running: set[WorkingCopy] = set()

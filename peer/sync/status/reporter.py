@@ -38,7 +38,7 @@ from cluster.api.tasks import wait_for_event
 from cluster.client.errors import TrackerError, Unavailable
 from peer.errors import is_rejection
 from peer.home.saved_setting import SavedSetting
-from peer.sharing.context import SharingContext
+from peer.sync.context import SyncContext
 from state_machine import limits
 from state_machine.schema.sync_reports import notes_bytes
 from trimaran.formatting import printable
@@ -234,7 +234,7 @@ class Reporter:
     Groups are identified by name. The class is not thread-safe, and must be used on the event loop.
     """
 
-    def __init__(self, context: SharingContext) -> None:
+    def __init__(self, context: SyncContext) -> None:
         self._context = context
         self._pause_seconds_max = context.timings.status_report_seconds
         self._rows: dict[str, _Row] = {}

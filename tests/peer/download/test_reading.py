@@ -279,11 +279,11 @@ async def test_a_read_respects_the_download_limit_and_times_out_on_a_trickle(
     take = RateLimiter.take
 
     def note(limiter: RateLimiter, size_bytes: int, now: float) -> float:
-        taken.append(size_bytes if limiter is engine.download_limiter else 0)
+        taken.append(size_bytes if limiter is engine.drivers.limiter else 0)
         return take(limiter, size_bytes, now)
 
     monkeypatch.setattr(RateLimiter, "take", note)
-    engine.download_limiter.set_rate(4e6, asyncio.get_running_loop().time())
+    engine.drivers.limiter.set_rate(4e6, asyncio.get_running_loop().time())
     assert await read(ben, entry, 0, MIB) == data[:MIB]
     assert sum(taken) >= await settled(ben) >= MIB, "each byte has waited for the limit"
 

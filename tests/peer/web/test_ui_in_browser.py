@@ -384,7 +384,7 @@ async def test_a_folder_of_100_000_files_is_scrolled_and_searched_a_page_at_a_ti
     engine = ana.internals.engine
     key = engine.agent.credentials.require_group("boats")
     manifest = Manifest.of("folder", (FileEntry(f"f{n:06}.jpg", 1, bytes(32)) for n in range(100_000)))
-    await publish_manifest(engine, key, "many", manifest, parent_id=0)
+    await publish_manifest(engine.agent, engine.store, engine.offers, key, "many", manifest, parent_id=0)
     engine.store.fetched.append((key, manifest.id))  # The manifest is local, but no peer has the files.
     page = await browser.open(await ana.ui())
     await page.evaluate(RECORD_LONGEST_TASK)

@@ -56,7 +56,7 @@ def test_several_paths_go_to_the_only_group(
 def test_any_command_replaces_a_daemon_of_another_version(
     person: Callable[[str], Person], tmp_path: Path
 ) -> None:
-    (tmp_path / "sitecustomize.py").write_text('import trimaran\ntrimaran.__version__ = "9.0.0"\n')
+    (tmp_path / "sitecustomize.py").write_text('import trimaran\ntrimaran.version.__version__ = "9.0.0"\n')
     current = person("dan")
     other = Person(current.home, python_path=f"{tmp_path}:{ROOT}")
     before = other.answer(
