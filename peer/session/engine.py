@@ -65,6 +65,7 @@ from peer.sync.copies import WorkingCopies
 from peer.sync.exec_hooks.hooks import Hooks
 from peer.sync.folders import Folders
 from peer.sync.gets import Gets
+from peer.sync.links import follow_links
 from peer.sync.reconciler import Reconciler
 from peer.sync.scanner import Scanner
 from peer.sync.shares import Shares
@@ -243,7 +244,8 @@ class Engine:
         await self.offers.load()
         await self.folders.load()
         await self.scanner.scan_all()
-        self.run_in_background(self.scanner.run(self.folders.scan_top_levels))
+        self.run_in_background(self.scanner.run(self.folders.top_level.scan_all))
+        self.run_in_background(follow_links(self.folders, self.copies))
         self.run_in_background(Watcher(self, self.folders).run())
         self.run_in_background(self.cleaner.run())
         self.run_in_background(self.readings.run_cleanup())

@@ -5,6 +5,7 @@ It works like a Kubernetes controller. The reconciler observes the group (`Group
 step. The sync status is derived from the same observations.
 
 - Observing the disk: `Watcher` receives events, `Scanner` schedules scans, and `Comparison` performs one.
+  `TopLevel` finds the shares and the local entries that need a working copy.
 - Deciding: `planning` has the planner, and builds the next version. The merge of an incoming version is
   `make_plan`, in the storage package.
 - Acting: `Reconciler` runs the functions in `steps`. `PrivatePaths` keeps them from exposing private files.

@@ -1,56 +1,42 @@
-"""Adds and removes synced folders, and keeps a working copy for each share that belongs in one.
-
-A folder that syncs one share is itself the working copy. A *group folder* contains a working copy for each
-share of its group, named after the share. It has a metadata folder, whose absence means that its disk is
-unmounted.
-"""
+"""Implements the commands that add, change, move and remove synced folders."""
 
 from __future__ import annotations
 
 import asyncio
 import hashlib
-import logging
 import os
-import time
-from collections.abc import Collection, Iterable
+from collections.abc import Collection
 from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 
 from msgspec.structs import replace
 
-from cluster.api import types as t
 from cluster.api.durable_files import sync_folder
 from cluster.api.tasks import finish_even_if_cancelled
-from peer.errors import path_as_utf8
-from peer.home.records import FolderConfig, GroupKey, PathIssue, WorkingCopy
-from peer.paths import METADATA_FOLDER, PathError, check_share_name, is_internal_name, may_overlap
-from peer.patterns import TOP_LEVEL_IGNORES, Patterns
+from peer.home.records import FolderConfig, GroupKey, WorkingCopy
+from peer.paths import METADATA_FOLDER, is_internal_name, may_overlap
+from peer.patterns import Patterns
 from peer.storage import sqlite_files
 from peer.storage.index import FOLDER
 from peer.storage.plan import Selector
-from peer.storage.secret_files import secret_reason
 from peer.storage.staging import file_system_id
 from peer.storage.unsafe_paths import reject_group_folder, reject_homes
-from peer.storage.update import unchanged_entries
 from peer.sync import errors, folder_settings, relocation
 from peer.sync.changes import LocalState, is_disk_unavailable, nearest_directory
 from peer.sync.context import SyncContext
 from peer.sync.copies import LiveCopy
 from peer.sync.exec_hooks.hook_process import check_command
 from peer.sync.planning.situation import RunHook
-from peer.sync.steps.identity import forget_excluded_deletions, rename_on_disk
+from peer.sync.steps.identity import forget_excluded_deletions
 from peer.sync.steps.update import discard_download
-from peer.tracker.group_view import GroupView
-from trimaran.errors import TrimaranError
+from peer.sync.top_level import TopLevel
 from trimaran.hints import command_line
-from trimaran.ownership import make_own_folder, resolve_trusted_links
+from trimaran.ownership import make_own_folder
 from trimaran.reports import SyncMode
-
-log = logging.getLogger("trimaran.peer.sync")
 
 
 class Folders:
-    """Manages the synced folders, and creates working copies for new shares and for new local entries.
+    """Manages the synced folders.
 
     Methods must be called on the event loop. They raise `TrimaranError`, and `OSError` if a disk fails.
     """
@@ -58,15 +44,8 @@ class Folders:
     def __init__(self, context: SyncContext) -> None:
         self._context = context
         self._copies = context.copies
-        self.unavailable: dict[FolderConfig, str] = {}  # The group folders that cannot be read, and why.
-        # The entries at the top of each two-way group folder that cannot become shares, by name.
-        self.rejected: dict[FolderConfig, dict[str, PathIssue]] = {}
-        # The monotonic time at which each working copy of a two-way folder was first found missing. These
-        # working copies are the candidates when a new entry may be the result of a rename.
-        self._vanished_at: dict[FolderConfig, dict[LiveCopy, float]] = {}
+        self.top_level = TopLevel(context)
         self.changed = asyncio.Event()  # Set when a folder is added or removed.
-        self._copies.on_vacated = self._fill_vacancy
-        context.agent.views.subscribe(self._view_changed)
 
     def all(self) -> list[FolderConfig]:
         return sorted(
@@ -78,6 +57,21 @@ class Folders:
         context = self._context
         for folder in await asyncio.to_thread(context.database.folders, context.records_owner):
             self._activate(folder)
+
+    async def unavailable_reason(self, folder: FolderConfig) -> str:
+        """Return why a folder is not where it is expected, or "". This changes nothing."""
+        if folder.link and (target := await asyncio.to_thread(os.path.realpath, folder.link)) != folder.path:
+            retry = command_line("sync add", folder.target)
+            return f"{folder.link} now leads to {target}, which is not published yet; if this lasts, run `{retry}`"
+        try:
+            if not folder.name:
+                await asyncio.to_thread(Path(folder.path, METADATA_FOLDER).stat)
+        except OSError as error:
+            return (
+                f"{folder.path} is gone, or its disk is not connected ({error.strerror}). If you deleted {METADATA_FOLDER} "
+                f"in it, add the synced folder again. If you moved it: {command_line('sync move', folder.target, 'DIR')}"
+            )
+        return ""
 
     # --- adding and removing --------------------------------------------------------------------
 
@@ -204,7 +198,7 @@ class Folders:
                 if other is not previous and _replaces(folder, other):
                     await self._remove(other)
             folder = await asyncio.to_thread(self._save, folder, previous)
-            self.unavailable.pop(previous or folder, None)
+            self.top_level.unavailable.pop(previous or folder, None)
             await self._review_records(folder, is_new=previous is None)
             self._activate(folder)
             if previous is not None and previous.command not in ("", folder.command):
@@ -216,7 +210,7 @@ class Folders:
 
     async def scan(self, folder: FolderConfig) -> None:
         """Scan a folder completely."""
-        await self.scan_top_level(folder)
+        await self.top_level.scan(folder)
         if members := self._copies.in_folder(folder):
             await self._context.scanner.scan_all(members)
 
@@ -308,7 +302,7 @@ class Folders:
         context, copies = self._context, self._copies
         members = copies.in_folder(folder)
         del copies.folders[folder.group, folder.path]
-        self.unavailable.pop(folder, None)
+        self.top_level.unavailable.pop(folder, None)
         self.changed.set()
         for live in members:
             if live.copy.request is not None:
@@ -336,7 +330,7 @@ class Folders:
         self._copies.folders[folder.group, folder.path] = folder
         self._context.agent.join_group(folder.group.name)
         view = self._context.agent.views.get(folder.group)
-        self._populate(folder, view, view.shares.values())
+        self.top_level.populate(folder, view, view.shares.values())
         self.changed.set()
 
     # --- moving ---------------------------------------------------------------------------------
@@ -432,160 +426,6 @@ class Folders:
             raise errors.move_target_exists(folder, path)
         return match is relocation.Match.COPIED and folder.receives
 
-    async def follow_link(self, folder: FolderConfig) -> None:
-        """Move a send-only folder to where its link leads now, if that exists."""
-        links: list[Path] = []
-        target = await asyncio.to_thread(resolve_trusted_links, Path(folder.link), links.append)
-        if str(target) == folder.path or not await asyncio.to_thread(target.exists):
-            return
-        if any(self._copies.at(str(parent)) for path in (*links, target) for parent in path.parents):
-            raise errors.link_inside_share(folder)
-        await self.move(folder, replace(folder, path=path_as_utf8(target)))
-
-    async def follow_links(self) -> None:
-        for folder in self.all():
-            if folder.link:
-                with suppress(OSError, TrimaranError):  # `unavailable_reason` reports it.
-                    await self.follow_link(folder)
-
-    # --- working copies for the group's shares --------------------------------------------------
-
-    def _view_changed(self, view: GroupView, share_ids: Collection[int] | None) -> None:
-        """Create working copies for the shares that have changed.
-
-        None means that any share may have changed.
-        """
-        for folder in self._copies.folders.values():
-            if folder.group == view.key:
-                heads = view.shares.values() if share_ids is None else map(view.shares.get, share_ids)
-                self._populate(folder, view, filter(None, heads))
-                if share_ids is None and view.is_listed and folder.publishes and not folder.name:
-                    self._context.run_in_background(self.scan_top_level(folder))
-
-    def _fill_vacancy(self, group: GroupKey, path: str, share_id: int) -> None:
-        """Create the working copies that are missing after another one has left a path or a share."""
-        view = self._context.agent.views.get(group)
-        heads = [view.shares.get(share_id), view.by_name(path.rpartition("/")[2])]
-        for folder in self._copies.folders.values():
-            if folder.group == group:
-                self._populate(folder, view, filter(None, heads))
-
-    def _populate(self, folder: FolderConfig, view: GroupView, heads: Iterable[t.FileView]) -> None:
-        """Create the missing working copies of these shares. A share whose path is taken must wait for it."""
-        copies = self._copies
-
-        def has_member(candidates: Iterable[LiveCopy]) -> bool:
-            return any(copies.synced_folder(live.copy) == folder for live in candidates)
-
-        if folder.name:
-            if not has_member(copies.at(folder.path)):
-                live = copies.create(folder.group, folder.name, Path(folder.path))
-                live.copy.synced_as, live.local = folder.name, LocalState()
-                self._context.scanner.schedule(live, [live.copy.top])
-        elif view.is_listed:
-            for head in heads:
-                path = f"{folder.path.rstrip('/')}/{head.name}"
-                if not has_member((*copies.for_share(folder.group, head.file_id), *copies.at(path))):
-                    copies.create(folder.group, head.name, Path(path), head)
-
-    # --- working copies for the user's new files ------------------------------------------------
-
-    async def scan_top_levels(self) -> None:
-        for folder in self.all():
-            await self.scan_top_level(folder)
-
-    async def unavailable_reason(self, folder: FolderConfig) -> str:
-        """Return why a folder is not where it is expected, or "". This changes nothing."""
-        if folder.link and (target := await asyncio.to_thread(os.path.realpath, folder.link)) != folder.path:
-            retry = command_line("sync add", folder.target)
-            return f"{folder.link} now leads to {target}, which is not published yet; if this lasts, run `{retry}`"
-        try:
-            if not folder.name:
-                await asyncio.to_thread(Path(folder.path, METADATA_FOLDER).stat)
-        except OSError as error:
-            return (
-                f"{folder.path} is gone, or its disk is not connected ({error.strerror}). If you deleted {METADATA_FOLDER} "
-                f"in it, add the synced folder again. If you moved it: {command_line('sync move', folder.target, 'DIR')}"
-            )
-        return ""
-
-    async def scan_top_level(self, folder: FolderConfig) -> None:
-        """Check that a group folder is available. In a two-way folder, also find new and renamed shares."""
-        context, copies = self._context, self._copies
-        if folder.name:
-            return
-        async with context.lock(("top level", folder.path)):
-            try:
-                names = await asyncio.to_thread(_list_top_level, folder)
-            except OSError as error:
-                self.unavailable[folder] = error.strerror or "unknown error"
-                return
-            # The disk is back, so the failures that its absence caused no longer apply.
-            if self.unavailable.pop(folder, None) is not None:
-                for live in copies.in_folder(folder):
-                    live.failures.clear()
-                    copies.mark_dirty(live)
-                    if live.is_saved:
-                        context.scanner.schedule(live, [live.copy.top])
-            if not folder.publishes or not context.agent.views.get(folder.group).is_listed:
-                return
-            members = copies.in_folder(folder)
-            vanished = [live for live in members if live.copy.top not in names and not live.copy.is_removed]
-            # Forget the new entries that disappeared before they were ever published.
-            for live in vanished:
-                if (
-                    not live.is_saved
-                    and not live.copy.share_id
-                    and live.copy.request is None
-                    and live.task is None
-                ):
-                    await copies.forget(live)
-            now, before = time.monotonic(), self._vanished_at.get(folder, {})
-            self._vanished_at[folder] = {live: before.get(live, now) for live in vanished if live.copy.base}
-            self.rejected[folder] = {}
-            for name in sorted(names - {live.copy.top for live in members}):
-                with suppress(OSError):  # The next scan tries again.
-                    await self._add_local_entry(folder, name)
-
-    async def _add_local_entry(self, folder: FolderConfig, name: str) -> None:
-        """Create a working copy for a new file or directory, unless it is a renamed working copy."""
-        context, copies, path = self._context, self._copies, Path(folder.path, name)
-        vanished = self._vanished_at[folder]
-
-        def is_taken() -> bool:
-            """Whether the path has a working copy or the folder is gone. An `await` can change either."""
-            is_current = copies.folders.get((folder.group, folder.path)) == folder
-            return not is_current or any(live.copy.group == folder.group for live in copies.at(str(path)))
-
-        def find_renamed() -> LiveCopy | None:
-            gone = (live for live in vanished if not os.path.lexists(live.copy.path))
-            return next((live for live in gone if _has_most_files(context, live.copy, name)), None)
-
-        if is_taken() or context.is_in_replica(path) or await asyncio.to_thread(_is_ignored, folder, path):
-            return
-        if (issue := await asyncio.to_thread(_why_not_shareable, folder, path)) is not None:
-            self.rejected[folder][name] = issue
-            return
-        renamed = await asyncio.to_thread(find_renamed) if vanished else None
-        if is_taken():
-            return
-        if renamed is None:
-            live = copies.create(folder.group, name, path)
-            live.local = LocalState()
-            context.scanner.schedule(live, [name])
-            return
-        # An editor may be renaming the old file to a backup, and is about to write a new one.
-        if (seconds := vanished[renamed] + context.timings.settle_seconds - time.monotonic()) > 0:
-            context.run_in_background(self._scan_top_level_after(folder, seconds))
-            return
-        async with copies.suspended(renamed):
-            renamed.copy.is_renamed_locally = name != copies.current_name(renamed)
-            await rename_on_disk(context, renamed, name)
-
-    async def _scan_top_level_after(self, folder: FolderConfig, seconds: float) -> None:
-        await asyncio.sleep(seconds)
-        await self.scan_top_level(folder)
-
 
 def _replaces(new: FolderConfig, old: FolderConfig) -> bool:
     """Whether adding one folder ends another.
@@ -647,40 +487,6 @@ def _may_hold_user_data(path: Path) -> bool:
         return True
 
 
-def _list_top_level(folder: FolderConfig) -> set[str]:
-    """Return the names in a group folder, if it publishes.
-
-    Blocks. Raises `OSError` if the folder is unavailable.
-    """
-    Path(folder.path, METADATA_FOLDER).stat()
-    return {entry.name for entry in os.scandir(folder.path)} if folder.publishes else set()
-
-
-def _is_ignored(folder: FolderConfig, path: Path) -> bool:
-    """Whether a new entry at the top of a two-way folder is left out without a report. Blocks."""
-    is_folder = path.is_dir()
-    if Patterns((*TOP_LEVEL_IGNORES, ".*", *folder.exclude)).match(path.name, is_folder=is_folder):
-        return True
-    if sqlite_files.is_side_file(str(path)):
-        return True
-    if is_folder:
-        return not any(path.iterdir())  # A new, empty directory is usually about to be renamed.
-    return bool(folder.include) and not Patterns(folder.include).match(path.name)
-
-
-def _why_not_shareable(folder: FolderConfig, path: Path) -> PathIssue | None:
-    """Return why a new entry at the top of a two-way folder cannot become a share. Blocks."""
-    try:
-        check_share_name(path.name)
-    except PathError as error:
-        return PathIssue("not-shareable", error.reason)
-    if path.is_symlink() or not (path.is_file() or path.is_dir()):
-        return PathIssue("not-shareable", "it is neither a regular file nor a folder")
-    is_checked = path.is_file() and not Patterns(folder.allow_secrets).match(path.name)
-    reason = secret_reason(path, path.stat()) if is_checked else ""
-    return PathIssue("secrets", reason) if reason else None
-
-
 def _is_gone(copy: WorkingCopy, folder: FolderConfig) -> bool:
     """Whether a working copy was deleted or moved, as opposed to being on an unmounted disk. Blocks."""
     return not os.path.lexists(copy.path) and not is_disk_unavailable(copy, folder)
@@ -690,9 +496,3 @@ def _has_any_path(context: SyncContext, copy: WorkingCopy) -> bool:
     """Whether a working copy exists, and still has one of its files unless it never had any. Blocks."""
     paths = [path for path, row in context.store.index.iter_rows(copy) if row.content != FOLDER]
     return any(os.path.lexists(copy.folder / path) for path in paths or [copy.top])
-
-
-def _has_most_files(context: SyncContext, copy: WorkingCopy, name: str) -> bool:
-    """Whether the entry `name` next to a working copy has over half of its files, unchanged. Blocks."""
-    matches = list(unchanged_entries(copy, context.store, name))
-    return 2 * sum(matches) > len(matches)

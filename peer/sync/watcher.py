@@ -46,7 +46,6 @@ class Watcher:
         tasks: list[asyncio.Task[None]] = []
         try:
             while True:
-                await self._folders.follow_links()
                 self._folders.changed.clear()
                 watched = [folder for folder in self._folders.all() if folder.mode != "receive-only"]
                 found = await asyncio.to_thread(_find_roots, watched) if watched else {}
@@ -121,7 +120,7 @@ class Watcher:
                         # A mirror is always scanned completely, so one scan should cover a burst of changes.
                         self._context.scanner.schedule(live, changed, self._context.timings.settle_seconds)
             if needs_top_level:
-                await self._folders.scan_top_level(folder)
+                await self._folders.top_level.scan(folder)
 
     async def _scan(self, folders: Iterable[FolderConfig]) -> None:
         """Scan these folders completely."""

@@ -116,7 +116,7 @@ class Rollout:
         if view is None or view.lost_reason or not folders:
             self.reporter.set_report(group, None)
             return
-        if reason := next(filter(None, map(context.folders.unavailable.get, folders)), ""):
+        if reason := next(filter(None, map(context.folders.top_level.unavailable.get, folders)), ""):
             self.reporter.set_report(
                 group,
                 GroupSyncStatus(view.revision, {}, failure=f"the synced folder is unavailable ({reason})"),
