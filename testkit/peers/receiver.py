@@ -18,7 +18,7 @@ from peer.paths import staging_name
 from peer.storage import atomic
 from peer.storage.atomic import Tree, remove_tree
 from peer.storage.index import Index, TrashRow
-from peer.storage.plan import Plan, Policy, Selector, make_plan, target_entries
+from peer.storage.plan import Plan, Policy, Selector, make_plan, pair_moves, target_entries
 from peer.storage.staging import Staging
 from peer.storage.store import Store
 from peer.storage.trash import Trash, location
@@ -74,7 +74,10 @@ class Receiver:
         with Tree(copy.folder) as tree:
             look = DiskInspector(tree, copy, rows, self.store, _ignore, reads_all=policy is not Policy.MERGE)
             wanted = target_entries(manifest, copy.top, selector)
-            return make_plan(wanted, rows, look, policy, selector, conflict_label=LABEL)
+            plan = make_plan(wanted, rows, look, policy, selector, conflict_label=LABEL)
+        if not self.is_atomic:
+            pair_moves(plan, rows)
+        return plan
 
     def prepare(self, shared: Shared, plan: Plan) -> Staging:
         """Open the staging directory, and fill it with the chunks that are available locally."""
@@ -82,7 +85,7 @@ class Receiver:
         self.store.add_staging(self.staging_path, self.copy.group)
         large = [chunks for chunks in shared.lists if chunks.size_bytes > SMALL_BYTES_MAX]
         self.store.index.chunks.put_chunk_lists(self.copy.group, large)
-        needed = [step.new.number for step in plan.puts if step.new and step.new.is_file]
+        needed = [item.number for item in plan.new_files.values()]
         staging.want(shared.manifest, needed, _ignore)
         staging.reserve()
         staging.reuse(_ignore)

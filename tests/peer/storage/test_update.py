@@ -249,11 +249,11 @@ def save_by_rename(path: Path) -> None:
         pytest.param(save_by_rename, Policy.MERGE, marks=pytest.mark.long),
     ],
 )
-@pytest.mark.parametrize("name", ["changed", "dropped", "added"])
+@pytest.mark.parametrize("name", ["changed", "dropped", "added", "moved"])
 def test_concurrent_save_is_never_lost(
     tmp_path: Path, renames: str, name: str, save: Callable[[Path], None], policy: Policy
 ) -> None:
-    for number, ben in receivers(tmp_path, {"changed": b"old", "dropped": b"dropped"}, {}):
+    for number, ben in receivers(tmp_path, {"changed": b"old", "dropped": b"dropped", "moved": b"m"}, {}):
         saved: list[int] = []
 
         def hook(call: int, number: int = number, ben: Receiver = ben, saved: list[int] = saved) -> None:
@@ -262,7 +262,7 @@ def test_concurrent_save_is_never_lost(
                 save(ben.target / name)
 
         with before_each_call(hook):
-            ben.get({"changed": b"new", "added": b"added"}, policy)
+            ben.get({"changed": b"new", "added": b"added", "renamed": b"m"}, policy)
         if not saved:
             break
         changes = [
@@ -436,13 +436,16 @@ def test_new_files_get_the_manifest_mtime_and_respect_the_umask(ben: Receiver) -
     assert [status.st_mtime_ns for status in found[1:]] == [10**18, 10**18]
 
 
-def test_nothing_is_dropped_while_files_are_missing(ben: Receiver) -> None:
-    ben.get({"old name": b"text"})
-    shared = Shared({"new name": b"more text", "copy": b"text"})
-    plan = ben.plan(shared, Policy.MERGE)
-    ben.prepare(shared, plan)
-    ben.apply(plan)
-    assert ben.content() == {"old name": b"text", "copy": b"text"}
+def test_moves_survive_a_crash_without_a_download(tmp_path: Path, renames: str) -> None:
+    before: Content = {"file": b"one", "folder/inner": b"two"}
+    after: Content = {"file/inner": b"one", "folder": b"two"}
+    for number, ben in receivers(tmp_path, before, {}):
+        is_killed = is_killed_in_update(ben, after, Policy.MERGE, number)
+        ben.get(after)
+        assert (ben.content(), ben.fetched_bytes) == (after, 0), number
+        assert renames != "exchange" or not ben.trashed(), number
+        if not is_killed:
+            break
 
 
 @pytest.mark.parametrize("policy", [Policy.MERGE, Policy.REPLACE])
