@@ -24,8 +24,11 @@ def compress(data: bytes | bytearray | memoryview) -> bytes:
     return zstd.compress(data, _LEVEL)
 
 
-def decompress(frame: bytes | memoryview, bytes_max: int) -> bytes:
-    """Decompress one untrusted frame to at most `bytes_max` bytes. Raises DecompressionError."""
+def decompress(frame: bytes | memoryview, bytes_max: int, *, is_prefix: bool = False) -> bytes:
+    """Decompress one untrusted frame to at most `bytes_max` bytes. Raises DecompressionError.
+
+    With `is_prefix`, the frame may be cut off, and its complete blocks are returned.
+    """
     decompressor = zstd.ZstdDecompressor(
         options={zstd.DecompressionParameter.window_log_max: _WINDOW_LOG_MAX}
     )
@@ -35,7 +38,7 @@ def decompress(frame: bytes | memoryview, bytes_max: int) -> bytes:
         raise DecompressionError(f"not a zstd frame: {error}") from None
     if len(data) > bytes_max:
         raise DecompressionError(f"a zstd frame of more than {bytes_max} bytes")
-    if not decompressor.eof or decompressor.unused_data:
+    if not (decompressor.eof or is_prefix) or decompressor.unused_data:
         raise DecompressionError("not one whole zstd frame")
     return data
 
