@@ -55,8 +55,16 @@ def no_space(folder: Path, needed_bytes: int, free_bytes: int | None = None) -> 
     )
 
 
-def disk_almost_full() -> TrimaranError:
-    return NoSpaceError("the disk is almost full", code="no-space")
+class ShortageError(NoSpaceError):
+    """An automatic download would fit if it were `lacking_bytes` smaller."""
+
+    def __init__(self, message: str, code: str, lacking_bytes: int) -> None:
+        super().__init__(message, code=code)
+        self.lacking_bytes = lacking_bytes
+
+
+def disk_almost_full(lacking_bytes: int) -> TrimaranError:
+    return ShortageError("there is not enough disk space", "no-space", lacking_bytes)
 
 
 def home_almost_full() -> TrimaranError:
@@ -84,13 +92,13 @@ def too_little_memory(needed_bytes: int) -> TrimaranError:
     )
 
 
-def over_quota(trash_bytes: int) -> TrimaranError:
+def over_quota(trash_bytes: int, lacking_bytes: int) -> TrimaranError:
     trash = (
         f"; {format_size(trash_bytes)} of it is in the trash, see: {command_line('trash list')}"
         if trash_bytes
         else ""
     )
-    return NoSpaceError(f"it would exceed the group's quota{trash}", code="over-quota")
+    return ShortageError(f"it would exceed the group's quota{trash}", "over-quota", lacking_bytes)
 
 
 def bad_manifest(file: t.FileView | Entry, error: ValueError) -> TrimaranError:

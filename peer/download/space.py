@@ -80,7 +80,7 @@ class DiskSpace:
             return
         if not self._evict(group, self._trash_of(group, folder), lacking_bytes):
             raise (
-                errors.disk_almost_full()
+                errors.disk_almost_full(lacking_bytes)
                 if is_automatic
                 else errors.no_space(folder, needed_bytes, disk.free)
             )
@@ -93,7 +93,7 @@ class DiskSpace:
             self._store.index.used_bytes(group, str(folder)) + trash_bytes + added_bytes - quota_bytes
         )
         if excess_bytes > 0 and not self._evict(group, trash, excess_bytes):
-            raise errors.over_quota(trash_bytes)
+            raise errors.over_quota(trash_bytes, excess_bytes)
 
     def _trash_of(self, group: GroupKey, folder: Path) -> list[TrashRow]:
         return [row for row in self._trash.rows(folder) if row.group_key == str(group)]

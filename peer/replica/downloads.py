@@ -17,6 +17,7 @@ import time
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Set
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -367,11 +368,10 @@ class ReplicaDownloads:
             )
             await self._require_disk_space(max(0, growth_bytes))
             await self._reserve(job, sum(map(disk_bytes, sizes.values())) + max(0, growth_bytes))
-            # `fetch_files` returns early if only some files are available. Store those, and ask for the rest.
-            while missing:
-                await job.download.fetch_files(list(missing.values()))
-                await inventory.on_disk(self._move_staged, job, share, missing)
-                missing = await asyncio.to_thread(share.missing_files, manifest)
+            if missing:
+                job.download.is_eager = True
+                store = partial(inventory.on_disk, self._move_staged, job, share)
+                await store(await job.download.fetch_files(list(missing.values()), store))
         job.reserved_bytes = 0
         await asyncio.to_thread(remove_tree, job.staging_path)
         await inventory.complete_version(share, version, manifest)
@@ -391,9 +391,7 @@ class ReplicaDownloads:
         assert job.download is not None and job.download.staging is not None
         staging = job.download.staging
         staging.sync()
-        staged = {
-            file_hash: staging.path / file_hash.hex() for file_hash in file_hashes if staging.has(file_hash)
-        }
+        staged = {file_hash: staging.path / file_hash.hex() for file_hash in file_hashes}
         self._inventory.objects.add(share, staged)
 
 

@@ -376,7 +376,7 @@ class Engine:
     # --- events of trackers (TrackerEvents) -----------------------------------------------------
 
     def peer_joined(self, group: str, manifest_id: str, peer: t.SwarmPeer) -> None:
-        if peer.complete and peer.peer_id != self.peer_id:
+        if peer.peer_id != self.peer_id:
             self.reconciler.swarms_changed(group)
         # The replica also waits for this device to announce what the user has shared here.
         self.replicas.peer_joined(group, manifest_id, is_seeder=peer.complete)

@@ -2,7 +2,8 @@
 
 `PieceScheduler` owns the picker, and `RequestPlanner` asks it for each piece to request. The rules are, in order:
 
-1. Consider only *free* pieces (missing, and not requested from any peer) that the peer has.
+1. Consider only *free* pieces (missing, and not requested from any peer) that the peer has. If there are
+   `priorities`, consider only the first set that has such a piece.
 2. Prefer the piece that the fewest connected peers have. Rare pieces are the most easily lost and the most in demand.
 3. Break ties at random, so that downloaders do not all request the same piece.
 
@@ -31,6 +32,7 @@ class PiecePicker:
         self.free: PieceSet = self._all ^ self.have  # Missing, and not requested from any peer.
         self.missing = pieces - self.have.bit_count()
         self.order: tuple[int, ...] | None = None  # Set only for streaming reads; see `want`.
+        self.priorities: list[PieceSet] = []  # Most urgent first.
         self._copies = PieceCounts()
         self._rng = rng
 
@@ -66,6 +68,11 @@ class PiecePicker:
     def unavailable(self) -> PieceSet:
         """Return the free pieces that no connected peer has."""
         return without(self.free, self._copies.at_least_one())
+
+    def most_urgent(self, among: PieceSet) -> PieceSet:
+        """Return the free pieces of `among` that have the highest priority."""
+        free = among & self.free
+        return next((free & pieces for pieces in self.priorities if free & pieces), free)
 
     def pick(self, among: PieceSet) -> int | None:
         """Return the rarest free piece of `among`, or None if none of them is free."""

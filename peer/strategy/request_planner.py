@@ -144,7 +144,7 @@ class RequestPlanner:
 
     def _request_from(self, source: SourcePeer, has_leechers: bool, now: float) -> bool:
         """Request one free piece from a peer. Return False if the peer has none."""
-        useful = source.have & self._picker.free
+        useful = self._picker.most_urgent(source.have)
         if not useful:
             return False
         if source.is_complete and source.can_choose and has_leechers:

@@ -48,7 +48,6 @@ async def check_version(
     require_space = partial(context.space.require, copy.group, copy.folder, is_automatic=True)
 
     def copy_version(on_read: OnRead) -> None:
-        assert download.staging is not None
         scratch.mkdir()
         for path, item in sorted(wanted.items()):
             target = scratch / path
@@ -57,7 +56,7 @@ async def check_version(
             elif (link := item.link_target) is not None:
                 target.symlink_to(link)
             else:
-                is_staged = download.staging.has(item.content)
+                is_staged = (download.staging_path / item.content.hex()).exists()
                 source = download.staging_path / item.content.hex() if is_staged else copy.folder / path
                 # The hook may have deleted an unchanged file, which then stays deleted.
                 if is_staged or source.exists():

@@ -45,7 +45,7 @@ _BASE_FIELDS: Final = (
     "era",
     "is_removed",
     "base",
-    "is_complete",
+    "outstanding",
     "selection",
     "issues",
     "pending",
@@ -71,7 +71,9 @@ class LiveCopy:
     download: Download | None = None  # The download of the running step, if it has one.
     claimed_bytes: int = 0  # The part of the folder's quota that the running download will use.
     failures: dict[type, Failure] = field(default_factory=dict)  # The latest failure of each type of step.
-    interruptions: int = 0  # How often in a row a download was cut off for another step.
+    interruptions: int = (
+        0  # Rises when a download is cut off before it has received anything, and falls otherwise.
+    )
     busy_head: tuple[int, float] = (0, 0.0)  # The id of the latest busy head, and when it was first seen.
     has_open_staging: bool = False  # The staging folder may be open, so `close_staging` has to flush it.
     timer: asyncio.TimerHandle | None = None  # Runs the planner again.

@@ -39,6 +39,9 @@ from trimaran.reports import State, SyncState
 log = logging.getLogger("trimaran.peer.sync")
 
 HOOK_RETRY_SECONDS_MAX: Final = 600.0
+TIME_SLICE_SECONDS: Final = (
+    1.0  # How long a merging download runs before a publish or a new head interrupts it.
+)
 COPIES_PER_TURN: Final = 200  # Other tasks get a turn after this many working copies were planned.
 # Limits the average rate at which swarm changes restart the downloads that are waiting for a peer.
 RETRIES_PER_SECOND: Final = 50
@@ -304,7 +307,8 @@ class Reconciler:
             )
         if status is STARTING:
             self._track_history(live)
-        if live.has_open_staging:
+        # A download that waits for a peer stays open, because reopening it would hash its files again.
+        if live.has_open_staging and not (retry_times and status.state is SyncState.WAITING):
             self._context.run_in_background(self._copies.close_staging(live))
 
     def _track_history(self, live: LiveCopy) -> None:
@@ -343,14 +347,21 @@ class Reconciler:
             if isinstance(step, s.Get):
                 is_due = download.activity.idle_seconds > timings.superseded_seconds
             else:
-                # The patience doubles each time, so that a steady stream of versions cannot starve the
-                # download.
-                patience_seconds = timings.superseded_seconds * 2 ** min(live.interruptions, 10)
-                is_due = download.is_stalled or time.monotonic() - live.started_at > patience_seconds
-            if not is_due or state is State.VERIFYING:
-                self._wake_after(live, timings.superseded_seconds / 5)
+                # The time slice grows until it has room for a transfer, so that a steady stream of versions
+                # cannot starve the download.
+                slice_seconds = TIME_SLICE_SECONDS if download.is_eager else timings.superseded_seconds
+                slice_seconds *= 2 ** min(live.interruptions, 10)
+                is_due = download.is_stalled or time.monotonic() - live.started_at > slice_seconds
+            if not is_due or (state is State.VERIFYING and not download.is_eager):
+                self._wake_after(live, TIME_SLICE_SECONDS / 5)
                 return
-            live.interruptions += 1
+            # An eager download makes lasting progress with every file. A mirror has to complete a version.
+            needs_more_time = (
+                not download.is_eager
+                or state is State.VERIFYING
+                or (state is State.DOWNLOADING and not download.has_received)
+            )
+            live.interruptions = max(0, live.interruptions + (1 if needs_more_time else -1))
         live.task.cancel()
 
     async def _run_step(self, live: LiveCopy, step: s.Step) -> None:

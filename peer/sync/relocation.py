@@ -38,7 +38,7 @@ def at_new_path(copy: WorkingCopy, folder: FolderConfig, path: str) -> WorkingCo
         path=path + copy.path.removeprefix(folder.path),
         deleted_at=None,
         # The next update finds the skipped paths again, and the hook runs for the new path.
-        is_complete=copy.is_complete and not copy.issues,
+        outstanding=frozenset() if copy.is_complete and not copy.issues else None,
         issues={},
         hook_output=frozenset(),
     )

@@ -89,6 +89,7 @@ class Receiver:
         staging.want(shared.manifest, needed, _ignore)
         staging.reserve()
         staging.reuse(_ignore)
+        staging.delete_except(item.content for item in plan.new_files.values())
         return staging
 
     def fetch(self, shared: Shared, pieces: list[int] | None = None) -> None:

@@ -18,6 +18,8 @@ import msgspec
 from msgspec.structs import replace
 
 from cluster.api import types as t
+from cluster.api.tasks import finish_in_thread
+from peer.download.download import Download
 from peer.download.errors import share_label
 from peer.errors import translated_errors
 from peer.manifest import Entry, Manifest, ManifestError, path_of
@@ -29,7 +31,6 @@ from peer.session.engine import Engine
 from peer.sharing.publish import publish_manifest
 from peer.storage.atomic import remove_tree
 from peer.storage.index import FileStatus, Signature
-from peer.storage.staging import Staging
 from peer.storage.trash import Origin, Trash, as_snapshot
 from peer.sync.planning.situation import Presence
 from state_machine import commands as c
@@ -335,22 +336,26 @@ async def _collect(engine: Engine, version: t.FileView, only: Container[bytes] |
         async with engine.downloads.open(key, version, staging_path, account="sync") as download:
             download.missing_pieces_seconds = engine.timings.restore_wait_seconds
             manifest = await download.fetch_manifest()
-            while numbers := await asyncio.to_thread(missing_files, manifest):
-                await download.fetch_files(numbers)
-                assert download.staging is not None
-                await asyncio.to_thread(_keep_staged, engine.trash, origin, download.staging, numbers)
+
+            async def keep(file_hashes: set[bytes]) -> None:
+                await finish_in_thread(_keep_staged, engine.trash, origin, download, file_hashes)
+
+            if numbers := await asyncio.to_thread(missing_files, manifest):
+                await keep(await download.fetch_files(numbers, keep))
     finally:
         engine.store.stagings.pop(str(staging_path), None)
         await asyncio.to_thread(remove_tree, staging_path)
     await engine.offers.offer(key, version, manifest)
 
 
-def _keep_staged(trash: Trash, origin: Origin, staging: Staging, numbers: list[int]) -> None:
+def _keep_staged(trash: Trash, origin: Origin, download: Download, file_hashes: set[bytes]) -> None:
     """Move the completely staged files to the trash, as snapshots. Blocks. Raises OSError."""
+    staging = download.staging
+    assert staging is not None
     staging.sync()
     rows = {}
-    for entry in (staging.manifest.files[number] for number in sorted(numbers)):
-        if staging.has(entry.file_hash):
+    for entry in staging.manifest.files:
+        if entry.file_hash in file_hashes:
             source = staging.path / entry.file_hash.hex()
             row = origin.entry(entry.path or "file", Signature.from_stat(source.lstat()))
             rows[source] = as_snapshot(row, entry.file_hash)

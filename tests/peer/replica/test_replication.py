@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from peer.download.download import Download
+from peer.download.download import Download, Place
 from peer.replica import downloads
 from peer.replica.directory import SHARES
 from state_machine import limits
@@ -97,11 +97,11 @@ async def test_a_file_that_two_downloads_fetch_is_stored_once(
     both_started = asyncio.Barrier(2)
     fetch_files = Download.fetch_files
 
-    async def fetch_the_old_version_last(download: Download, numbers: list[int]) -> None:
+    async def fetch_the_old_version_last(download: Download, numbers: list[int], place: Place) -> set[bytes]:
         await both_started.wait()
         if download.version.version == 1:
             await until((crew.replica("cho") / "model/empty").exists)
-        await fetch_files(download, numbers)
+        return await fetch_files(download, numbers, place)
 
     monkeypatch.setattr(Download, "fetch_files", fetch_the_old_version_last)
     folder = await crew.add_replica("cho")

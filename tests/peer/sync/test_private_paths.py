@@ -78,7 +78,7 @@ async def test_an_entry_that_appears_during_the_download_is_not_moved(
     project, stage = write(tmp_path / "project", {"config/.DS_Store": "icons"}), _Updating._stage
     vic = await start_victim(devices, project)
 
-    async def write_and_stage(*arguments: Any) -> bool:
+    async def write_and_stage(*arguments: Any) -> set[bytes]:
         write(project, {"config/prod.yml": "private"})
         return await stage(*arguments)
 

@@ -1,0 +1,56 @@
+"""Orders the files of a download, so that small changes overtake large transfers.
+
+Files are given by their numbers in the manifest, in ascending order.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Iterable, Sequence
+from itertools import accumulate
+from typing import Final
+
+from peer.bitfield import PieceSet, mask_from_indices
+from peer.manifest import Manifest
+
+# The first round takes about a second on a link of 1 MiB/s.
+FIRST_ROUND_BYTES: Final = 1 << 20
+FIRST_ROUND_FILES: Final = 100
+# Rarest first needs a choice, or the downloaders would have no pieces to exchange.
+PRIORITY_PIECES_MIN: Final = 32
+PRIORITIES_MAX: Final = 64  # Each request searches the priorities in order.
+
+
+def first_round(manifest: Manifest, numbers: Sequence[int]) -> list[int]:
+    """Return the most recently modified small files, which are fetched before all others.
+
+    A priority would not do, because a small file can share its piece with megabytes of a large one.
+    """
+    files = zip(numbers, manifest.files.pick(numbers), strict=True)
+    newest = heapq.nlargest(
+        FIRST_ROUND_FILES,
+        (
+            (file.mtime_ns, file.size_bytes, number)
+            for number, file in files
+            if file.size_bytes <= FIRST_ROUND_BYTES
+        ),
+    )
+    totals = accumulate(size_bytes for _, size_bytes, _ in newest)
+    return sorted(
+        number for (*_, number), total in zip(newest, totals, strict=True) if total <= FIRST_ROUND_BYTES
+    )
+
+
+def piece_priorities(manifest: Manifest, numbers: Iterable[int]) -> list[PieceSet]:
+    """Group the pieces of files into sets, those of the smallest files first.
+
+    Without an order, rarest first would complete almost no file until the end of the download.
+    """
+    pieces_min = max(PRIORITY_PIECES_MIN, manifest.pieces // PRIORITIES_MAX)
+    groups: list[set[int]] = [set()]
+    for pieces in sorted(dict.fromkeys(map(manifest.pieces_of_file, numbers)), key=len):
+        # A file starts a new set if it would more than double the wait of the smaller ones.
+        if not len(pieces) <= len(groups[-1]) < pieces_min:
+            groups.append(set())
+        groups[-1].update(pieces)
+    return list(map(mask_from_indices, groups))

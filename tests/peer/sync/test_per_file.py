@@ -1,0 +1,169 @@
+"""A file that is slow, unavailable or too large delays only itself, and a rename needs no space."""
+
+from __future__ import annotations
+
+import errno
+import os
+import shutil
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from peer.storage import update
+from peer.storage.atomic import DirEntryRef, rename_new
+from testkit.files import arrives, write
+from testkit.peers.devices import Device, Devices, fast
+from testkit.waiting import until
+from trimaran.reports import SyncState
+
+MIB = 1 << 20
+# At this rate, the video takes much longer than any wait in a test.
+SLOW_BYTES_PER_SECOND = 100_000
+VIDEO_BYTES = 24 * MIB
+
+
+@dataclass
+class Team:
+    """Ana and Ben, who sync the share `work`."""
+
+    ana: Device
+    ben: Device
+    anas: Path
+    bens: Path
+
+    async def exchange_small_changes(self) -> None:
+        """Check that edits, a rename and a deletion arrive in both directions."""
+        write(self.anas, {"doc1": "by ana", "doc2": None})
+        (self.anas / "doc3").rename(self.anas / "final")
+        await arrives(self.bens / "doc1", "by ana")
+        await arrives(self.bens / "final", "text 3")
+        await until(lambda: not (self.bens / "doc2").exists() and not (self.bens / "doc3").exists())
+        write(self.bens, doc4="by ben")
+        await arrives(self.anas / "doc4", "by ben")
+
+
+@pytest.fixture
+async def team(devices: Devices, tmp_path: Path) -> Team:
+    ana, ben = await devices.add("ana"), await devices.add("ben")
+    team = Team(ana, ben, tmp_path / "anas/work", tmp_path / "bens/work")
+    write(team.anas, {f"doc{number}": f"text {number}" for number in range(8)})
+    await ana.sync.add("boats/work", team.anas)
+    await ben.sync.add("boats/work", team.bens)
+    await arrives(team.bens / "doc7", "text 7")
+    return team
+
+
+async def until_downloading(device: Device) -> None:
+    await device.until_transfers(lambda rows: any(100_000 < row.done_bytes < row.size_bytes for row in rows))
+
+
+def limit_free_space(monkeypatch: pytest.MonkeyPatch, directory: Path, free_bytes: int) -> None:
+    disk_usage = shutil.disk_usage
+
+    def limited(path: Any) -> Any:
+        usage = disk_usage(path)
+        is_limited = Path(path).is_relative_to(directory)
+        return usage._replace(total=free_bytes, free=free_bytes) if is_limited else usage
+
+    monkeypatch.setattr(shutil, "disk_usage", limited)
+
+
+async def test_small_changes_overtake_a_slow_file(team: Team) -> None:
+    await team.ana.limit(upload=SLOW_BYTES_PER_SECOND)
+    write(team.anas, video=(video := os.urandom(VIDEO_BYTES)))
+    await until_downloading(team.ben)
+    await team.exchange_small_changes()
+    assert not (team.bens / "video").exists()
+    await team.ana.limit(upload=0)
+    await arrives(team.bens / "video", video)
+
+
+async def test_a_first_sync_places_the_smaller_files_first(
+    team: Team, devices: Devices, tmp_path: Path
+) -> None:
+    await team.ben.stop()
+    write(team.anas, film=os.urandom(VIDEO_BYTES), photo=(photo := os.urandom(MIB + 1)))
+    await team.ana.until_transfers(lambda rows: rows[0].size_bytes > VIDEO_BYTES + MIB)
+    await team.ana.limit(upload=5 * SLOW_BYTES_PER_SECOND)
+    await (await devices.add("cy")).sync.add("boats/work", cys := tmp_path / "cys/work")
+    await arrives(cys / "photo", photo)
+    assert (cys / "doc1").exists() and not (cys / "film").exists()
+
+
+@pytest.mark.parametrize("has_chunk_list", [True, False])
+async def test_an_absent_device_delays_only_its_own_file(
+    team: Team, devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_chunk_list: bool
+) -> None:
+    cy, cys = await devices.add("cy"), tmp_path / "cys/work"
+    await cy.sync.add("boats/work", cys)
+    await arrives(cys / "doc7", "text 7")
+    await cy.limit(upload=SLOW_BYTES_PER_SECOND)
+    with monkeypatch.context() as patch:
+        if not has_chunk_list:
+            patch.setattr("peer.swarm.pieces._encoded_list", lambda *_: b"")
+        write(cys, video=(video := os.urandom(VIDEO_BYTES)), note="by cy")
+        await arrives(team.anas / "note", "by cy")
+        await arrives(team.bens / "note", "by cy")
+        if has_chunk_list:
+            await until_downloading(team.ben)
+        await cy.stop()
+    await team.exchange_small_changes()
+    write(team.anas, photo=(photo := os.urandom(3 * MIB)))
+    await arrives(team.bens / "photo", photo)
+    await cy.start(up_bytes_per_second=0)
+    await arrives(team.bens / "video", video)
+
+
+@pytest.mark.parametrize("code", ["no-space", "over-quota"])
+async def test_a_file_that_does_not_fit_is_named_and_arrives_later(
+    team: Team, monkeypatch: pytest.MonkeyPatch, code: str
+) -> None:
+    await team.ben.restart(timings=fast(rescan_seconds=1.0))
+    with monkeypatch.context() as patch:
+        if code == "no-space":
+            limit_free_space(patch, team.bens.parent, 4 * MIB)
+        else:
+            await team.ben.sync.add("boats/work", team.bens, quota_bytes=4 * MIB)
+        write(team.anas, video=(video := os.urandom(5 * MIB)), photo=(photo := os.urandom(2 * MIB)))
+        await arrives(team.bens / "photo", photo)
+        await team.exchange_small_changes()
+        report = await team.ben.until_skipped("work", code)
+        assert report.sync_state is SyncState.BLOCKED and "video" in repr(report)
+    if code == "over-quota":
+        await team.ben.sync.add("boats/work", team.bens, quota_bytes=100 * MIB)
+    await arrives(team.bens / "video", video)
+
+
+async def test_a_file_that_cannot_be_placed_is_not_downloaded_again(
+    team: Team, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refuse_photo(source: DirEntryRef, target: DirEntryRef) -> None:
+        if target.name == "photo":
+            raise PermissionError(errno.EPERM, "Operation not permitted")
+        rename_new(source, target)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(update, "rename_new", refuse_photo)
+        write(team.anas, photo=(photo := os.urandom(3 * MIB)))
+        await team.ben.until_skipped("work", "unwritable")
+        await team.exchange_small_changes()
+        await team.ana.stop()
+    await team.ben.restart()
+    await arrives(team.bens / "photo", photo)
+
+
+async def test_a_renamed_directory_is_neither_copied_nor_trashed(
+    team: Team, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    photo = os.urandom(2 * MIB)
+    write(team.anas, {"photos/a": photo, "photos/old/twin": photo})
+    await arrives(team.bens / "photos/old/twin", photo)
+    inodes = [(team.bens / "photos" / name).stat().st_ino for name in ("a", "old/twin")]
+    limit_free_space(monkeypatch, team.bens.parent, MIB)
+    (team.anas / "photos").rename(team.anas / "2026")
+    await arrives(team.bens / "2026/old/twin", photo)
+    await team.ben.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
+    assert [(team.bens / "2026" / name).stat().st_ino for name in ("a", "old/twin")] == inodes
+    assert not (team.bens / "photos").exists() and not await team.ben.trash.list()
