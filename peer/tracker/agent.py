@@ -179,6 +179,11 @@ class TrackerAgent:
 
     # --- outage detection -----------------------------------------------------------------------
 
+    @property
+    def has_current_views(self) -> bool:
+        """Whether the watch has just heard from a tracker. A tracker without a quorum sends no heartbeats."""
+        return abs(time.time() - self._watch.current_at) <= SILENCE_SECONDS_MAX
+
     async def fail_fast(self, read: Awaitable[T]) -> T:
         """Await a tracker read, but cancel it and raise `Unavailable` if the trackers are or become unreachable.
 

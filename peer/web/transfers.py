@@ -24,7 +24,7 @@ from collections.abc import AsyncIterator
 from typing import Final
 
 from peer.rpc.host import Host
-from peer.rpc.shares import conflicts, files, working_copies
+from peer.rpc.shares import conflicts, files, sync, working_copies
 from peer.rpc.shares.range_reads import read_bytes_per_second
 from peer.web.documents import DocumentStore
 from trimaran.reports import SyncFolder
@@ -58,7 +58,7 @@ async def poll_transfers(store: DocumentStore, host: Host) -> None:
 async def poll_synced_folders(store: DocumentStore, host: Host) -> None:
     """Update the documents of synced folders until cancelled."""
     async for _ in _ticks(SYNCED_SECONDS):
-        reports = await (await host.session()).synced_folders()
+        reports = await sync.list_folders(host)
         groups = {report.group for report in reports}
         store.replace_all(
             "synced/",
@@ -86,9 +86,11 @@ def _unsynced_document(group: str, reports: list[SyncFolder]) -> dict[str, objec
 async def _ticks(seconds_min: float) -> AsyncIterator[None]:
     """Yield at most once every `seconds_min`, and less often if the caller's loop body is slow."""
     while True:
-        started_at = time.monotonic()
+        started_at, cpu_before = time.monotonic(), time.process_time()
         yield
         body_seconds = time.monotonic() - started_at
         rest_of_interval = seconds_min - body_seconds
-        pause_to_limit_load = min(body_seconds / TIME_FRACTION_MAX, PAUSE_SECONDS_MAX)
+        # Waiting for a tracker is not load.
+        busy_seconds = min(body_seconds, time.process_time() - cpu_before)
+        pause_to_limit_load = min(busy_seconds / TIME_FRACTION_MAX, PAUSE_SECONDS_MAX)
         await asyncio.sleep(max(rest_of_interval, pause_to_limit_load))

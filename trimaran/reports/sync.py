@@ -118,6 +118,12 @@ class SyncFolder(FolderOptions, frozen=True, kw_only=True):
     behind_since: str | None = None  # When the oldest missing version was shared.
     conflicts: list[Conflict] = []  # Conflict copies, and paths that cannot be received or published.
     unpublished: list[str] = []  # Up to 100 paths with local changes that the group does not have.
+    missing: list[str] = []  # Up to 100 paths that are being downloaded.
+    # Up to 10 shares of a publishing folder whose current version is complete on no other device.
+    only_copies: list[str] = []
+    # The devices that still need those shares, or that have what a stalled download lacks. Each is
+    # "USER/DEVICE" or "USER/DEVICE (offline)".
+    waiting_for: list[str] = []
     warnings: tuple[str, ...] = ()  # Set only by `sync.add`.
     changes: tuple[str, ...] = ()  # What `sync.add` or `sync.move` has changed, one line each.
     old_versions: int = 0  # The number of files in the trash.

@@ -228,14 +228,24 @@ function Notes({ group, rows, problems, newNames = [] }) {
     }`;
 }
 
+/** Whether another device still needs changes that only this folder has. */
+function isSending(folder) {
+  return folder.only_copies.length > 0 && folder.waiting_for.length > 0;
+}
+
 function SyncButton({ synced, onClick }) {
   const groupFolder = synced.find((folder) => !folder.name);
   const skippedCount = groupFolder?.skipped.filter((entry) => !entry.is_intentional).length;
   // A single share also has a `reason` during a normal wait, such as for a file that is being written.
   const isStalled =
     groupFolder?.reason || synced.some((folder) => folder.name && folder.sync_state === "blocked");
-  const warning = isStalled ? "stalled" : skippedCount > 0 && `${skippedCount} skipped`;
-  const isUpToDate = synced.length > 0 && synced.every((folder) => folder.sync_state === "up-to-date");
+  const warning =
+    (synced.some((folder) => folder.sync_state === "offline") && "offline") ||
+    (isStalled && "stalled") ||
+    (synced.some(isSending) && "only copy") ||
+    (skippedCount > 0 && `${skippedCount} skipped`);
+  const isUpToDate =
+    synced.length > 0 && synced.every((folder) => folder.sync_state === "up-to-date" && !isSending(folder));
   return html`<button class="plain" onClick=${onClick}><${Icon} name=${isUpToDate ? "done" : "down"}/>${synced.length > 0 ? "Syncing" : "Sync"}
     ${
       warning &&
@@ -270,6 +280,7 @@ const SYNC_STATES = {
   "up-to-date": { tone: "good", text: "Up to date" },
   syncing: { tone: "moving", text: "Syncing…" },
   waiting: { tone: "waiting", text: "Waiting" },
+  offline: { tone: "waiting", text: "Offline" },
   blocked: { tone: "bad", text: "Blocked" },
   skipped: { tone: "", text: "Skipped" },
 };
@@ -292,6 +303,12 @@ function SyncedFolder({ folder }) {
     <p><code>${path}</code></p>
     <p class="quiet">${SYNC_EFFECTS[folder.mode]}</p>
     ${folder.reason && html`<p class="note waiting"><span>${highlightCommands(folder.reason)}</span></p>`}
+    ${folder.only_copies.length > 0 && html`<p>No other device has all of <${SafeName}>${formatList(folder.only_copies)}<//>.</p>`}
+    ${
+      folder.waiting_for.length > 0 &&
+      html`<p class="note waiting"><span>${isSending(folder) ? "Keep this device online for " : "Waiting for "}
+      <${SafeName}>${formatList(folder.waiting_for)}<//>.</span></p>`
+    }
     ${
       !folder.name &&
       skipped.length > 0 &&
