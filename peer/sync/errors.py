@@ -6,7 +6,6 @@ import errno
 import os
 import shlex
 from pathlib import Path
-from typing import Final
 
 from cluster.api import types as t
 from peer.download.errors import no_space
@@ -28,9 +27,6 @@ from trimaran.errors import (
 from trimaran.formatting import format_count, format_names
 from trimaran.hints import command_line
 from trimaran.reports import FolderOptions
-
-# Errors that go away without a change to the request.
-TRANSIENT_CODES: Final = ("unauthenticated", "rate-limited", "in-use")
 
 
 def require_file_name(name: str) -> None:

@@ -20,7 +20,7 @@ from typing import Any, Final
 from cluster.api import types as t
 from cluster.api.network.backoff import backoff_seconds
 from cluster.api.tasks import cancel_and_wait
-from peer.errors import translate_system_error
+from peer.errors import is_transient, translate_system_error
 from peer.home.records import FolderConfig, GetRequest, ShareRequest
 from peer.patterns import Patterns
 from peer.sharing.fetcher import NO_PEER_ONLINE
@@ -32,7 +32,7 @@ from peer.sync.planning import situation as s
 from peer.sync.planning.planner import PAUSED, STARTING, compute_sync_status, next_step
 from peer.sync.steps import hook, identity, publish, share, update
 from peer.tracker.group_view import GroupView
-from trimaran.errors import TrimaranError, UnavailableError, UnfinishedError
+from trimaran.errors import TrimaranError, UnfinishedError
 from trimaran.protocol import daemon_stopped_error
 from trimaran.reports import State, SyncState
 
@@ -435,7 +435,7 @@ class Reconciler:
         """
         timings = self._context.timings
         count = previous.count + 1 if previous is not None and previous.step == step else 1
-        is_transient = status is None or status.state is SyncState.WAITING
+        is_waiting = status is None or status.state is SyncState.WAITING
         seconds = backoff_seconds(
             count, min(timings.peer_retry_seconds, timings.rescan_seconds), timings.rescan_seconds
         )
@@ -447,13 +447,13 @@ class Reconciler:
                 timings.peer_retry_seconds if status and status.code == "directory-missing" else math.inf
             )
         elif isinstance(step, s.Share):
-            seconds = timings.peer_retry_seconds if step.request.is_queued and is_transient else math.inf
+            seconds = timings.peer_retry_seconds if step.request.is_queued and is_waiting else math.inf
         elif status is not None and (
             status.state is SyncState.SKIPPED or status.code in ("bad-manifest", *FINAL_CODES)
         ):
             # Retrying the same version would give the same result.
             seconds = math.inf
-        elif not is_transient and not isinstance(step, s.Move):
+        elif not is_waiting and not isinstance(step, s.Move):
             # The user has to fix something, so there is no point in retrying quickly.
             seconds = timings.rescan_seconds
         live.failures[type(step)] = s.Failure(step, status, time.monotonic() + seconds, count)
@@ -482,8 +482,6 @@ def _status_after(error: TrimaranError) -> s.Status:
     """
     if error.code == "not-selected":
         return s.Status(SyncState.SKIPPED, "not-included", "the patterns leave it out")
-    is_transient = (
-        isinstance(error, UnavailableError | UnfinishedError) or error.code in errors.TRANSIENT_CODES
+    return s.Status(
+        SyncState.WAITING if is_transient(error) else SyncState.BLOCKED, error.code, error.message
     )
-    needs_user = not is_transient or error.code in ("directory-missing", "disk-trouble")
-    return s.Status(SyncState.BLOCKED if needs_user else SyncState.WAITING, error.code, error.message)
