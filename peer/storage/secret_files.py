@@ -100,10 +100,23 @@ def has_key_suffix(path: str) -> bool:
     return fold_case(path).endswith(_KEY_SUFFIXES)
 
 
-def secret_reason(path: Path, status: os.stat_result, relative: str = "") -> str:
-    """Return why a file or folder looks secret, or "" if it does not. `status` is that of the file. Raises OSError.
+def secret_reason(
+    path: Path, status: os.stat_result, allowed: Patterns, relative: str = "", *, is_link: bool = False
+) -> str:
+    """Return why a file or folder looks secret, or "" if it does not or `allowed` matches it. Raises OSError.
 
     With `relative`, the path inside the share, an entry of a directory such as `.ssh` looks secret too.
+    `is_link` means that `path` is a symbolic link whose target is shared. `status` is then that of the target.
+    """
+    if allowed.match(relative or path.name, is_folder=stat.S_ISDIR(status.st_mode)):
+        return ""
+    reason = _own_reason(path, status, relative)
+    return _target_reason(path, status) if is_link and not reason else reason
+
+
+def _own_reason(path: Path, status: os.stat_result, relative: str = "") -> str:
+    """Return why the name or the content of an entry looks secret, or "".
+
     A mode such as 0600 is no reason, because many libraries write ordinary files with it. It only makes a small file worth
     searching for a private key.
     """
@@ -120,10 +133,10 @@ def secret_reason(path: Path, status: os.stat_result, relative: str = "") -> str
     return ""
 
 
-def target_secret_reason(link: Path, status: os.stat_result) -> str:
+def _target_reason(link: Path, status: os.stat_result) -> str:
     """Return why the target of a symbolic link looks secret, or "". `status` is that of the target. Raises OSError."""
     target = link.resolve()
-    if reason := secret_reason(target, status):
+    if reason := _own_reason(target, status):
         return f"it links to {target}, and {reason}"
     for folder in target.parents:
         if not link.is_relative_to(folder) and _secrets.match(folder.name, is_folder=True):

@@ -44,7 +44,7 @@ class _Rules:
         self._is_single_share = bool(folder.name)
         self._ignored = Patterns(normalized(*DEFAULT_IGNORES, *options.exclude))
         self._secrets = Patterns(normalized(*SECRETS))
-        self._allowed_secrets = Patterns(normalized(*options.allow_secrets))
+        self.allowed_secrets = Patterns(normalized(*options.allow_secrets))
         self._selector = Selector(
             replace(folder.selection, only=normalized(*folder.include), exclude=normalized(*folder.exclude))
         )
@@ -74,12 +74,9 @@ class _Rules:
             or self._is_secret(relative, is_folder=is_folder)
         )
 
-    def allows_secret(self, relative: str, *, is_folder: bool = False) -> bool:
-        return self._allowed_secrets.match(relative, is_folder=is_folder)
-
     def _is_secret(self, relative: str, *, is_folder: bool) -> bool:
         is_match = self._secrets.match(relative, is_folder=is_folder)
-        return is_match and not self.allows_secret(relative, is_folder=is_folder)
+        return is_match and not self.allowed_secrets.match(relative, is_folder=is_folder)
 
 
 class PrivatePaths:
@@ -198,9 +195,8 @@ class PrivatePaths:
         location, relative = self._copy.folder / path, path_in_share(path)
         if not stat.S_ISREG(status.st_mode) or (self._folder.name and not relative):
             return False
-        return location.name in secret_folder_markers(location.parent) or (
-            not self._exact.allows_secret(relative or path)
-            and bool(secret_reason(location, status, relative))
+        return location.name in secret_folder_markers(location.parent) or bool(
+            secret_reason(location, status, self._exact.allowed_secrets, relative)
         )
 
     def _has_alias(self, path: str) -> bool:

@@ -195,8 +195,7 @@ def _why_not_shareable(folder: FolderConfig, path: Path) -> PathIssue | None:
         return PathIssue("not-shareable", error.reason)
     if path.is_symlink() or not (path.is_file() or path.is_dir()):
         return PathIssue("not-shareable", "it is neither a regular file nor a folder")
-    is_checked = path.is_file() and not Patterns(folder.allow_secrets).match(path.name)
-    reason = secret_reason(path, path.stat()) if is_checked else ""
+    reason = secret_reason(path, path.stat(), Patterns(folder.allow_secrets)) if path.is_file() else ""
     return PathIssue("secrets", reason) if reason else None
 
 
