@@ -83,7 +83,7 @@ class PeerSettings(Struct, frozen=True, kw_only=True):
     compress: Compress = "auto"
     map_port: bool = False  # Whether to ask the router for a port mapping.
     public_links: PublicLinkAddress = PublicLinkAddress()
-    downloads_max: int = 8  # The most concurrent downloads, not counting stalled ones.
+    downloads_max: int = 8  # The download slots that commands, sync and replicas each have.
     timings: Timings = field(default_factory=lambda: DEFAULT_TIMINGS)
 
     @property

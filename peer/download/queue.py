@@ -18,14 +18,14 @@ from typing import Final, NamedTuple
 from peer.download.download import Download
 from peer.settings import Timings
 
-# The most automatic downloads of one author that may have started, including stalled and slow ones.
+# The most automatic downloads of one lane that may have started, including stalled and slow ones.
 OPEN_PER_AUTHOR_MAX: Final = 32
 
 
 class _Lane(NamedTuple):
-    """The key of a subqueue. Downloads that a command requested do not compete with automatic ones."""
+    """The key of a subqueue. Downloads compete for slots only within their account."""
 
-    is_requested: bool
+    account: str  # As in `Download`.
     author: str
 
 
@@ -42,7 +42,7 @@ class _Ticket(NamedTuple):
 class DownloadQueue:
     """Grants slots to downloads, and takes them back from stalled ones. Use only from the event loop.
 
-    Requested and automatic downloads each have `slots` slots. This is a soft limit: every lane may use one
+    Commands, sync and replicas each have `slots` slots. This is a soft limit: every lane may use one
     slot regardless, and a download stops counting after `Timings.turn_seconds`, although it keeps running.
     """
 
@@ -122,7 +122,7 @@ class DownloadQueue:
         For each lane, `started` counts the open downloads, and `moving` counts those that occupy a slot. A
         lane without a slot may take one even if all slots are in use.
         """
-        used_slots = Counter(lane.is_requested for lane in moving.elements())
+        used_slots = Counter(lane.account for lane in moving.elements())
         eligible = []
         for lane, tickets in list(self._lanes.items()):
             while tickets and tickets[0].download not in self._waiting:
@@ -130,11 +130,11 @@ class DownloadQueue:
             if not tickets:
                 del self._lanes[lane]
                 continue
-            is_full = tickets[0].is_new and started[lane] >= OPEN_PER_AUTHOR_MAX and not lane.is_requested
-            if not is_full and (not moving[lane] or used_slots[lane.is_requested] < self._slots):
+            is_full = tickets[0].is_new and started[lane] >= OPEN_PER_AUTHOR_MAX and lane.account
+            if not is_full and (not moving[lane] or used_slots[lane.account] < self._slots):
                 eligible.append(lane)
         return min(eligible, key=lambda lane: self._lanes[lane][0], default=None)
 
 
 def _lane_of(download: Download) -> _Lane:
-    return _Lane(not download.account, download.version.shared_by)
+    return _Lane(download.account, download.version.shared_by)

@@ -5,7 +5,9 @@ The peer's download queue decides in which order they run.
 The versions of a share have most of their files in common, so downloading all of them at once would fetch
 those files many times. A share therefore has *lanes*, each with one download at a time and its own staging
 directory. Every author has one lane for the current version and one for earlier versions, so that nobody can
-delay the versions of others.
+delay the versions of others. While a newer version waits for its lane, an *express* job fetches its small files.
+
+A job leaves files to a synced folder or another job that is already fetching them, and copies them afterwards.
 """
 
 from __future__ import annotations
@@ -27,6 +29,7 @@ from cluster.api import types as t
 from cluster.api.tasks import cancel_and_wait
 from cluster.client.errors import TrackerError
 from peer.chunks import blake3_digest
+from peer.download.activity import Activity
 from peer.download.download import Download
 from peer.download.downloads import Downloads
 from peer.download.space import DiskSpace, free_disk_bytes, unfinished_bytes
@@ -44,6 +47,7 @@ from peer.storage.trash import Trash, total_used_bytes
 from peer.tracker.agent import TrackerAgent
 from state_machine import limits
 from trimaran.errors import TrimaranError
+from trimaran.reports import State
 
 log = logging.getLogger("trimaran.peer.replica")
 
@@ -53,6 +57,8 @@ NO_SEEDER_RETRY_FACTOR: Final = 60  # A version that no peer has whole is retrie
 # A download waits for another one that fetches the same files, for as long as those files would take at this
 # rate.
 OVERLAP_BYTES_PER_SECOND: Final = 100_000
+OVERLAP_CHECK_SECONDS: Final = 0.25  # How often a job compares its files with those of other downloads.
+EXPRESS_FILE_BYTES: Final = 1 << 20  # An express job fetches only files below this size.
 
 
 class Problem(NamedTuple):
@@ -66,7 +72,6 @@ OVER_QUOTA: Final = Problem("over-quota", "it would exceed the replica's quota")
 TOO_MANY_VERSIONS: Final = Problem(
     "too-many-versions", "this device has reached its limit of versions; the group needs another replica"
 )
-_OVERLAPPING: Final = Problem("queued", "waiting for the download of another version")
 
 
 class Job(Struct, kw_only=True, eq=False):
@@ -80,7 +85,8 @@ class Job(Struct, kw_only=True, eq=False):
     task: asyncio.Task[None] | None = None  # None until `ReplicaDownloads.start` is called.
     download: Download | None = None  # None until the queue admits it.
     fetching: dict[bytes, int] = {}  # The size of each file that it fetches, by hash.
-    fetching_since: float = 0.0  # Monotonic time.
+    is_express: bool = False
+    express_version_id: int = 0  # The last version that got an express job while this job had the lane.
     has_successor: bool = False  # A newer version waits for the lane.
 
     @property
@@ -140,13 +146,15 @@ class ReplicaDownloads:
         """
         planned = []
         for version in missing:
-            lane = f"{version.shared_by}/{version is head}".encode()
-            staging_path = self._inventory.folder / staging_name(
-                f"{head.file_id:016x}{blake3_digest(lane).hex()}"
-            )
-            self._resumable.add(staging_path)
+            staging_path, blocker = self._lane(version, "head" if version is head else "history"), None
             if not self._is_due(version):
                 continue
+            running = self.jobs.get(staging_path)
+            if version is head and running is not None and not running.is_stalled:
+                running.has_successor = True
+                if running.express_version_id == version.version_id:
+                    continue
+                staging_path, blocker = self._lane(version, "express"), running
             # A job keeps its lane, unless it is stalled and this version is newer.
             if (running := self.jobs.get(staging_path)) is not None:
                 running.has_successor |= version.version_id > running.version.version_id
@@ -169,10 +177,20 @@ class ReplicaDownloads:
                 first=first,
                 staging_path=staging_path,
                 reserved_bytes=needed_bytes,
+                is_express=blocker is not None,
             )
+            if blocker is not None:
+                blocker.express_version_id = version.version_id
             self.jobs[staging_path] = job
             planned.append(job)
         return planned
+
+    def _lane(self, version: t.FileView, kind: str) -> Path:
+        """Return the staging directory of one of the author's lanes, and protect it from cleanup."""
+        digest = blake3_digest(f"{version.shared_by}/{kind}".encode())
+        path = self._inventory.folder / staging_name(f"{version.file_id:016x}{digest.hex()}")
+        self._resumable.add(path)
+        return path
 
     def last_failure(self, version: t.FileView) -> Failure | None:
         """Return the last failure of a version, unless a rename may have caused it."""
@@ -315,9 +333,9 @@ class ReplicaDownloads:
 
     async def _run(self, job: Job, response: t.AssignmentsResponse) -> None:
         """Run a job, record its outcome for the retry backoff, and have its share reconciled again."""
-        version = job.version
+        version, problem = job.version, None
         try:
-            problem = await self._download(job, response)
+            await self._download(job, response)
         except (TrimaranError, TrackerError) as error:
             problem = Problem(error.code, error.message)
         except OSError as error:
@@ -329,10 +347,6 @@ class ReplicaDownloads:
             # The version may be withdrawn later, so its staged files are reused only while its job runs.
             self._store.stagings.pop(str(job.staging_path), None)
         failures = self.failures.setdefault(version.file_id, {})
-        # Jobs that were postponed because of an overlap may have waited for this one, so end their backoff.
-        if problem is not _OVERLAPPING:
-            for manifest_id in [key for key, failure in failures.items() if failure.problem is _OVERLAPPING]:
-                del failures[manifest_id]
         if problem is None:
             failures.pop(version.manifest_id, None)
         else:
@@ -342,8 +356,8 @@ class ReplicaDownloads:
         share = self._inventory.shares.get(version.file_id)
         self._on_change(share.record.name if share else version.name)
 
-    async def _download(self, job: Job, response: t.AssignmentsResponse) -> Problem | None:
-        """Download the missing objects of a version. Return why it was postponed, or None if it is whole."""
+    async def _download(self, job: Job, response: t.AssignmentsResponse) -> None:
+        """Download the missing objects of a version. Only an express job may leave the version incomplete."""
         inventory, version = self._inventory, job.version
         async with (
             self._downloads.open(
@@ -358,33 +372,79 @@ class ReplicaDownloads:
         ):
             await self._reserve_manifest(job, manifest)
             share = await inventory.add_version(version, manifest, job.head, response)
-            missing = await asyncio.to_thread(share.missing_files, manifest)
-            sizes = await asyncio.to_thread(_sizes_by_hash, manifest, missing.values())
-            if self._overlaps(job, sizes):
-                return _OVERLAPPING
-            job.fetching, job.fetching_since = sizes, time.monotonic()
             growth_bytes = (
                 await asyncio.to_thread(plain_files.overhead_bytes, manifest) - share.record.plain.size_bytes
             )
             await self._require_disk_space(max(0, growth_bytes))
-            await self._reserve(job, sum(map(disk_bytes, sizes.values())) + max(0, growth_bytes))
-            if missing:
-                job.download.is_eager = True
-                store = partial(inventory.on_disk, self._move_staged, job, share)
-                await store(await job.download.fetch_files(list(missing.values()), store))
+            await self._reserve(job, max(job.reserved_bytes, growth_bytes))
+            job.download.is_eager = True
+            store = partial(inventory.on_disk, self._move_staged, job, share)
+            started_at = time.monotonic()
+            while missing := await asyncio.to_thread(share.missing_files, manifest):
+                sizes = await asyncio.to_thread(_sizes_by_hash, manifest, missing.values())
+                if job.is_express:
+                    sizes = {key: size for key, size in sizes.items() if size < EXPRESS_FILE_BYTES}
+                    if not sizes:
+                        break
+                await self._choose_files(job, job.download, sizes, started_at)
+                await self._reserve(job, sum(map(disk_bytes, job.fetching.values())) + max(0, growth_bytes))
+                numbers = [missing[file_hash] for file_hash in job.fetching]
+                job.download.retained = sizes
+                fetch = asyncio.create_task(job.download.fetch_files(numbers, store))
+                if complete := await self._run_until_preempted(job, fetch, started_at):
+                    await store(complete)
         job.reserved_bytes = 0
         await asyncio.to_thread(remove_tree, job.staging_path)
-        await inventory.complete_version(share, version, manifest)
-        return None
+        if missing:
+            await inventory.announce([share.id])
+        else:
+            await inventory.complete_version(share, version, manifest)
 
-    def _overlaps(self, job: Job, sizes: dict[bytes, int]) -> bool:
-        """Whether a job should wait, because another job of its share is fetching some of the same files."""
-        for other in self.jobs_for_share(job.version.file_id):
-            common_bytes = sum(sizes[file_hash] for file_hash in sizes.keys() & other.fetching.keys())
-            patience_seconds = common_bytes / OVERLAP_BYTES_PER_SECOND
-            if not other.is_stalled and time.monotonic() - other.fetching_since < patience_seconds:
-                return True
-        return False
+    async def _choose_files(
+        self, job: Job, download: Download, sizes: dict[bytes, int], started_at: float
+    ) -> None:
+        """Set `job.fetching` to the files in `sizes` that no other download is fetching. Wait until there are any."""
+        job.fetching = {}
+        while True:
+            taken = self._synced_files(job, sizes, started_at)
+            for other in self.jobs_for_share(job.version.file_id):
+                if not other.is_stalled:
+                    taken |= _worth_waiting_for(other.fetching.keys(), sizes, started_at)
+            if len(taken) < len(sizes):
+                break
+            download.set_state(State.WAITING, "waiting for another download of these files", "queued")
+            await asyncio.sleep(OVERLAP_CHECK_SECONDS)
+        job.fetching = {key: size for key, size in sizes.items() if key not in taken}
+        # A waiting job counts as stalled, which frees its slot and its lane. That must end with the wait.
+        download.activity = Activity(self._agent.timings.stall_seconds)
+
+    async def _run_until_preempted(
+        self, job: Job, fetch: asyncio.Task[set[bytes]], started_at: float
+    ) -> set[bytes] | None:
+        """Return the result of a job's transfer, or cancel it when a synced folder wants the same files."""
+        try:
+            while True:
+                await asyncio.wait([fetch], timeout=OVERLAP_CHECK_SECONDS)
+                if fetch.done():
+                    return fetch.result()
+                if self._synced_files(job, job.fetching, started_at):
+                    return None
+        finally:
+            await cancel_and_wait(fetch)
+
+    def _synced_files(self, job: Job, sizes: dict[bytes, int], started_at: float) -> set[bytes]:
+        """Return the hashes in `sizes` that a job should leave to the downloads of synced folders."""
+        found: set[bytes] = set()
+        for other in self._downloads.unfinished():
+            if other.account != "sync" or other.group != self._inventory.group:
+                continue
+            if not other.wanted_hashes or other.activity.is_stalled:
+                continue
+            if other.version.manifest_id == job.version.manifest_id:
+                return set(sizes)  # Only one download at a time can fetch from a swarm.
+            if other.version.file_id == job.version.file_id:
+                found |= _worth_waiting_for(other.wanted_hashes, sizes, started_at)
+        return found
 
     def _move_staged(self, job: Job, share: StoredShare, file_hashes: Iterable[bytes]) -> None:
         """Turn the completely staged files into objects. Blocks."""
@@ -393,6 +453,18 @@ class ReplicaDownloads:
         staging.sync()
         staged = {file_hash: staging.path / file_hash.hex() for file_hash in file_hashes}
         self._inventory.objects.add(share, staged)
+
+
+def _worth_waiting_for(
+    file_hashes: Iterable[bytes], sizes: dict[bytes, int], started_at: float
+) -> set[bytes]:
+    """Return the hashes that are also in `sizes`, or none if those files should have arrived by now.
+
+    The time limit keeps a member from delaying a version by listing its files in another one, and sending them slowly.
+    """
+    common = sizes.keys() & file_hashes
+    patience_seconds = sum(sizes[file_hash] for file_hash in common) / OVERLAP_BYTES_PER_SECOND
+    return common if time.monotonic() - started_at < patience_seconds else set()
 
 
 def _sizes_by_hash(manifest: Manifest, numbers: Iterable[int]) -> dict[bytes, int]:

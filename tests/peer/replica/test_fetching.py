@@ -16,11 +16,12 @@ from peer.home.records import GroupKey
 from peer.manifest import Manifest
 from peer.replica.downloads import Job, ReplicaDownloads
 from peer.sharing.offers import Offers
+from peer.storage.staging import Staging
 from testkit.files import disk_space, read, write
 from testkit.peers.devices import fast
 from testkit.peers.fake_seeder import fake_seeder
 from testkit.peers.manifests import decode_manifest
-from testkit.peers.replicas import BIG, Crew
+from testkit.peers.replicas import BIG, Crew, stored_contents
 from testkit.waiting import eventually, until
 from trimaran.reports import State
 
@@ -193,3 +194,60 @@ async def test_a_file_that_changes_faster_than_it_downloads_is_replicated(crew: 
         return (crew.replica("ben") / "log" / "data").exists()
 
     await until(changes_and_is_kept)
+
+
+async def test_a_replica_and_a_synced_folder_download_a_file_once(
+    crew: Crew, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The replica starts first, and the folder downloads a newer version with the same large file."""
+    received_bytes: list[int] = []
+    receive = Staging.receive
+
+    def count(staging: Staging, index: int, parts: list[tuple[int, memoryview]], _: object = None) -> object:
+        received_bytes.extend([len(data) for _, data in parts])
+        return receive(staging, index, parts)
+
+    monkeypatch.setattr(Staging, "receive", count)
+    await crew.add_replica("ben")
+    await trickle(crew, "plan")
+    await crew.share(plan := write(crew.directory / "eve/plan", notes=b"two"), "eve", wait=False)
+    await crew["ben"].sync.add("boats", synced := crew.directory / "synced")
+    downloads = crew["ben"].internals.engine.downloads.active
+    await until(
+        lambda: (
+            [
+                download.account
+                for download in downloads
+                if download.driver and download.staging and download.staging.missing_bytes > 100
+            ]
+            == ["sync"]
+        )
+    )
+    await crew["eve"].limit(upload=0)
+    await crew.until_replicated("plan", 1, 1)
+    await until(lambda: (synced / "plan").exists() and read(synced / "plan") == read(plan))
+    assert len(BIG) <= sum(received_bytes) < 1.3 * len(BIG)
+
+
+async def test_a_synced_folder_does_not_wait_for_the_replica(crew: Crew) -> None:
+    """Both want the only download slot, and the same version."""
+    await crew["ben"].restart(downloads_max=1, timings=fast(turn_seconds=3600))
+    await crew.add_replica("ben")
+    await trickle(crew, "plan")
+    await crew["ben"].sync.add("boats", crew.directory / "synced")
+    downloads = crew["ben"].internals.engine.downloads.active
+    await until(lambda: [download.account for download in downloads if download.driver] == ["sync"])
+
+
+async def test_new_small_files_are_served_while_a_large_one_is_incomplete(crew: Crew) -> None:
+    await crew.add_replica("ben")
+    await trickle(crew, "plan", random.Random(3).randbytes(32 << 20))
+    await crew["eve"].limit(upload=512 << 10)  # A request waits for the pieces that are already being sent.
+    for notes in (b"two", b"three"):
+        await crew.share(write(crew.directory / "eve/plan", notes=notes), "eve", wait=False)
+    await until(lambda: b"three" in stored_contents(crew.replica("ben")))
+    await crew["eve"].stop()
+    assert await crew.replica_counts("plan") == [0, 0, 0]
+    await crew["ana"].sync.add("boats", synced := crew.directory / "synced")
+    await until((synced / "plan/notes").exists)
+    assert (synced / "plan/notes").read_bytes() == b"three"
