@@ -144,7 +144,9 @@ def run(person: Person, *words: str) -> None:
 
 def check(source: Path, copy: Path) -> None:
     """Raise `RuntimeError` unless the two files or directories have identical content."""
-    result = subprocess.run(["diff", "-rq", source, copy], capture_output=True, text=True, check=False)
+    result = subprocess.run(
+        ["diff", "-rq", "-x", ".trimaran", source, copy], capture_output=True, text=True, check=False
+    )
     if result.returncode:
         raise RuntimeError(f"the download differs from the source: {(result.stdout + result.stderr)[:2000]}")
 

@@ -11,6 +11,7 @@ from typing import Any
 from unittest import mock
 
 from peer.chunks import ChunkList, chunk_file
+from peer.paths import METADATA_FOLDER
 from testkit.waiting import until
 
 
@@ -36,13 +37,15 @@ def random_file(path: Path, size_bytes: int) -> Path:
 
 
 def read(directory: Path) -> dict[str, bytes]:
-    """Return the contents of all files below a directory, by relative path.
+    """Return the contents of all files below a directory, by relative path, except for metadata directories.
 
     A daemon may be changing the directory, so a file that disappears before it is read is left out.
     """
     assert directory.is_dir(), f"{directory} is not a directory"
     contents = {}
     for path in (Path(parent, name) for parent, _, files in os.walk(directory) for name in files):
+        if METADATA_FOLDER in path.relative_to(directory).parts:
+            continue
         try:
             contents[str(path.relative_to(directory))] = path.read_bytes()
         except (FileNotFoundError, NotADirectoryError, IsADirectoryError):
@@ -51,7 +54,9 @@ def read(directory: Path) -> dict[str, bytes]:
 
 
 def names(directory: Path) -> set[str]:
-    return {entry.name for entry in directory.iterdir()}
+    """Return the names in a directory, without the metadata directory of a synced folder."""
+    hidden = {METADATA_FOLDER} if (directory / METADATA_FOLDER / ".gitignore").exists() else set()
+    return {entry.name for entry in directory.iterdir()} - hidden
 
 
 async def arrives(path: Path, content: str | bytes) -> None:

@@ -35,7 +35,7 @@ from hypothesis.stateful import (
 
 import trimaran
 from chaos_tests.small_disks import SmallDisks, fill
-from peer.paths import conflict_original_path
+from peer.paths import METADATA_FOLDER, conflict_original_path
 from testkit.peers.processes import Peer
 from testkit.trackers.processes import Trackers
 from trimaran.errors import TrimaranError
@@ -90,11 +90,11 @@ class World:
 
 
 def contents(folder: Path) -> dict[str, bytes]:
-    """Return the files below a folder, without those of unfinished downloads."""
+    """Return the files below a folder, with its trash, but without markers and unfinished downloads."""
     found = {}
     for inner, folders, names in os.walk(folder):
         folders[:] = [name for name in folders if not name.endswith(".part")]
-        for name in names:
+        for name in () if inner.endswith(METADATA_FOLDER) else names:
             # The file was just moved.
             with suppress(OSError):
                 found[os.path.relpath(Path(inner, name), folder)] = Path(inner, name).read_bytes()

@@ -29,7 +29,7 @@ from typing import Final
 import trimaran
 from chaos_tests import shutdown
 from chaos_tests.folders.campaign import contents
-from peer.paths import conflict_original_path
+from peer.paths import METADATA_FOLDER, conflict_original_path
 from peer.storage.atomic import Tree, exchange, rename_new
 from testkit.peers.processes import Peer
 from testkit.trackers.processes import Trackers
@@ -49,6 +49,12 @@ _PROGRAM: Final = (
     "from peer import settings as s; s.DEFAULT_TIMINGS = s.Timings(settle_seconds=0.2); "
     "from trimaran_cli.cli.main import main; main()",
 )
+
+
+def user_files(directory: Path) -> dict[str, bytes]:
+    return {
+        path: data for path, data in contents(directory).items() if not path.startswith(f"{METADATA_FOLDER}/")
+    }
 
 
 class Violation(AssertionError):
@@ -95,7 +101,7 @@ class Device:
     def _discard_aside(self) -> set[bytes]:
         aside, discarded = self._disk / "aside", set()
         if aside.is_dir():
-            discarded = set(contents(aside).values())
+            discarded = set(user_files(aside).values())
             shutil.rmtree(aside)
         elif aside.exists():
             discarded = {aside.read_bytes()}
@@ -110,7 +116,7 @@ class Device:
 
     def status_problem(self) -> str:
         """Return how the directory contradicts a status of "up to date", or "" if it does not. Blocks."""
-        version, on_disk = self.synced_version(), contents(self.directory)
+        version, on_disk = self.synced_version(), user_files(self.directory)
         if version is None or version != self.synced_version():
             return ""
         with self.client() as client:
@@ -184,7 +190,7 @@ class Run:
                 self._rng.choice(self._devices).peer.kill()
         await self._recover()
         await self._until_converged()
-        final = set(contents(self._devices[0].directory).values())
+        final = set(user_files(self._devices[0].directory).values())
         if lost := self._must_survive - final:
             raise Violation(f"saved edits are lost: {sorted(content[:30] for content in lost)}")
         if final - self._written:
@@ -218,7 +224,9 @@ class Run:
 
     def _conflict_copies(self) -> set[str]:
         return {
-            path for path in contents(self._devices[0].directory) if conflict_original_path(path) is not None
+            path
+            for path in user_files(self._devices[0].directory)
+            if conflict_original_path(path) is not None
         }
 
     async def _recover(self) -> None:
@@ -254,7 +262,7 @@ class Run:
         versions = [device.synced_version() for device in self._devices]
         if set(versions) != {head}:
             return f"the group has version {head}, and the devices have {versions}"
-        trees = [contents(device.directory) for device in self._devices]
+        trees = [user_files(device.directory) for device in self._devices]
         return "" if all(tree == trees[0] for tree in trees) else "the directories differ"
 
 

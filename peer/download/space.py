@@ -17,10 +17,11 @@ from peer.chunks import list_bytes_max
 from peer.download import errors
 from peer.home.records import GroupKey
 from peer.manifest import FileEntry
+from peer.paths import METADATA_FOLDER
 from peer.storage.index import TrashRow
 from peer.storage.staging import staged_bytes
 from peer.storage.store import Store
-from peer.storage.trash import Trash, total_used_bytes
+from peer.storage.trash import Trash, total_used_bytes, trash_root
 
 # Automatic downloads leave this much of each disk free, or a twentieth of a smaller disk.
 FREE_BYTES: Final = 5 << 30
@@ -78,7 +79,9 @@ class DiskSpace:
         lacking_bytes = needed_bytes - free_disk_bytes(disk, keeps_reserve=is_automatic)
         if not needed_bytes or lacking_bytes <= 0:
             return
-        if not self._evict(group, self._trash_of(group, folder), lacking_bytes):
+        root = folder.parent if folder.name == METADATA_FOLDER else folder
+        trash = [row for row in self._trash_of(group, None) if trash_root(row) == root]
+        if not self._evict(group, trash, lacking_bytes):
             raise (
                 errors.disk_almost_full(lacking_bytes)
                 if is_automatic
@@ -95,7 +98,7 @@ class DiskSpace:
         if excess_bytes > 0 and not self._evict(group, trash, excess_bytes):
             raise errors.over_quota(trash_bytes, excess_bytes)
 
-    def _trash_of(self, group: GroupKey, folder: Path) -> list[TrashRow]:
+    def _trash_of(self, group: GroupKey, folder: Path | None) -> list[TrashRow]:
         return [row for row in self._trash.rows(folder) if row.group_key == str(group)]
 
     def _evict(self, group: GroupKey, trash: list[TrashRow], needed_bytes: int) -> bool:

@@ -1,4 +1,4 @@
-"""The trash: entries that an update replaced or removed, kept in `.trimaran/trash` next to the working copy.
+"""The trash: entries that an update replaced or removed, kept in the working copy's metadata directory.
 
 An entry expires after 30 days by both the local clock and the trackers' clock. When space runs out, old
 versions of files that still exist are evicted early, after their hash is verified. Deleted files and local
@@ -9,10 +9,7 @@ Synced folders also keep snapshots of the files that they publish here. Those ar
 A relative symlink stays inside its share only at its original depth. A link, or a folder that may contain
 links, is therefore stored under its full path inside a wrapper folder (see `Origin.entry`).
 
-A *working copy* holds the files of a share, a named file or folder in a group, and an *update*
-brings it to another version. A *replica* is a device that stores a group's files for redundancy. A row with
-empty `content` is a local change. Rows with a hash can still be served to the group, if their `scope`
-allows it.
+A row with empty `content` is a local change. Rows with a hash can still be served, if their `scope` allows it.
 """
 
 from __future__ import annotations
@@ -60,17 +57,21 @@ def make_trash(folder: Path) -> None:
 
 
 class Origin(NamedTuple):
-    """The share that trash entries come from, and the folder that contains their trash."""
+    """The share that trash entries come from, and where their trash is. See `TrashRow`."""
 
     group: GroupKey
     share_id: int
     name: str
     folder: Path
     version: int = 0
+    is_inside: bool = False
 
     @classmethod
     def of(cls, copy: WorkingCopy) -> Origin:
-        return cls(copy.group, copy.share_id, copy.name, copy.folder, copy.base.version if copy.base else 0)
+        version = copy.base.version if copy.base else 0
+        return cls(
+            copy.group, copy.share_id, copy.name, copy.folder, version, copy.metadata_place == "inside"
+        )
 
     def entry(self, path: str, signature: Signature, *, keeps_depth: bool = False) -> TrashRow:
         """Return the row of a local change at a new location. With `keeps_depth`, that ends with the whole of `path`."""
@@ -86,6 +87,7 @@ class Origin(NamedTuple):
             folder=str(self.folder),
             path=path,
             version=self.version,
+            is_inside=self.is_inside and "/" in path,  # A directory cannot move into itself.
             **asdict(signature),
         )
 
@@ -100,14 +102,24 @@ def may_hold_links(path: Path) -> bool:
     return os.path.islink(path) or os.path.isdir(path)  # noqa: PTH112, PTH114 - raise no PermissionError
 
 
+def trash_root(row: TrashRow) -> Path:
+    """Return the directory whose metadata directory holds an entry."""
+    return Path(row.folder, row.path.partition("/")[0] if row.is_inside else "")
+
+
+def stored_path(row: TrashRow) -> str:
+    """Return the path of a trash entry relative to its `folder`."""
+    return str(location(row).relative_to(row.folder))
+
+
 def location(row: TrashRow) -> Path:
     """Return the absolute path of a trash entry."""
-    return Path(row.folder, TRASH, row.stored)
+    return Path(trash_root(row), TRASH, row.stored)
 
 
 def _remove_stored(row: TrashRow) -> None:
     """Delete an entry from the disk, with the folders that `Origin.entry` put around it. A missing entry is no error."""
-    remove_tree(Path(row.folder, TRASH, row.stored.partition("/")[0]))
+    remove_tree(Path(trash_root(row), TRASH, row.stored.partition("/")[0]))
 
 
 def was_modified(row: TrashRow, now: Signature) -> bool:
@@ -166,7 +178,7 @@ class Trash:
                 now = Signature.from_stat(location(row).lstat())
             except OSError:
                 # Without the metadata folder, the disk may just be unmounted.
-                if Path(row.folder, METADATA_FOLDER).is_dir():
+                if Path(trash_root(row), METADATA_FOLDER).is_dir():
                     gone.append(row)
                 continue
             if was_modified(row, now):
@@ -206,31 +218,18 @@ class Trash:
         Raises `UnfinishedError` for a database that is in use.
         """
         sqlite_files.require_closed(str(copy.folder / path))
-        make_trash(copy.folder)
         at = tree.at(path)
         row = Origin.of(copy).entry(path, at.signature(), keeps_depth=may_hold_links(copy.folder / path))
         if known is not None and known.status is FileStatus.UNCHANGED and known.signature == row.signature:
             reason = TrashReason.SHARED if known.is_published else TrashReason.REPLACED
             row = replace(row, reason=reason, content=known.content, scope=known.scope)
+        make_trash(trash_root(row))
         with self.changing(copy.folder), Tree(tree.root) as other:
             self._index.put_trash([row])
-            target = other.at(f"{TRASH}/{row.stored}", folder_mode=0o700)
+            target = other.at(stored_path(row), folder_mode=0o700)
             rename_new(at, target)
             sync_open_folder(target.folder)
         return row
-
-    def relocate(self, copy: WorkingCopy, folder: Path) -> None:
-        """Move a working copy's entries to the trash in `folder`. Those that cannot move stay available."""
-        rows = []
-        for row in self._index.trash(str(copy.folder)):
-            if row.group_key == str(copy.group) and row.path.partition("/")[0] == copy.top:
-                moved, stored = replace(row, folder=str(folder)), row.stored.partition("/")[0]
-                with suppress(OSError):  # It has moved with its parent, or is on another disk.
-                    make_trash(folder)
-                    (copy.folder / TRASH / stored).rename(folder / TRASH / stored)
-                if os.path.lexists(location(moved)):
-                    rows.append(moved)
-        self._index.put_trash(rows)
 
     def delete(self, rows: Iterable[TrashRow]) -> list[TrashRow]:
         """Permanently delete entries, and return them. Those that a running update has yet to move are skipped."""

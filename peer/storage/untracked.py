@@ -10,7 +10,13 @@ from collections.abc import Collection, Container
 from pathlib import Path
 from typing import Final
 
-from peer.paths import METADATA_FOLDER, covering_path, is_internal_name, is_utf8, with_ancestors
+from peer.paths import (
+    METADATA_FOLDER,
+    covering_path,
+    is_housekeeping,
+    is_utf8,
+    with_ancestors,
+)
 from peer.storage import sqlite_files
 from peer.storage.atomic import Tree
 from peer.storage.plan import Selector
@@ -23,14 +29,14 @@ def untracked(
 ) -> list[str]:
     """Return the paths below the working copy at `root` that are not in `known`, children before parents.
 
-    These are omitted, together with their parent folders: unselected paths, Trimaran's internal files, side files
+    These are omitted, together with their parent folders: unselected paths, housekeeping entries, side files
     of databases, nested synced folders, mount points, unreadable folders, and non-UTF-8 names, which the index
     cannot store. With `only`, the walk covers just these subtrees and their ancestors.
     """
     ancestors = set(with_ancestors(only or ()))
     parent = str(root.parent)
     found: list[str] = []
-    device = os.fstat(tree.root).st_dev
+    device = (root if root.is_dir() else root.parent).stat().st_dev
 
     def collect(folder: str) -> bool:
         """Add a folder's untracked entries to `found`. Return whether all of its entries were added."""
@@ -47,7 +53,7 @@ def untracked(
             path = f"{folder}/{name}"
             if not is_whole and path not in ancestors:
                 continue
-            if is_internal_name(name) or not is_utf8(name) or selector.excludes(path, is_folder=is_folder):
+            if is_housekeeping(name) or not is_utf8(name) or selector.excludes(path, is_folder=is_folder):
                 continue
             if sqlite_files.is_side_file(f"{parent}/{path}"):
                 continue

@@ -77,7 +77,15 @@ def in_replica(path: Path) -> TrimaranError:
 
 
 def folder_missing(copy: WorkingCopy) -> TrimaranError:
-    return UnfinishedError(f"{copy.folder} is missing, or its disk is unmounted.", code="directory-missing")
+    return UnfinishedError(
+        f"{copy.storage_root} is missing, or its disk is unmounted.", code="directory-missing"
+    )
+
+
+def share_is_file(copy: WorkingCopy) -> TrimaranError:
+    return ConflictError(
+        f"the share is a single file, but {copy.path} is a directory; move it away", code="name-clash"
+    )
 
 
 def not_all_written(copy: WorkingCopy, count: int) -> TrimaranError:
@@ -108,7 +116,7 @@ def translate_disk_error(
     which case the download can be resumed.
     """
     if is_disk_full(error):
-        return no_space(copy.folder, needed_bytes)
+        return no_space(copy.storage_root, needed_bytes)
     if error.errno == errno.EFBIG:
         return DeniedError(
             f"A file of {copy.label} is too large for the file system of {copy.folder}.",

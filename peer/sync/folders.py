@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import hashlib
 import os
 from collections.abc import Collection
 from contextlib import AsyncExitStack, suppress
@@ -14,24 +13,24 @@ from msgspec.structs import replace
 from cluster.api.durable_files import sync_folder
 from cluster.api.tasks import finish_even_if_cancelled
 from peer.home.records import FolderConfig, GroupKey, WorkingCopy
-from peer.paths import METADATA_FOLDER, is_internal_name, may_overlap
+from peer.paths import METADATA_FOLDER, is_housekeeping, may_overlap
 from peer.patterns import Patterns
 from peer.storage import sqlite_files
 from peer.storage.index import FOLDER
 from peer.storage.plan import Selector
-from peer.storage.staging import file_system_id
+from peer.storage.switch import cannot_switch
 from peer.storage.unsafe_paths import reject_group_folder, reject_homes
-from peer.sync import errors, folder_settings, relocation
-from peer.sync.changes import LocalState, is_disk_unavailable, nearest_directory
+from peer.sync import errors, folder_settings, metadata, relocation
+from peer.sync.changes import LocalState
 from peer.sync.context import SyncContext
 from peer.sync.copies import LiveCopy
 from peer.sync.exec_hooks.hook_process import check_command
+from peer.sync.metadata import is_disk_unavailable
 from peer.sync.planning.situation import RunHook
 from peer.sync.steps.identity import forget_excluded_deletions
 from peer.sync.steps.update import discard_download
 from peer.sync.top_level import TopLevel
 from trimaran.hints import command_line
-from trimaran.ownership import make_own_folder
 from trimaran.reports import SyncMode
 
 
@@ -110,6 +109,14 @@ class Folders:
             if not folder.name:
                 reject_group_folder(folder.group.name, path)
             await asyncio.to_thread(reject_homes, context.home.folder, path / METADATA_FOLDER)
+        if (
+            folder.check
+            and folder.name
+            and await asyncio.to_thread(metadata.choose_place, path, None) == "inside"
+        ):
+            raise cannot_switch(
+                f"{path} is a mount point, or its parent is read-only; choose a directory inside it"
+            )
         for command in (folder.command, folder.check):
             await asyncio.to_thread(check_command, command, path)
         for other in self.all():
@@ -156,8 +163,7 @@ class Folders:
     def _save(self, folder: FolderConfig, previous: FolderConfig | None) -> FolderConfig:
         """Save a synced folder in place of `previous`, and return it as saved. Blocks."""
         database, user = self._context.database, self._context.records_owner
-        file_system = file_system_id(nearest_directory(Path(folder.path))) if folder.name else ""
-        folder = replace(folder, state="synced", share_names=frozenset(), file_system=file_system)
+        folder = replace(folder, state="synced", share_names=frozenset())
         with database.transaction():
             if previous is not None:
                 database.delete_folder(user, previous)
@@ -271,6 +277,8 @@ class Folders:
             live.failures.clear()
             if live.is_saved:
                 live.local = LocalState()  # What counts as a change depends on the options.
+            if folder.check and live.copy.staging and live.copy.metadata_place == "inside":
+                await discard_download(self._context, live)
             if live.copy.is_pinned or live.copy.issues:
                 live.copy.is_pinned = False
                 live.copy.is_complete &= not live.copy.issues
@@ -323,7 +331,7 @@ class Folders:
         if folder.command:
             await context.hooks.end(folder)
         with suppress(OSError):  # The directory is checked again before it can become a mirror once more.
-            await asyncio.to_thread(_mirror_marker(folder).unlink)
+            await asyncio.to_thread(metadata.mirror_marker(folder).unlink)
 
     def _activate(self, folder: FolderConfig) -> None:
         """Register a saved folder in memory, and create its missing working copies."""
@@ -385,11 +393,13 @@ class Folders:
         def save() -> FolderConfig:
             _prepare_directory(moved, {copy.path for copy in records.values() if copy.base})
             with context.trash.changing(Path(folder.path).parent), context.database.transaction():
+                if not moved.link:
+                    context.store.index.move_trash(
+                        folder.path, str(Path(moved.path).parent) if folder.name else moved.path
+                    )
                 for live, copy in records.items():
                     if live.is_saved:
-                        relocation.move_records(
-                            context.store, context.trash, live.copy, copy, is_copy=is_copy
-                        )
+                        relocation.move_records(context.store, live.copy, copy, is_copy=is_copy)
                 folder_settings.copy_nested(context.database, context.records_owner, folder, moved.path)
                 return self._save(moved, folder)
 
@@ -435,22 +445,13 @@ def _replaces(new: FolderConfig, old: FolderConfig) -> bool:
     return new.group.name == old.group.name and (new.path == old.path or not (new.name or old.name))
 
 
-def _mirror_marker(folder: FolderConfig) -> Path:
-    """Return the path of the file that marks a directory as a mirror, whose contents may be replaced."""
-    path = Path(folder.path)
-    if folder.name:
-        digest = hashlib.sha256(os.fsencode(path.name)).hexdigest()  # The name itself may be too long.
-        return path.parent / METADATA_FOLDER / f"mirror-of-{folder.group.name}-in-{digest}"
-    return path / METADATA_FOLDER / f"mirror-of-{folder.group.name}"
-
-
 def _prepare_directory(folder: FolderConfig, copy_paths: Collection[str]) -> None:
     """Create a folder's directory and metadata, and create or delete its mirror marker. Blocks.
 
     A mirror moves unknown files to the trash, so a new mirror is rejected if its directory contains the
     user's files. Existing working copies (`copy_paths`) are allowed.
     """
-    path, marker = Path(folder.path), _mirror_marker(folder)
+    path, marker = Path(folder.path), metadata.mirror_marker(folder)
     if folder.mode != "mirror":
         with suppress(OSError):
             marker.unlink()
@@ -461,7 +462,9 @@ def _prepare_directory(folder: FolderConfig, copy_paths: Collection[str]) -> Non
             raise errors.mirror_not_empty(folder, foreign)
     marker.parent.parent.mkdir(parents=True, exist_ok=True)
     if not folder.name or folder.mode == "mirror":
-        make_own_folder(marker.parent)
+        metadata.create(marker.parent.parent)
+    elif folder.receives and path.is_dir():
+        metadata.create(path)
     if folder.mode == "mirror":
         marker.touch()
 
@@ -479,7 +482,7 @@ def _rename_directory(folder: FolderConfig, path: str) -> None:
 
 def _may_hold_user_data(path: Path) -> bool:
     """Whether an entry is anything but metadata or an empty directory. Blocks."""
-    if path.name == "lost+found" or is_internal_name(path.name):
+    if is_housekeeping(path.name):
         return False
     try:
         return path.is_symlink() or any(path.iterdir())

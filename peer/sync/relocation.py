@@ -16,11 +16,10 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from peer.home.records import FolderConfig, WorkingCopy
-from peer.paths import METADATA_FOLDER, is_internal_name
+from peer.paths import METADATA_FOLDER, is_housekeeping
 from peer.storage.atomic import remove_tree
 from peer.storage.index import FOLDER, Index, Row, Signature
 from peer.storage.store import Store
-from peer.storage.trash import Trash
 
 
 class Match(Enum):
@@ -68,19 +67,17 @@ def is_exact_copy(original: Path, copy: Path) -> bool:
     if not (original.is_dir() and copy.is_dir()):
         return original.exists() and copy.exists() and filecmp.cmp(original, copy)
     names = {entry.name for entry in (*original.iterdir(), *copy.iterdir())}
-    return all(is_internal_name(name) or is_exact_copy(original / name, copy / name) for name in names)
+    return all(is_housekeeping(name) or is_exact_copy(original / name, copy / name) for name in names)
 
 
-def move_records(store: Store, trash: Trash, old: WorkingCopy, new: WorkingCopy, *, is_copy: bool) -> None:
+def move_records(store: Store, old: WorkingCopy, new: WorkingCopy, *, is_copy: bool) -> None:
     """Save a working copy under its new path. Raises `OSError`."""
     index = store.index
-    if old.folder != new.folder:
-        trash.relocate(old, new.folder)
-        if old.staging:
+    if old.staging:
+        new.staging = new.metadata + old.staging.removeprefix(old.metadata)
+        if old.folder / old.staging != new.folder / new.staging:
             store.stagings.pop(str(old.folder / old.staging), None)
-            with suppress(OSError):  # It has moved with its parent, or its content is downloaded again.
-                (old.folder / old.staging).rename(new.folder / new.staging)
-            remove_tree(old.folder / old.staging)
+            remove_tree(old.folder / old.staging)  # It has moved with the folder, or is downloaded again.
     if is_copy:
         different = [path for path, _, match in _compare(index, old, new) if match is Match.DIFFERENT]
         index.apply_row_changes(old, dict.fromkeys(different))

@@ -102,10 +102,11 @@ class Watcher:
             for path in paths:
                 if path == folder.path or path.startswith(folder.path + "/"):
                     relative = path.removeprefix(parent)
-                    by_top.setdefault(relative.partition("/")[0], set()).add(relative)
+                    if not any(map(is_internal_name, relative.split("/"))):
+                        by_top.setdefault(relative.partition("/")[0], set()).add(relative)
             needs_top_level = False
             for top, changed in by_top.items():
-                if not top or (is_internal_name(top) and not folder.name):
+                if not top:
                     continue
                 members = [
                     live for live in copies.at(parent + top) if copies.synced_folder(live.copy) is not None

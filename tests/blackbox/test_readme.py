@@ -57,7 +57,10 @@ def test_team_example_transfers_a_folder_and_rejects_uninvited_users(tmp_path: P
         finally:
             ben.run("stop")
             ana.run("stop")
-    assert subprocess.run(["diff", "-r", docs, tmp_path / "ben/docs"], check=False).returncode == 0
+    assert (
+        subprocess.run(["diff", "-r", "-x", ".trimaran", docs, tmp_path / "ben/docs"], check=False).returncode
+        == 0
+    )
 
 
 @pytest.mark.smoke

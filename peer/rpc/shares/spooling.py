@@ -20,7 +20,7 @@ import msgspec
 
 from peer.errors import require_valid_name, translate_system_error
 from peer.home.records import ShareRequest
-from peer.paths import METADATA_FOLDER, check_name
+from peer.paths import check_name
 from peer.rpc.admin import groups, replication
 from peer.rpc.folders import default_parent
 from peer.rpc.host import Host, handles
@@ -29,6 +29,7 @@ from peer.sharing.file_rights import FilePermissions
 from peer.storage.atomic import Tree, rename_new
 from peer.storage.trash import Trash, make_trash
 from peer.storage.unsafe_paths import first_unsafe_path, git_markers_above, reject_group_folder, reject_homes
+from peer.sync import metadata
 from peer.sync.copies import LiveCopy
 from trimaran import reports as r
 from trimaran.client import Client
@@ -94,10 +95,13 @@ async def save_into(
     for part in path.split("/"):
         require_valid_name(part, check_name)
     await asyncio.to_thread(reject_homes, host.home.folder, Path(copy.path, path))
-    # The spool is outside the working copy, so that a partial upload is never published.
-    await asyncio.to_thread(make_trash, copy.folder)
+    # The spool is in the metadata directory, so that a partial upload is never published.
+    folder = (await host.engine()).copies.synced_folder(copy)
+    async with live.lock:
+        await asyncio.to_thread(metadata.prepare, copy, folder)
+    await asyncio.to_thread(make_trash, copy.storage_root)
     spooled = await _spool(
-        copy.folder / METADATA_FOLDER, copy.group.name, Path(path).name, size_bytes, content, 0o666
+        copy.folder / copy.metadata, copy.group.name, Path(path).name, size_bytes, content, 0o666
     )
     target = f"{copy.top}/{path}"
 

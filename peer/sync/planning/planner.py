@@ -397,7 +397,9 @@ def _sync(situation: Situation, folder: FolderConfig) -> Candidates:
     copy, disk, head = situation.copy, situation.disk, situation.head
     if disk.presence is Presence.AWAY:
         yield Status(
-            SyncState.BLOCKED, "directory-missing", f"{copy.folder} is missing, or its disk is unmounted"
+            SyncState.BLOCKED,
+            "directory-missing",
+            f"{folder.path} is missing, or its disk is unmounted; if you emptied it, add it again",
         )
         return
     if disk.presence is Presence.UNKNOWN:

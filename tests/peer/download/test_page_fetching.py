@@ -154,7 +154,7 @@ async def test_scattered_duplicates_do_not_cost_a_page_decode_each(
     monkeypatch.setattr("peer.manifest.decompress", decodes := Mock(wraps=decompress))
     with disk_space(total_bytes=1 << 40, free_bytes=1 << 40):
         await download_automatically(devices, ben, crew, role)
-        await until(lambda: any(crew.glob(".trimaran-*/*")))
+        await until(lambda: any(crew.glob(".trimaran/*.part/*" if role == "sync" else "*.part/*")))
     assert decodes.call_count < len(lists)
 
 

@@ -56,7 +56,7 @@ async def test_a_rejected_version_is_reported_and_never_deployed(devices: Device
     await ana.restore("boats/model", previous=True)
     await wait(ana)
     assert read(model) == FIRST
-    assert names(model.parent) == {".trimaran", "model"}
+    assert names(model.parent) == {"model"}
     assert (tmp_path / "reloads").read_text().split() == ["1", "3"]
 
 

@@ -27,7 +27,7 @@ async def test_filters_and_size_limits_select_shares(devices: Devices, tmp_path:
         max_size_bytes=10,
     )
     report = await ben.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
-    assert names(crew) == {".trimaran", "photos", "plan.odt"}
+    assert names(crew) == {"photos", "plan.odt"}
     assert [(share.name, share.code, share.is_intentional) for share in report.skipped] == [
         ("draft.odt", "excluded", True),
         ("film.mkv", "not-included", True),

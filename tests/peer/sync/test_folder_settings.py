@@ -150,7 +150,8 @@ async def test_a_moved_folder_keeps_its_base_and_its_history(
     assert read(new / inner) == read(anas)
     assert [row.path for row in await ben.transfers.list()] == [str(new / inner)]
 
-    shutil.rmtree(old.parent)
+    if (mode, shared) != ("mirror", "boats/site"):  # Its trash is outside, and stays there.
+        shutil.rmtree(old.parent)
     await ben.restart()
     await ana.get("boats/site@1", tmp_path / "restored")
     assert (tmp_path / "restored/site/page").read_text() == "first"

@@ -145,14 +145,14 @@ async def test_a_synced_copy_is_renamed_without_a_download(
     await ana.mv("boats/model", "final")
     if is_offline:
         await ben.start()
-    await until(lambda: names(crew) == {".trimaran", "final"})
+    await until(lambda: names(crew) == {"final"})
     assert (await ana.share(write(model, more=b"more"), replace=True)).name == "final"
     await until((crew / "final/more").exists)
     assert (crew / "final/weights").stat().st_ino == inode
 
     await ana.mv("boats/final", ".git")
     await ben.until_skipped(".git", "rename-blocked")
-    assert names(crew) == {".trimaran", "final"}
+    assert names(crew) == {"final"}
 
 
 async def test_one_file_of_a_directory_is_updated_and_the_rest_is_reported(

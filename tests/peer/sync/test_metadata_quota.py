@@ -191,7 +191,7 @@ async def test_chunk_lists_of_abandoned_versions_are_deleted_while_a_download_is
     await ben.sync.add("boats", tmp_path / "crew", mode="receive-only")
 
     def staged_names() -> list[str]:
-        return [file.name for file in (tmp_path / "crew").glob(".trimaran-*/*")]
+        return [file.name for file in (tmp_path / "crew").glob(".trimaran/*.part/*")]
 
     hashes = []
     for _ in range(5):
@@ -218,7 +218,7 @@ async def test_an_unfinished_download_does_not_admit_the_chunk_list_of_a_file_th
     )
     with disk_space(total_bytes=100 * GIB, free_bytes=50 * GIB):
         await ben.sync.add("boats", tmp_path / "crew", mode="receive-only")
-        await until(lambda: any((tmp_path / "crew").glob(".trimaran-*/*")))
+        await until(lambda: any((tmp_path / "crew").glob(".trimaran/*.part/*")))
         # The seeder has no list for this file, so the error can only come before the request.
         await mal.publish("bait", Manifest.of("file", [FileEntry("", 100 * GIB, os.urandom(32))]))
         await ben.until_skipped("bait", "no-space")
@@ -344,7 +344,7 @@ async def test_the_preallocated_space_of_a_stopped_download_counts_toward_the_qu
         return (name, code) in [(skipped.name, skipped.code) for skipped in report.skipped]
 
     def staged_files() -> int:
-        return len(list(crew.glob(".trimaran-*/*")))
+        return len(list(crew.glob(".trimaran/*.part/*" if role == "sync" else "*.part/*")))
 
     async def has_decided() -> bool:
         return staged_files() > 1 or await is_skipped("second", "over-quota")

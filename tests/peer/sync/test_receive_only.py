@@ -183,10 +183,10 @@ async def test_a_large_download_continues_across_new_versions(
     for version in (1, 2, 3):
         await has_progressed(version)
         await ana.share(write(run, README="more " * version), replace=True)
-    assert len(list(crew.glob("*.part"))) == 1
+    assert len(list(crew.glob(".trimaran/*.part"))) == 1
     await ben.limit(download=0)
     await arrives(crew / "run/README", "more " * 3)
-    await until(lambda: (crew / "run/weights").exists() and not list(crew.glob("*.part")))
+    await until(lambda: (crew / "run/weights").exists() and not list(crew.glob(".trimaran/*.part")))
     assert (crew / "run/weights").read_bytes() == weights
 
 
@@ -442,7 +442,7 @@ async def test_a_new_group_with_the_same_name_is_not_synced(devices: Devices, pl
     await (await devices.sign_in("mal")).share(plan)
     await ben.start()
     await ben.until_sync(lambda report: report.reason_code == "group-replaced")
-    assert names(crew) == {".trimaran"}
+    assert names(crew) == set()
 
 
 async def test_in_a_large_group_a_change_replans_only_its_own_share(

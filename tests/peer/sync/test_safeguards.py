@@ -20,33 +20,18 @@ from testkit.waiting import eventually, until
 from trimaran.reports import SyncMode, SyncState
 
 
-def unmount(monkeypatch: pytest.MonkeyPatch, mount_point: Path) -> None:
-    """Leave an empty directory that belongs to another file system than before."""
-    statvfs = os.statvfs
-
-    def other_file_system(path: Path) -> os.statvfs_result:
-        actual = statvfs(path)
-        return os.statvfs_result(actual, {"f_fsid": actual.f_fsid + (Path(path) == mount_point)})
-
-    monkeypatch.setattr(os, "statvfs", other_file_system)
-    mount_point.rename(mount_point.with_name("unmounted"))
-    mount_point.mkdir()
-
-
-@pytest.mark.parametrize("mount_point", ["usb", "usb/site"])
-async def test_a_mirror_does_not_fill_an_empty_mount_point(
-    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, mount_point: str
-) -> None:
+async def test_a_mirror_does_not_fill_an_empty_mount_point(devices: Devices, tmp_path: Path) -> None:
     ana, ben, site = await devices.add("ana"), await devices.add("ben"), write(tmp_path / "usb/site")
     await ana.share(write(tmp_path / "site", page="1"))
     await ben.sync.add("boats/site", site, mode="mirror")
     await ben.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
     await ben.stop()
-    unmount(monkeypatch, tmp_path / mount_point)
+    site.parent.rename(tmp_path / "unmounted")
+    site.parent.mkdir()
     await ben.start()
     report = await ben.until_sync(lambda report: report.sync_state in ("blocked", "up-to-date"))
     assert report.reason_code == "directory-missing"
-    assert not names(tmp_path / mount_point)
+    assert not names(site.parent)
 
 
 async def test_a_local_deletion_is_remembered_across_a_restart(devices: Devices, tmp_path: Path) -> None:
