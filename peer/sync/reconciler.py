@@ -370,6 +370,7 @@ class Reconciler:
         if live not in self._copies or next_step(situation) != step:
             return  # The situation has changed while the task was waiting to start.
         before = copy.path, copy.share_id, copy.has_own_name
+        log.debug("%s: starting %s", copy.label, step)
         try:
             await _STEP_FUNCTIONS[type(step)](self._context, live, situation, step)
         except Exception as error:
@@ -399,6 +400,7 @@ class Reconciler:
         """Record the failure of a step. If the error is final, pass it to the waiting commands."""
         copy = live.copy
         error = self._as_trimaran_error(live, cause)
+        log.debug("%s: the step failed: %s", copy.label, error.message)
         status, previous = _status_after(error), live.failures.get(type(step))
         is_new = previous is None or previous.status != status
         if status.state is SyncState.BLOCKED and is_new and not live.listeners:

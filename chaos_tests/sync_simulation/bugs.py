@@ -1,0 +1,76 @@
+"""Bugs that can be planted in the product, to show that the simulation's checks find them."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final, NamedTuple
+
+from msgspec.structs import replace
+
+from peer.storage import plan
+from trimaran.reports import SyncState
+
+
+class Bug(NamedTuple):
+    """A faulty wrapper for a module-level function of the product."""
+
+    function: str
+    wrapper: Callable[..., Any]  # It takes the original function, followed by that function's arguments.
+    rule: str  # The check that must find the bug.
+    first_seed: int = 0  # A seed that has found it before. The search starts here only to save time.
+
+    def plant(self) -> None:
+        """Replace the function in every module that defines or imports it."""
+        modules = [module for name, module in sys.modules.items() if name.startswith("peer.")]
+        namespaces = [vars(module) for module in modules if self.function in vars(module)]
+        assert namespaces, f"the product has no function {self.function}"
+        for namespace in namespaces:
+            namespace[self.function] = partial(self.wrapper, namespace[self.function])
+
+
+def _overwrite_conflicts(make_plan: Any, *arguments: Any, **options: Any) -> Any:
+    made = make_plan(*arguments, **options)
+    return replace(made, puts=[replace(step, is_conflict=False) for step in made.puts])
+
+
+def _always_conflict(make_plan: Any, *arguments: Any, **options: Any) -> Any:
+    made = make_plan(*arguments, **options)
+    return replace(made, puts=[replace(step, is_conflict=step.old is not None) for step in made.puts])
+
+
+def _delete_edits(make_plan: Any, wanted: Any, rows: Any, look: Any, *arguments: Any, **options: Any) -> Any:
+    made = make_plan(wanted, rows, look, *arguments, **options)
+    edits = [plan.Step(path, None, found) for path in made.deleted_rows if (found := look(path, None))]
+    return replace(made, drops=[*edits, *made.drops])
+
+
+def _keep_deleted_files(make_plan: Any, *arguments: Any, **options: Any) -> Any:
+    made = make_plan(*arguments, **options)
+    return replace(made, drops=[], deleted_rows=[*made.deleted_rows, *(step.path for step in made.drops)])
+
+
+def _claim_to_be_up_to_date(compute_status: Any, *arguments: Any) -> Any:
+    return type(compute_status(*arguments))(SyncState.UP_TO_DATE)
+
+
+def _wait_for_the_head(next_step: Any, situation: Any) -> Any:
+    return next_step(replace(situation, unavailable={}))
+
+
+def _ignore_our_side(surviving_entries: Any, path: str, _ours: Any, theirs: Any) -> Any:
+    return surviving_entries(path, theirs, theirs)
+
+
+BUGS: Final = {
+    "conflict-overwrites": Bug("make_plan", _overwrite_conflicts, "lost edit"),
+    "deletion-beats-edit": Bug("make_plan", _delete_edits, "lost edit"),
+    "every-update-conflicts": Bug("make_plan", _always_conflict, "false conflict"),
+    "deleted-files-stay": Bug("make_plan", _keep_deleted_files, "old content returned"),
+    "secrets-are-published": Bug("secret_reason", lambda *_: "", "private file published"),
+    "always-up-to-date": Bug("compute_sync_status", _claim_to_be_up_to_date, "false status"),
+    "waits-for-the-head": Bug("next_step", _wait_for_the_head, "no liveness"),
+    "merge-drops-a-side": Bug("surviving_entries", _ignore_our_side, "lost edit"),
+    "mirror-rolls-back": Bug("_is_rollback", lambda *_: False, "bad deployment"),
+}

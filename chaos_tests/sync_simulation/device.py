@@ -1,0 +1,144 @@
+"""One device: a home, a synced folder, and the real daemon, which is driven through its RPC handlers."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from cluster.api import types as t
+from peer.daemon.lifecycle import Daemon
+from peer.rpc.dispatch import dispatch
+from peer.settings import Timings
+from trimaran.errors import TrimaranError
+from trimaran.reports import SyncFolder, SyncMode
+from trimaran.settings import HomeOptions
+
+from . import tracker
+from .disk import DISKS, Disk
+from .loop import Process
+from .network import NETWORK, PORT
+
+GROUP: Final = "crew"
+NAME: Final = "top"
+SHARE: Final = f"{GROUP}/{NAME}"
+USERS: Final = ("ana", "ben", "cleo", "dan")
+SECRET: Final = ".env"
+# A device that excludes these must keep the second one private even if another device moves its directory.
+EXCLUDED_SUFFIX: Final = ".skip"
+EXCLUDED_PATH: Final = "d/mine"
+# Idle virtual time costs CPU time too, so the waits are shorter than in production.
+TIMINGS: Final = Timings(
+    settle_seconds=0.5, rescan_seconds=20.0, rescan_pause_factor=1.0, reachability_check_seconds=30.0
+)
+
+
+class Device:
+    """A device, which has the name of its user."""
+
+    def __init__(self, root: Path, name: str, mode: SyncMode = "two-way", *, excludes: bool = False) -> None:
+        self.name = name
+        self.mode = mode
+        self.excludes = excludes
+        self.address = f"192.0.2.{USERS.index(name) + 1}"
+        self.home = root / name / "home"
+        self.folder = root / name / NAME
+        self.disk = Disk()
+        self.edited_at = 0.0  # When the user last changed the folder.
+        self.edited_paths: set[str] = set()
+
+    @property
+    def publishes(self) -> bool:
+        return self.mode == "two-way"
+
+    @property
+    def is_running(self) -> bool:
+        return self.process.is_alive and self._daemon.running_engine is not None
+
+    @property
+    def is_online(self) -> bool:
+        return self.is_running and self.address not in NETWORK.offline
+
+    def syncs(self, path: str) -> bool:
+        """Whether a path in the folder is neither secret nor excluded."""
+        is_excluded = self.excludes and (
+            path.endswith(EXCLUDED_SUFFIX) or f"/{path}".endswith(f"/{EXCLUDED_PATH}")
+        )
+        return not is_excluded and not path.endswith(SECRET)
+
+    def boot(self) -> None:
+        """Start a daemon that accepts calls, but does not sync yet."""
+        self.process = Process(self.name, self.address)
+        DISKS[self.process] = self.disk
+        self._killed: asyncio.Future[Any] = asyncio.Future()
+        self._daemon = Daemon(HomeOptions(home=str(self.home), trackers=tracker.URL, insecure=True))
+        self._daemon.settings = replace(
+            self._daemon.settings,
+            advertise=(f"http://{self.address}:{PORT}",),
+            compress="never",
+            timings=TIMINGS,
+        )
+
+    def start(self) -> asyncio.Task[None]:
+        """Start a daemon that syncs. The task ends once its engine is running."""
+        self.boot()
+        return self.process.start(self._serve())
+
+    async def _serve(self) -> None:
+        while not self.is_running:
+            was_full = self.disk.is_full
+            try:
+                await (await self._daemon.session()).serve()
+            except (OSError, TrimaranError):
+                if not was_full and not self.disk.is_full:
+                    raise
+                await asyncio.sleep(5)  # A service manager would start the daemon again.
+
+    def kill(self) -> None:
+        """End the daemon like SIGKILL, which releases its locks and rolls back its open transaction."""
+        if self.process.is_alive:
+            NETWORK.kill(self.process)
+            self._killed.set_result(None)
+            while self.disk.databases:
+                self.disk.databases.pop().close()
+            (self.home / "lock").unlink(missing_ok=True)
+
+    async def call(self, method: str, **arguments: object) -> Any:
+        """Call an RPC method. Raises TrimaranError, also if the daemon is killed meanwhile."""
+        killed = self._killed
+        if not killed.done():
+            task = self.process.start(dispatch(self._daemon, method, arguments, lambda *_: None))
+            await asyncio.wait([task, killed], return_when=asyncio.FIRST_COMPLETED)
+        if killed.done():
+            raise TrimaranError("The daemon was killed.", code="killed")
+        return task.result()
+
+    async def add_folder(self) -> None:
+        options: dict[str, object] = {}
+        if self.publishes:
+            options |= {"allow_mass_deletion": True, "busy_timeout_seconds": 15.0}
+        if self.mode == "mirror":
+            options["command"] = "deploy"
+        if self.excludes:
+            options["exclude"] = (f"*{EXCLUDED_SUFFIX}", f"**/{EXCLUDED_PATH}")
+        await self.call("sync.add", shared=SHARE, path=str(self.folder), mode=self.mode, **options)
+
+    async def status(self) -> SyncFolder | None:
+        """Return what `sync list` shows, or None if the daemon is not running."""
+        if self.is_running:
+            with suppress(TrimaranError):
+                folders: list[SyncFolder] = await self.call("sync.list")
+                return folders[0]
+        return None
+
+    def known_head(self) -> t.FileView | None:
+        """Return the newest version of which the daemon has heard."""
+        engine = self._daemon.running_engine
+        view = engine.agent.views.by_name(GROUP) if engine else None
+        return view.by_name(NAME) if view else None
+
+    def has_manifest(self, version: t.FileView) -> bool:
+        return self._daemon.home.manifest_file(version.manifest_id).exists()

@@ -1,0 +1,211 @@
+"""Watches versions, disks, statuses and hooks, and checks convergence and liveness."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Final
+
+from cluster.api import types as t
+from peer.manifest import Manifest
+from peer.manifest_folder import ManifestFolder
+from peer.paths import conflict_original_path
+from peer.sync.exec_hooks import hook_process
+from trimaran.reports import SyncFolder, SyncState
+
+from .device import TIMINGS, Device
+from .files import DIRECTORY, Contents, Tree, describe, differing_paths, edits_in, is_within, overlap
+from .loop import LOOP, patch
+from .oracle import Oracle
+from .trace import Trace
+from .tracker import Tracker
+
+PATIENCE_SECONDS: Final = 180.0  # This outlasts every lease and backoff.
+_NOTICE_SECONDS: Final = 5.0  # A daemon with a file watcher must notice an edit within this time.
+
+
+class Observer:
+    """Passes what happens in a run to the oracle and the trace."""
+
+    def __init__(
+        self, tracker: Tracker, devices: list[Device], contents: Contents, oracle: Oracle, trace: Trace
+    ) -> None:
+        self._tracker = tracker
+        self._devices = devices
+        self._contents = contents
+        self._oracle = oracle
+        self._trace = trace
+        self._versions: dict[int, t.FileView] = {}  # By number, including those that are no longer listed.
+        self._deployed: dict[Device, t.FileView] = {}
+        self._hook_runs: dict[Path, hook_process.Run] = {}  # By state file.
+        self._last_read: dict[Device, Tree] = {}
+
+    def install(self) -> None:
+        """Record every manifest that is saved, and check each hook instead of starting its process."""
+        save = ManifestFolder.save
+
+        def record(folder: ManifestFolder, manifest: Manifest) -> None:
+            self._contents.manifests[manifest.id] = manifest
+            save(folder, manifest)
+
+        patch(ManifestFolder, save=record)
+        patch(
+            hook_process,
+            start=self._run_hook,
+            read_state=lambda file: (self._hook_runs.get(file, hook_process.Run()), False),
+        )
+
+    # --- Versions ---
+
+    def published(self, version: t.FileView) -> None:
+        """Check a new version, before it is added to the tracker's history."""
+        tree, label = self._contents.in_version(version), f"@{version.version}"
+        self._versions[version.version] = version
+        kind = "publishes" if version.is_automatic else "publishes by hand"
+        self._trace.event(
+            version.shared_by, kind, f"{label}{' (busy)' if version.is_busy else ''}:", describe(tree)
+        )
+        if any(map(conflict_original_path, tree)):
+            self._trace.counts["versions with conflicts"] += 1
+        if not version.is_automatic:
+            self._oracle.reverted(self._contents.in_version(self._tracker.history[-1]), tree)
+        self._oracle.check_version(label, tree)
+
+    def withdrawn(self, version: t.FileView) -> None:
+        self._trace.event("tracker", "withdraws", f"@{version.version}")
+        listed = [self._contents.in_version(other) for other in self._tracker.history]
+        self._oracle.withdrew(self._contents.in_version(version), listed)
+
+    def _newest_tree(self, devices: list[Device]) -> Tree:
+        """Return the tree of the newest listed version whose manifest one of these devices has."""
+        for version in reversed(self._tracker.history):
+            if any(device.has_manifest(version) for device in devices):
+                return self._contents.in_version(version)
+        return {}
+
+    # --- Devices ---
+
+    def read(self, device: Device) -> Tree:
+        """Return a device's files, after checking them."""
+        tree = self._contents.on_disk(device.folder)
+        if tree != self._last_read.get(device):
+            self._last_read[device] = tree
+            self._trace.note(device.name, "  has:", describe(tree))
+            self._oracle.check_disk(device, tree)
+        return tree
+
+    def _differences(self, device: Device, version: t.FileView) -> list[str]:
+        """Return the paths at which a device should have a version's entry, but does not."""
+        expected = self._contents.in_version(version)
+        paths = _synced_differences([device], self.read(device), expected)
+        if device.mode == "receive-only":  # Such a folder keeps the files that its user has added.
+            return [path for path in paths if path in expected or not _is_edited(device, path)]
+        return paths
+
+    def _run_hook(
+        self, file: Path, mark: str, _command: str, variables: Mapping[str, str], folder: Path
+    ) -> SimpleNamespace:
+        device = next(device for device in self._devices if device.folder == folder)
+        version = self._versions[int(variables["TRIMARAN_EVENT_VERSION"])]
+        previous = self._deployed.get(device, version)
+        self._trace.event(device.name, "deploys", f"@{version.version}")
+        is_partial = any(not _is_edited(device, path) for path in self._differences(device, version))
+        if is_partial or version.is_busy or version.version < previous.version:
+            self._trace.fail("bad deployment", f"@{version.version} on {device.name}")
+        self._oracle.check_deployment(device, *map(self._contents.in_version, (previous, version)))
+        self._deployed[device] = version
+        self._hook_runs[file] = hook_process.Run(mark=mark, exit_code=0)
+        return SimpleNamespace(wait=lambda: None)
+
+    async def check_status(self, device: Device) -> None:
+        """Check that a device that differs from the head, and has had time to notice, is not "up to date"."""
+        head = device.known_head()
+        differences = self._differences(device, head) if head else []
+        seconds = _NOTICE_SECONDS if device.publishes else _NOTICE_SECONDS + 2 * TIMINGS.rescan_seconds
+        if LOOP.now - device.edited_at < seconds:
+            differences = [path for path in differences if not _is_edited(device, path)]
+        if head is None or not differences:
+            return
+        status = await device.status()
+        if status and status.sync_state is SyncState.UP_TO_DATE and device.known_head() == head:
+            for path in sorted(set(differences) & set(self._differences(device, head))):
+                self._trace.fail("false status", f"{device.name} differs from @{head.version} at {path}")
+
+    # --- Liveness ---
+
+    async def expect_agreement(self, pair: list[Device]) -> None:
+        """Wait until two devices agree on every path, except where they need content that neither has."""
+
+        async def obstacle() -> str:
+            one, other = map(self.read, pair)
+            available = edits_in(one) | edits_in(other) | {DIRECTORY.edit}
+            missing = [path for path, entry in self._newest_tree(pair).items() if entry.edit not in available]
+            for path in _synced_differences(pair, one, other):
+                if not any(overlap(path, excused) for excused in missing):
+                    return f"{pair[0].name} and {pair[1].name} differ at {path}"
+            return ""
+
+        await self._wait("no liveness", obstacle)
+
+    async def expect_convergence(self) -> None:
+        """Wait until all devices have the head and say so, and then check the result."""
+        await self._wait("no convergence", self._obstacle_to_convergence)
+        if self._tracker.history:
+            head = self._contents.in_version(self._tracker.history[-1])
+            self._oracle.check_final(head, {device: self.read(device) for device in self._devices})
+
+    async def _obstacle_to_convergence(self) -> str:
+        if not self._tracker.history:
+            return "the share does not exist"
+        head = self._tracker.history[-1]
+        for device in self._devices:
+            for path in self._differences(device, head):
+                if device.mode != "receive-only" or not _is_edited(device, path):
+                    return f"{device.name} ({device.mode}) differs from the head at {path}"
+        for device in self._devices:
+            status, known = await device.status(), device.known_head()
+            if status is None or known is None or known.version != head.version:
+                return f"{device.name} has not heard of the head"
+            is_kept_back = device.mode == "receive-only" and bool(device.edited_paths)
+            has_private_files = not all(map(device.syncs, self.read(device)))
+            may_be_blocked = is_kept_back or has_private_files
+            if status.sync_state is not SyncState.UP_TO_DATE and not (
+                may_be_blocked and status.sync_state is SyncState.BLOCKED
+            ):
+                return f"{device.name} ({device.mode}) is {_summary(status)}"
+        if head is not self._tracker.history[-1]:
+            return "new versions keep appearing"
+        return "the head has busy paths" if head.is_busy else ""
+
+    async def _wait(self, rule: str, find_obstacle: Callable[[], Awaitable[str]]) -> None:
+        started_at = LOOP.now
+        while obstacle := await find_obstacle():
+            if LOOP.now - started_at > PATIENCE_SECONDS:
+                for device in self._devices:
+                    if status := await device.status():
+                        self._trace.note(device.name, "  status:", _summary(status))
+                self._trace.fail(rule, obstacle)
+            await asyncio.sleep(1 + (LOOP.now - started_at) / 5)
+            for device in self._devices:
+                await self.check_status(device)
+
+
+def _is_edited(device: Device, path: str) -> bool:
+    """Whether the device's user has changed a path, or the path of which it is a conflict copy."""
+    names = {path, conflict_original_path(path) or path}
+    return any(overlap(name, edited) for name in names for edited in device.edited_paths)
+
+
+def _synced_differences(devices: list[Device], one: Tree, other: Tree) -> list[str]:
+    """Return where two trees differ, except at the paths that a device does not sync and at their parents."""
+    unsynced = [path for path in one | other if not all(device.syncs(path) for device in devices)]
+    return [
+        path for path in differing_paths(one, other) if not any(is_within(inner, path) for inner in unsynced)
+    ]
+
+
+def _summary(status: SyncFolder) -> str:
+    reasons = [status.reason, *(f"{skipped.code}: {skipped.reason}" for skipped in status.skipped)]
+    return f"{status.sync_state.value} ({'; '.join(filter(None, reasons))})"

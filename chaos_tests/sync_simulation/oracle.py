@@ -1,0 +1,165 @@
+"""The safety properties. They are judged from what users did and saw, without any of the engine's merge logic."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from dataclasses import dataclass
+from typing import Final, TypeAlias
+
+from peer.paths import conflict_original_path
+
+from .device import Device
+from .files import CORRUPT, DIRECTORY, Entry, Tree, differing_paths, edits_in, is_within, overlap
+from .trace import Trace
+
+OWN_PREFIX: Final = "only-"  # Only the user NAME changes the directory `only-NAME`.
+Placed: TypeAlias = tuple[str, Entry]  # An entry at a path.
+
+
+@dataclass(frozen=True, eq=False)
+class Write:
+    """A user has put an entry at a path, by any means: a save, a rename, chmod or a revert."""
+
+    path: str
+    entry: Entry
+    past: frozenset[Write]  # The writes to overlapping paths that happened before this one.
+
+    def is_concurrent_with(self, other: Write) -> bool:
+        return self is not other and self not in other.past and other not in self.past
+
+
+class Oracle:
+    """Records the actions of users, and reports trees that these actions cannot explain."""
+
+    def __init__(self, trace: Trace) -> None:
+        self._fail = trace.fail
+        self._writes: defaultdict[Placed, list[Write]] = defaultdict(list)
+        self._seen: defaultdict[str, set[Write]] = defaultdict(set)  # By user.
+        self._moves: list[tuple[str, str]] = []  # The source and target of each directory move.
+        self._live: dict[int, Device] = {}  # The edits that no user has discarded, and where they were saved.
+        self._removed: defaultdict[Placed, set[str]] = defaultdict(set)  # Who has replaced or deleted a file.
+        self._private: set[int] = set()
+        self._own: dict[str, Entry | None] = {}  # The files with a single writer, as that user left them.
+        self._reverted_paths: set[str] = set()
+        self.withdrawn: set[int] = set()
+
+    # --- Actions of users ---
+
+    def edited(self, device: Device, before: Tree, after: Tree) -> None:
+        """Record one change to a device's folder."""
+        removed, added = dict(before.items() - after.items()), dict(after.items() - before.items())
+        for edit in edits_in(removed) - edits_in(added):
+            # A user who cannot publish deletes only a local copy of what the group has.
+            if device.publishes or self._live.get(edit) is device:
+                self._live.pop(edit, None)
+        new_edits = edits_in(after) - edits_in(before)
+        for path, entry in after.items():
+            if entry.edit in new_edits:
+                if device.mode != "mirror":
+                    self._live[entry.edit] = device
+                if not device.publishes or not device.syncs(path):
+                    self._private.add(entry.edit)
+        if not device.publishes:
+            return
+        self._record_writes(self._seen[device.name], before, after)
+        for path in differing_paths(before, after):
+            if before.get(path, DIRECTORY) != DIRECTORY:
+                self._removed[path, before[path]].add(device.name)
+            if path.startswith(OWN_PREFIX):
+                self._own[path] = after.get(path)
+
+    def moved_directory(self, source: str, target: str) -> None:
+        self._moves.append((source, target))
+
+    def reverted(self, before: Tree, after: Tree) -> None:
+        """Record that a user has deliberately replaced one version's tree with another."""
+        self._record_writes(set(), before, after)
+        self._reverted_paths.update(differing_paths(before, after))
+        for _, entry in before.items() - after.items():
+            self._live.pop(entry.edit, None)
+
+    def withdrew(self, tree: Tree, listed: list[Tree]) -> None:
+        """Record the withdrawal of a version. `listed` has the trees of the remaining versions."""
+        for edit in edits_in(tree).difference(*map(edits_in, listed)):
+            self.withdrawn.add(edit)
+            self._live.pop(edit, None)
+
+    def _record_writes(self, seen: set[Write], before: Tree, after: Tree) -> None:
+        for placed in before.items():
+            for write in self._writes[placed][:1]:  # Later writes of the same entry cannot be told apart.
+                seen |= {write, *write.past}
+        for path, entry in sorted(after.items() - before.items()):
+            write = Write(path, entry, frozenset(other for other in seen if overlap(other.path, path)))
+            self._writes[path, entry].append(write)
+            seen.add(write)
+
+    # --- Properties ---
+
+    def check_version(self, label: str, tree: Tree) -> None:
+        """Check a version at the moment at which it is published."""
+        for path, entry in tree.items():
+            where = f"{path}{entry} in {label}"
+            if entry.edit == CORRUPT:
+                self._fail("corrupt file", where)
+            if entry.edit in self._private:
+                self._fail("private file published", where)
+            if entry.edit in self.withdrawn and len(self._writes_of(entry.edit)) == 1:
+                self._fail("withdrawn content returned", where)
+            if self._is_false_conflict(path, entry):
+                self._fail("false conflict", where)
+
+    def check_disk(self, device: Device, tree: Tree) -> None:
+        """Check a device's folder at any moment."""
+        for path, entry in tree.items():
+            if entry.edit == CORRUPT:
+                self._fail("corrupt file", f"{path} on {device.name}")
+            if device.name in self._removers(path, entry):
+                self._fail("old content returned", f"{path}{entry} on {device.name}")
+
+    def check_deployment(self, device: Device, previous: Tree, tree: Tree) -> None:
+        """Check that a mirror does not go back to a file that its previous deployment had superseded."""
+        for path in sorted(tree.keys() & previous.keys()):
+            new, old = self._writes[path, tree[path]], self._writes[path, previous[path]]
+            if tree[path] != DIRECTORY and len(new) == len(old) == 1 and new[0] in old[0].past:
+                self._fail("bad deployment", f"{device.name} went back to {path}{tree[path]}")
+
+    def check_final(self, head: Tree, disks: dict[Device, Tree]) -> None:
+        """Check the state on which the devices have converged."""
+        for edit, device in self._live.items():
+            if edit not in edits_in(disks[device] if edit in self._private else head):
+                self._fail("lost edit", f"#{edit} of {device.name}")
+        for path, entry in head.items():
+            if self._removers(path, entry):
+                self._fail("old content returned", f"{path}{entry} in the last version")
+        for path, expected in self._own.items():
+            is_reverted = any(overlap(path, reverted) for reverted in self._reverted_paths)
+            if head.get(path, DIRECTORY) != (expected or DIRECTORY) and not is_reverted:
+                self._fail("undone change", f"{path} is {head.get(path)} instead of {expected}")
+
+    def _removers(self, path: str, entry: Entry) -> set[str]:
+        """Return the users who have removed a file, unless a user has also written it a second time."""
+        return self._removed[path, entry] if len(self._writes[path, entry]) <= 1 else set()
+
+    def _writes_of(self, edit: int) -> list[Write]:
+        return [
+            write for (_, entry), writes in self._writes.items() if entry.edit == edit for write in writes
+        ]
+
+    def _is_false_conflict(self, path: str, entry: Entry) -> bool:
+        """Whether a file is a conflict copy, although no write to its original path was concurrent with it."""
+        original = conflict_original_path(path)
+        if original is None or entry == DIRECTORY or self._writes[path, entry]:
+            return False
+        names = {original}
+        for source, target in (*reversed(self._moves), *self._moves):
+            for old, new in ((source, target), (target, source)):
+                names |= {new + name.removeprefix(old) for name in names if is_within(name, old)}
+        rivals = [
+            write
+            for (other, _), writes in self._writes.items()
+            if any(overlap(conflict_original_path(other) or other, name) for name in names)
+            for write in writes
+        ]
+        return not any(
+            ours.is_concurrent_with(rival) for ours in self._writes_of(entry.edit) for rival in rivals
+        )

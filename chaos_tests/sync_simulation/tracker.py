@@ -1,0 +1,94 @@
+"""The real tracker service and state machine, as one node with an in-memory log on the simulated network."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, Final
+
+import msgspec
+
+from cluster.api import types as t
+from cluster.api.wall_clock import unix_ms
+from cluster.http.server import make_runner
+from cluster.service.service import Service
+from cluster.service.settings import ServiceSettings
+from state_machine.machine import StateMachine
+from state_machine.recovery import begin_new_cluster
+from testkit.trackers.memory_consensus import MemoryCluster
+
+from .loop import Process
+from .network import NETWORK, PORT
+
+ADDRESS: Final = "192.0.2.100"
+URL: Final = f"http://{ADDRESS}:{PORT}"
+_TOKEN_MS: Final = 7 * 86_400_000
+
+
+class Tracker:
+    """A tracker with one share. `history` has its listed versions, oldest first."""
+
+    def __init__(self) -> None:
+        self.history: list[t.FileView] = []
+        # These are called when the change is committed, before any device hears of it.
+        self.on_published: Callable[[t.FileView], None] = lambda _: None
+        self.on_withdrawn: Callable[[t.FileView], None] = lambda _: None
+
+    async def start(self, directory: Path, machine: StateMachine) -> None:
+        self.process, self._machine = Process("tracker", ADDRESS), machine
+        self.consensus = MemoryCluster().add("n1", machine)
+        await self.process.start(self._serve(directory))
+
+    async def _serve(self, directory: Path) -> None:
+        settings = ServiceSettings(
+            cluster_id="simulation",
+            data_dir=directory,
+            insecure=True,
+            hash_memory_kib=8,
+            hash_passes=1,
+            heartbeat_seconds=1.0,
+            relay_connections_max=0,
+        )
+        service = Service(self.consensus, self._machine, settings)
+
+        def on_change(change: Any) -> None:
+            for event in change.events:
+                self._record(event.type, event.value)
+            service.hub.publish(change)
+
+        self._machine.subscribe(on_change, service.on_snapshot_restored)
+        await self.consensus.start()
+        await service.start()
+        runner = make_runner(service)
+        await runner.setup()
+        while not service.keys.ready:
+            await asyncio.sleep(0.1)
+        assert runner.server is not None
+        NETWORK.listen(runner.server)
+
+    def _record(self, event_type: str, value: Any) -> None:
+        if event_type in ("file.published", "file.replaced"):
+            version = msgspec.convert(msgspec.to_builtins(value), t.FileView)
+            self.on_published(version)
+            pruned = value.get("pruned_version_ids", ())
+            self.history = [listed for listed in self.history if listed.version_id not in pruned] + [version]
+        elif event_type == "version.removed":
+            version = next(listed for listed in self.history if listed.version_id == value["version_id"])
+            self.history.remove(version)
+            self.on_withdrawn(version)
+
+    def save_snapshot(self) -> None:
+        self._snapshot = b"".join(self._machine.freeze().slices()), list(self.history)
+
+    async def restore_snapshot(self, directory: Path) -> None:
+        """Replace the node with a new cluster that starts from the last snapshot, as `tracker restore` does."""
+        NETWORK.kill(self.process)
+        state, history = self._snapshot
+        self.history = list(history)
+        machine = StateMachine()
+        loader = machine.loader()
+        loader.feed(state)
+        loader.finish()
+        begin_new_cluster(machine.state, "n1", unix_ms() + _TOKEN_MS)
+        await self.start(directory, machine)

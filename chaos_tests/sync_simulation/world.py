@@ -1,0 +1,257 @@
+"""One run: a random sequence of edits and faults, followed by the checks for liveness and convergence."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import shutil
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from typing import Final
+
+from cluster.api import types as t
+from cluster.api.tasks import wait_for_event
+from state_machine import limits
+from trimaran.errors import TrimaranError
+from trimaran.reports import SyncMode
+
+from .device import SHARE, USERS, Device
+from .files import Contents
+from .loop import LOOP, patch
+from .network import NETWORK
+from .observer import Observer
+from .oracle import Oracle
+from .trace import Trace
+from .tracker import Tracker
+from .users import Users
+
+_OTHER_MODES: Final[tuple[SyncMode, ...]] = ("two-way", "two-way", "two-way", "receive-only", "mirror")
+_PUBLISH_SECONDS: Final = 12.0  # How long an event waits for the version that it has caused.
+_SMALL_DISK_BYTES: Final = 400 << 20  # Too small for snapshots, so overwritten content is gone.
+
+
+class World:
+    """The devices, users and faults of one run. The same seed always gives the same run."""
+
+    def __init__(self, seed: int, root: Path, tracker: Tracker, trace: Trace) -> None:
+        # Scheduling uses the global generator, so that most changes to the product leave a seed's events as they are.
+        random.seed(seed)
+        self._random = random.Random(f"events {seed}")
+        self._root = root
+        self._tracker = tracker
+        self._trace = trace
+        others = self._random.choices(_OTHER_MODES, k=self._random.choice((1, 1, 1, 2)))
+        modes: list[SyncMode] = ["two-way", "two-way", *others]
+        self._devices = [
+            Device(root, name, mode, excludes=name != USERS[0] and self._random.random() < 0.2)
+            for name, mode in zip(USERS, modes, strict=False)
+        ]
+        self._writers = [device for device in self._devices if device.publishes]
+        contents = Contents()
+        self._oracle = Oracle(trace)
+        self._users = Users(self._random, contents, self._oracle, trace)
+        self._observer = Observer(tracker, self._devices, contents, self._oracle, trace)
+        self._has_published = {name: asyncio.Event() for name in USERS}
+        self._withdrawn_in_snapshot: set[int] = set()
+
+    async def run(self, homes: Path, events: int) -> None:
+        """Run with copies of the logged-in `homes`. Violations are reported to the trace."""
+        await self._set_up(homes)
+        NETWORK.failure_rate = self._random.choice((0.0, 0.0, 0.01, 0.05))
+        LOOP.slow_job_rate = self._random.choice((0.0, 0.02))
+        faults: dict[Callable[[Device], Awaitable[None]], int] = {
+            self._toggle_online: 4,
+            self._toggle_quorum: 1,
+            self._crash: 4,
+            self._fill_disk: 2,
+            self._race: 4,
+            self._strand_version: 3,
+            self._interrupt_transfer: 2,
+            self._revert: 2,
+            self._withdraw: 2,
+            self._restore: 2,
+        }
+        # Each run has only some kinds of fault, which finds more bugs than an even mix ("swarm testing").
+        weights = {fault: weight for fault, weight in faults.items() if self._random.random() < 0.5}
+        weights |= {self._edit: 10, self._work: 2, self._recover: 2, self._save_snapshot: 1}
+        for event in self._random.choices(list(weights), list(weights.values()), k=events):
+            await event(self._random.choice(self._devices + self._writers))
+            await asyncio.sleep(self._random.random() * self._random.choice((0.1, 1.0, 3.0)))
+            for device in self._devices:
+                await self._observer.check_status(device)
+        await self._heal()
+
+    async def _set_up(self, homes: Path) -> None:
+        self._observer.install()
+        self._tracker.on_published = self._published
+        self._tracker.on_withdrawn = self._observer.withdrawn
+        self._tracker.save_snapshot()
+        # A low limit makes the tracker prune even a short history.
+        patch(limits, AUTOMATIC_VERSIONS_KEPT=self._random.choice((1, 2, 10)))
+        first = self._devices[0]
+        for device in self._devices:
+            shutil.copytree(homes / device.name, device.home.parent)
+            if self._random.random() < 0.3:
+                device.disk.size_bytes = _SMALL_DISK_BYTES
+            self._trace.note(
+                device.name,
+                f"is {device.mode}, excludes={device.excludes}, {device.disk.size_bytes >> 20} MiB",
+            )
+            await device.start()
+            if device is first:
+                first.folder.mkdir()
+                for path in ("a", "d/a", "d/c"):
+                    self._users.save(first, path)
+            await device.add_folder()
+            await self._has_published[first.name].wait()
+        if self._random.random() < 0.8:  # Otherwise a restore may lose the whole share.
+            await self._save_snapshot(first)
+            await asyncio.sleep(1)
+
+    async def _heal(self) -> None:
+        """End the faults, first for two devices while the others are away, and then for all."""
+        NETWORK.failure_rate = LOOP.slow_job_rate = 0.0
+        self._tracker.consensus.cut_off = False
+        self._tracker.consensus.catch_up()
+        pair = self._random.sample(self._writers, 2)
+        self._trace.note("", f"--- The faults end for {pair[0].name} and {pair[1].name}.")
+        for device in self._devices:
+            device.disk.trap = None
+            if device in pair:
+                await self._recover(device)
+            else:
+                self._disconnect(device)
+        await self._observer.expect_agreement(pair)
+        self._trace.note("", "--- The faults end for all devices.")
+        for device in self._devices:
+            await self._recover(device)
+        await self._observer.expect_convergence()
+
+    def _published(self, version: t.FileView) -> None:
+        self._observer.published(version)
+        self._has_published[version.shared_by].set()
+
+    # --- Users ---
+
+    async def _edit(self, device: Device) -> None:
+        for _ in range(self._random.randint(1, 3)):
+            self._users.edit(device)
+
+    async def _work(self, device: Device, *, is_large: bool = False) -> None:
+        """Save a much-edited file, and return at the moment at which the tracker commits the device's next version."""
+        self._users.save(device, self._users.last_saved, is_large=is_large)
+        if device.publishes and device.is_online:
+            self._has_published[device.name].clear()
+            await wait_for_event(self._has_published[device.name], _PUBLISH_SECONDS)
+
+    async def _revert(self, device: Device) -> None:
+        await self._run_on_earlier_version(device, "restore")
+
+    async def _withdraw(self, device: Device) -> None:
+        await self._run_on_earlier_version(device, "rm")
+
+    async def _run_on_earlier_version(self, device: Device, command: str) -> None:
+        if device.is_online and (earlier := self._tracker.history[-4:-1]):
+            shared = f"{SHARE}@{self._random.choice(earlier).version}"
+            self._trace.note(device.name, "runs", command, shared)
+            try:
+                await device.call(f"client.{command}", shared=shared)
+            except TrimaranError as error:
+                self._trace.note(device.name, f"  {command} fails:", error.message)
+
+    # --- Faults of devices ---
+
+    def _disconnect(self, device: Device) -> None:
+        if device.address not in NETWORK.offline:
+            self._trace.event(device.name, "goes offline")
+            NETWORK.disconnect(device.address)
+
+    def _kill(self, device: Device) -> None:
+        self._trace.event(device.name, "crashes")
+        device.kill()
+        LOOP.call_later(self._random.choice((0.1, 2.0, 10.0)), self._restart, device)
+
+    def _restart(self, device: Device) -> None:
+        if not device.process.is_alive:
+            self._trace.note(device.name, "restarts")
+            device.start()
+
+    async def _recover(self, device: Device) -> None:
+        if device.disk.is_full or device.address in NETWORK.offline:
+            self._trace.note(device.name, "is online and has space")
+        device.disk.is_full = False
+        NETWORK.reconnect(device.address)
+        self._restart(device)
+
+    async def _toggle_online(self, device: Device) -> None:
+        if device.is_online:
+            self._disconnect(device)
+        else:
+            await self._recover(device)
+
+    async def _during_step(self, device: Device, action: Callable[[], object]) -> None:
+        """Give a daemon some work, and run `action` between two of its system calls."""
+        from_rename = self._random.random() < 0.5
+        calls = int(self._random.expovariate(1 / 4 if from_rename else 1 / 30))
+        device.disk.set_trap(action, calls, from_rename=from_rename)
+        await self._random.choice((self._edit, self._work))(self._random.choice(self._writers))
+
+    async def _crash(self, device: Device) -> None:
+        await self._during_step(device, lambda: self._kill(device))
+
+    async def _fill_disk(self, device: Device) -> None:
+        def fill() -> None:
+            self._trace.event(device.name, "runs out of space")
+            device.disk.is_full = True
+
+        await self._during_step(device, fill)
+
+    async def _race(self, device: Device) -> None:
+        def edit() -> None:
+            self._trace.event(device.name, "edits during a step")
+            if self._random.random() < 0.5:
+                self._users.save(device, self._users.last_saved)
+            else:
+                self._users.edit(device)
+
+        await self._during_step(device, edit)
+
+    async def _strand_version(self, device: Device) -> None:
+        """Publish and vanish, before the response arrives or while the others are fetching the version."""
+        self._users.edit(device)
+        await self._work(device)
+        if self._random.random() < 0.5:
+            await asyncio.sleep(self._random.random() * 0.3)
+        elif device.is_online and self._has_published[device.name].is_set():
+            self._trace.event(device.name, "loses the response")
+        self._disconnect(device)
+        if self._random.random() < 0.3:
+            self._kill(device)
+        if self._random.random() < 0.5:
+            await self._work(self._random.choice(self._writers))
+
+    async def _interrupt_transfer(self, device: Device) -> None:
+        await self._work(device, is_large=True)
+        await asyncio.sleep(self._random.random())
+        victim = self._random.choice((device, self._random.choice(self._devices)))
+        self._random.choice((self._disconnect, self._kill))(victim)
+
+    # --- Faults of the tracker ---
+
+    async def _toggle_quorum(self, _: Device) -> None:
+        consensus = self._tracker.consensus
+        consensus.cut_off = not consensus.cut_off
+        consensus.catch_up()
+        self._trace.event("tracker", "loses its quorum" if consensus.cut_off else "regains its quorum")
+
+    async def _save_snapshot(self, _: Device) -> None:
+        self._trace.note("tracker", "saves a snapshot")
+        self._tracker.save_snapshot()
+        self._withdrawn_in_snapshot = set(self._oracle.withdrawn)
+
+    async def _restore(self, _: Device) -> None:
+        self._trace.event("tracker", "is restored")
+        # As the backup guide says, a restore also undoes the withdrawals since the snapshot.
+        self._oracle.withdrawn &= self._withdrawn_in_snapshot
+        await self._tracker.restore_snapshot(self._root / f"tracker-{LOOP.now}")
+        await asyncio.sleep(1)  # Two restores in the same second would use the same version numbers.

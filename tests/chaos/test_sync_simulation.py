@@ -1,0 +1,43 @@
+"""A short run of the sync simulation, and checks that it is reproducible and finds planted bugs."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+
+def simulate(*arguments: str) -> str:
+    """Run the simulation in a process of its own, and return its output if it succeeds."""
+    command = [sys.executable, "-m", "chaos_tests.sync_simulation", *arguments]
+    result = subprocess.run(
+        command, cwd=Path(__file__).parents[2], capture_output=True, text=True, check=False
+    )
+    assert result.returncode == 0, result.stdout + result.stderr
+    return result.stdout
+
+
+def traces(*seeds: int) -> list[str]:
+    return simulate("--seed", *map(str, seeds)).split("\n\n")[: len(seeds)]
+
+
+def test_devices_converge_and_a_seed_always_gives_the_same_run() -> None:
+    first, *_, again = traces(2, 3, 4, 2)
+    assert "publishes" in first
+    assert first == again
+
+
+def test_planted_bugs_are_found() -> None:
+    simulate("--plant", "every-update-conflicts", "deleted-files-stay")
+
+
+@pytest.mark.long
+def test_all_planted_bugs_are_found() -> None:
+    simulate("--plant")
+
+
+@pytest.mark.long
+def test_another_process_replays_the_same_runs() -> None:
+    assert traces(*range(10)) == traces(*reversed(range(10)))[::-1]
