@@ -75,6 +75,8 @@ def removed_view(
         expired=retained_until_ms < now_ms,
         purged=row.is_purged,
         removal=int(key),
+        is_automatic=row.is_automatic,
+        has_withdrawals=bool(row.versions[-1].withdrawn_revision),
         replicas=[
             DeviceView(**copy_counter.device_fields(peer_id))
             for peer_id in state.replicas_storing_removed(group, row)

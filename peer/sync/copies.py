@@ -28,10 +28,11 @@ from cluster.api.tasks import finish_in_thread
 from peer.download.download import Download
 from peer.home.records import FolderConfig, GetRequest, GroupKey, ShareRequest, WorkingCopy
 from peer.paths import may_overlap, parent_of
+from peer.storage.plan import Selector
 from peer.sync import errors
 from peer.sync.changes import LocalState
 from peer.sync.context import SyncContext
-from peer.sync.planning.situation import Failure, Step
+from peer.sync.planning.situation import DELETION_UNSETTLED, Failure, Status, Step
 from trimaran.errors import TrimaranError
 from trimaran.reports import OnProgress
 
@@ -64,6 +65,7 @@ class LiveCopy:
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     local: LocalState = field(default_factory=LocalState)  # The results of the latest scans.
     has_tried_adoption: bool = False  # Set when the `Adopt` step need not run again.
+    deletion_hold: Status | None = DELETION_UNSETTLED  # `TopLevel` clears this when a deletion may spread.
 
     step: Step | None = None  # The step that `task` runs.
     task: asyncio.Task[None] | None = None
@@ -213,6 +215,23 @@ class WorkingCopies:
         ):
             return replace(folder, mode="receive-only")
         return folder
+
+    def is_plain_entry(self, live: LiveCopy) -> bool:
+        """Whether a working copy is an entry of a two-way group folder that the user can delete for everyone."""
+        copy, folder = live.copy, self.synced_folder(live.copy)
+        if folder is None or folder.name or folder.mode != "two-way":
+            return False
+        if copy.is_pinned or copy.is_removed or copy.is_mount_point:
+            return False
+        if copy.base is None:
+            return not copy.share_id
+        selector = Selector(folder.selection)
+        is_synced = (
+            not selector.excludes(copy.top, is_folder=True)
+            if copy.base.kind == "folder"
+            else selector.selects(copy.top)
+        )
+        return is_synced and copy.base.editors == "all"
 
     def reject_checked_mirror(self, path: str) -> None:
         """Raise `TrimaranError` if a path overlaps a mirror with a check, whose files must all have passed it."""
@@ -369,10 +388,11 @@ class WorkingCopies:
             await self.forget(live)
         return None
 
-    async def forget(self, live: LiveCopy) -> None:
+    async def forget(self, live: LiveCopy, *, keeps_offers: bool = False) -> None:
         """Delete the record of a working copy. Its files stay on disk, and are no longer served.
 
-        The caller must not hold `live.lock`.
+        With `keeps_offers`, its trash is still served while the group lists the share. The caller must not hold
+        `live.lock`.
         """
         context, copy = self._context, live.copy
         async with live.lock:
@@ -388,7 +408,8 @@ class WorkingCopies:
                 raise
             del self.records[copy.id]
         self.on_vacated(copy.group, copy.path, copy.share_id)
-        await self.release(copy.group, copy.share_id)
+        if not keeps_offers:
+            await self.release(copy.group, copy.share_id)
 
     async def release(self, group: GroupKey, share_id: int) -> None:
         """Update the offers of a share that has lost one of its working copies."""

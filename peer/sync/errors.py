@@ -266,6 +266,13 @@ def mass_deletion(copy: WorkingCopy, loss: str, folder: FolderConfig | None = No
     return ConflictError(f"{message} If the deletion is intended: {again}", code="mass-deletion")
 
 
+def top_level_loss_message(folder: FolderConfig, loss: str) -> str:
+    return (
+        f"the deletions in this folder were not published, because {loss}. To undo them, add the folder again after "
+        f"`{command_line('sync remove', folder.target)}`. If they are intended: repeat `sync add` with --allow-mass-deletion"
+    )
+
+
 def not_shareable(copy: WorkingCopy, error: ManifestError) -> TrimaranError:
     return UsageError(
         f"{str(Path(copy.path, error.path or ''))!r} cannot be shared: {error.reason}.",

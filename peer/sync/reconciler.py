@@ -29,8 +29,8 @@ from peer.sync.check import FINAL_CODES
 from peer.sync.context import SyncContext
 from peer.sync.copies import LiveCopy
 from peer.sync.planning import situation as s
-from peer.sync.planning.planner import PAUSED, STARTING, compute_sync_status, next_step
-from peer.sync.steps import hook, identity, publish, share, update
+from peer.sync.planning.planner import PAUSED, REMOVED, STARTING, compute_sync_status, next_step
+from peer.sync.steps import deletion, hook, identity, publish, share, update
 from peer.tracker.group_view import GroupView
 from trimaran.errors import TrimaranError, UnfinishedError
 from trimaran.protocol import daemon_stopped_error
@@ -62,6 +62,8 @@ _STEP_FUNCTIONS: Final[dict[type, Callable[[SyncContext, LiveCopy, s.Situation, 
     s.Move: identity.move,
     s.SetAside: identity.set_aside,
     s.RenameShare: identity.rename_share,
+    s.DeleteShare: deletion.delete_share,
+    s.ApplyDeletion: deletion.apply_deletion,
     s.RunHook: hook.run_hook,
 }
 _compile_patterns: Final = lru_cache(maxsize=256)(Patterns)
@@ -152,6 +154,7 @@ class Reconciler:
             busy_seconds=busy_seconds,
             exclusion=exclusion,
             is_elsewhere=is_elsewhere,
+            deletion_hold=live.deletion_hold,
             has_tried_adoption=live.has_tried_adoption,
         )
 
@@ -480,8 +483,10 @@ def _exclusion(folder: FolderConfig, head: t.FileView) -> str:
 def _status_after(error: TrimaranError) -> s.Status:
     """Classify a step's error: WAITING if it should pass by itself, and BLOCKED if the user has to act.
 
-    A version in which the patterns select nothing is SKIPPED.
+    A version in which the patterns select nothing is SKIPPED, and so is a deleted share.
     """
+    if error.code == REMOVED.code:
+        return REMOVED
     if error.code == "not-selected":
         return s.Status(SyncState.SKIPPED, "not-included", "the patterns leave it out")
     return s.Status(

@@ -36,6 +36,7 @@ def at_new_path(copy: WorkingCopy, folder: FolderConfig, path: str) -> WorkingCo
         copy,
         path=path + copy.path.removeprefix(folder.path),
         deleted_at=None,
+        spreads_deletion=False,
         # The next update finds the skipped paths again, and the hook runs for the new path.
         outstanding=frozenset() if copy.is_complete and not copy.issues else None,
         issues={},

@@ -15,6 +15,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
+import os
 import time
 from collections.abc import Awaitable, Callable, Collection, Container, Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -30,7 +31,7 @@ from peer.storage.update import unchanged_entries
 from peer.sync.changes import Comparison, Observation
 from peer.sync.context import SyncContext
 from peer.sync.copies import LiveCopy, WorkingCopies
-from peer.sync.planning.situation import Presence
+from peer.sync.planning.situation import DELETION_UNSETTLED, Presence
 
 log = logging.getLogger("trimaran.peer.sync")
 
@@ -127,6 +128,7 @@ class Scanner:
                 # `Comparison` hashes files only if it has this callback, which raises on cancellation.
                 comparison.on_read = on_read if may_hash else None
                 found = comparison.run()
+                copy.is_mount_point |= os.path.ismount(copy.path)
                 if found.row_updates:
                     _save_file_states(context.store.index, copy, found.row_updates)
                 return found
@@ -143,6 +145,8 @@ class Scanner:
                 is_deleted = found.presence is Presence.DELETED
                 if found.presence is not Presence.AWAY and is_deleted != (copy.deleted_at is not None):
                     copy.deleted_at = time.time() if is_deleted else None
+                    copy.spreads_deletion = is_deleted and self._copies.is_plain_entry(live)
+                    live.deletion_hold = DELETION_UNSETTLED
                     await self._copies.save_if_possible(live)
                 self._record(live, found)
         if is_path_reused:

@@ -20,11 +20,15 @@ from peer.patterns import TOP_LEVEL_IGNORES, Patterns
 from peer.storage import sqlite_files
 from peer.storage.secret_files import secret_reason
 from peer.storage.update import unchanged_entries
+from peer.sync import errors
 from peer.sync.changes import LocalState
 from peer.sync.context import SyncContext
 from peer.sync.copies import LiveCopy
+from peer.sync.planning.merge import describe_loss
+from peer.sync.planning.situation import DELETION_UNSETTLED, Status
 from peer.sync.steps.identity import rename_on_disk
 from peer.tracker.group_view import GroupView
+from trimaran.reports import SyncState
 
 
 class TopLevel:
@@ -39,6 +43,7 @@ class TopLevel:
         # The monotonic time at which each working copy of a two-way folder was first found missing. These
         # working copies are the candidates when a new entry may be the result of a rename.
         self._vanished_at: dict[FolderConfig, dict[LiveCopy, float]] = {}
+        self._due: set[FolderConfig] = set()  # The folders for which `scan_soon` is waiting.
         self._copies.on_vacated = self._fill_vacancy
         context.agent.views.subscribe(self._view_changed)
 
@@ -89,7 +94,7 @@ class TopLevel:
             await self.scan(folder)
 
     async def scan(self, folder: FolderConfig) -> None:
-        """Check that a group folder is available. In a two-way folder, also find new and renamed shares."""
+        """Check that a group folder is available. In a two-way folder, also find new, renamed and deleted shares."""
         context, copies = self._context, self._copies
         if folder.name:
             return
@@ -125,6 +130,46 @@ class TopLevel:
             for name in sorted(names - {live.copy.top for live in members}):
                 with suppress(OSError):  # The next scan tries again.
                     await self._add_local_entry(folder, name)
+            await self._review_deletions(folder, now)
+
+    async def _review_deletions(self, folder: FolderConfig, listed_at: float) -> None:
+        """Decide for all deleted entries together whether their deletion may spread, as for one directory."""
+        copies, index = self._copies, self._context.store.index
+        deleted = {
+            live: since
+            for live, since in self._vanished_at[folder].items()
+            if live.copy.spreads_deletion or live.copy.deleted_at is None
+        }
+        if not deleted:
+            return
+        members = copies.in_folder(folder)
+        # By then a rename has been recognized, and the destination of a move has been scanned.
+        is_settled = listed_at - max(deleted.values()) > 2 * self._context.timings.settle_seconds
+        hold: Status | None = None
+        if not is_settled or any(live.local.may_be_deleting for live in members):
+            hold = DELETION_UNSETTLED
+        elif not folder.allow_mass_deletion and (loss := await self.mass_deletion(folder)):
+            hold = Status(SyncState.BLOCKED, "mass-deletion", errors.top_level_loss_message(folder, loss))
+        unpublished = {signature for live in members for signature in live.local.changed_files.values()}
+        for live in deleted:
+            # A moved file stays in its old share until the group has it in the new one.
+            signatures = (row.signature for _, row in index.iter_rows(live.copy))
+            is_moving = unpublished and not await asyncio.to_thread(unpublished.isdisjoint, signatures)
+            is_waiting = is_moving or live.copy.deleted_at is None
+            live.deletion_hold = DELETION_UNSETTLED if is_waiting else hold
+            copies.mark_dirty(live)
+            if live.deletion_hold is DELETION_UNSETTLED:
+                self.scan_soon(folder)
+
+    async def mass_deletion(self, folder: FolderConfig) -> str:
+        """Describe the loss if the unpublished changes remove most of a group folder, or return ""."""
+        members = list(filter(self._copies.is_plain_entry, self._copies.in_folder(folder)))
+        sizes = [signature.size_bytes for live in members for signature in live.local.changed_files.values()]
+        totals = await asyncio.to_thread(
+            lambda: [self._context.store.index.file_totals(live.copy) for live in members]
+        )
+        totals.append((0, len(sizes), 0, sum(sizes)))
+        return describe_loss(*map(sum, zip(*totals, strict=True)))
 
     async def _add_local_entry(self, folder: FolderConfig, name: str) -> None:
         """Create a working copy for a new file or directory, unless it is a renamed working copy."""
@@ -154,16 +199,24 @@ class TopLevel:
             context.scanner.schedule(live, [name])
             return
         # An editor may be renaming the old file to a backup, and is about to write a new one.
-        if (seconds := vanished[renamed] + context.timings.settle_seconds - time.monotonic()) > 0:
-            context.run_in_background(self._scan_after(folder, seconds))
+        if time.monotonic() - vanished[renamed] < context.timings.settle_seconds:
+            self.scan_soon(folder)
             return
         async with copies.suspended(renamed):
             renamed.copy.is_renamed_locally = name != copies.current_name(renamed)
             await rename_on_disk(context, renamed, name)
 
-    async def _scan_after(self, folder: FolderConfig, seconds: float) -> None:
-        await asyncio.sleep(seconds)
-        await self.scan(folder)
+    def scan_soon(self, folder: FolderConfig) -> None:
+        """Scan a folder again when its changes may have settled. Calls until then are merged."""
+
+        async def scan_later() -> None:
+            await asyncio.sleep(self._context.timings.settle_seconds)
+            self._due.remove(folder)
+            await self.scan(folder)
+
+        if folder not in self._due:
+            self._due.add(folder)
+            self._context.run_in_background(scan_later())
 
 
 def _list_top_level(folder: FolderConfig) -> set[str]:

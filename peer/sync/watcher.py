@@ -111,9 +111,8 @@ class Watcher:
                 members = [
                     live for live in copies.at(parent + top) if copies.synced_folder(live.copy) is not None
                 ]
-                # An entry without a working copy may be a new or renamed share. An unsaved one may have
-                # disappeared.
-                needs_top_level |= not members or (top in changed and not members[0].is_saved)
+                # An entry without a working copy may be a new or renamed share. Any other may have been deleted.
+                needs_top_level |= not members or top in changed
                 for live in members:
                     if folder.publishes:
                         self._context.scanner.schedule(live, changed)

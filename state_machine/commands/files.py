@@ -35,6 +35,9 @@ from .base import Command
 FileSize = Annotated[int, Meta(ge=0, le=limits.FILE_SIZE_BYTES_MAX)]
 PieceCount = Annotated[int, Meta(ge=0, le=limits.PIECES_PER_FILE_MAX)]
 PieceSize = Annotated[int, Meta(ge=limits.PIECE_BYTES_MIN, le=limits.PIECE_BYTES_MAX)]
+ExpectedVersionId = Annotated[
+    Number | None, Meta(description="The current version, for an automatic removal")
+]
 RemovedFileId = Annotated[Number | None, Meta(description="Chooses among removed files with the same name")]
 
 
@@ -105,7 +108,10 @@ class RemoveVersion(Command, Operation[Done], tag="version.remove"):
 
 @Route("POST", "/v1/groups/{group}/files/{name}/rename")
 class RenameFile(Command, Operation[FileResponse], tag="file.rename"):
-    """Rename a file. Its id, history and swarms move with it. Its owner and admins may do this."""
+    """Rename a file. Its id, history and swarms move with it.
+
+    Its owner and admins may do this, and every member who may write if its `editors` are `all`.
+    """
 
     group: str
     name: str
@@ -118,8 +124,7 @@ class RenameFile(Command, Operation[FileResponse], tag="file.rename"):
 class SetFileEditors(Command, Operation[FileResponse], tag="file.editors"):
     """Choose who may publish versions of a file: its `owner` and the admins, or `all` members who may write.
 
-    The file's owner and admins may do this. An editor cannot remove or rename the file, or remove the versions
-    of others.
+    The file's owner and admins may do this. An editor cannot remove the versions of others.
     """
 
     group: str
@@ -131,18 +136,24 @@ class SetFileEditors(Command, Operation[FileResponse], tag="file.editors"):
 
 @Route("DELETE", "/v1/groups/{group}/files/{name}")
 class RemoveFile(Command, Operation[Done], tag="file.remove"):
-    """Remove a file from the group. Its owner and admins may do this."""
+    """Remove a file from the group. Its owner and admins may do this.
+
+    A nonzero `parent_id` makes the removal automatic, which two-way group folders apply to their files. It must be the
+    `version_id` of the current version, and the file's `editors` must be `all`. Every member who may write can make an
+    automatic removal, and can undo one.
+    """
 
     group: str
     name: str
     actor: str = ""
     at_ms: Milliseconds = 0
     token_expiry_ms: Milliseconds = 0
+    parent_id: Annotated[int | None, InRequest(ExpectedVersionId)] = None
 
 
 @Route("POST", "/v1/groups/{group}/removed/{name}")
 class RestoreFile(Command, Operation[FileResponse], tag="file.restore"):
-    """Restore a removed file with its history.
+    """Restore a removed file with its history. Unless the removal was automatic, only admins may do this.
 
     `file_id` selects among removed files with the same name. The default is the most recently removed file.
     """

@@ -81,3 +81,4 @@ class ListRemoved(Operation[RemovedFilesResponse]):
     """List the removed files that can still be restored."""
 
     group: str
+    file_id: Annotated[Number, Meta(description="If nonzero, lists only this file")] = 0

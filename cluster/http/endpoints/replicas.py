@@ -158,7 +158,7 @@ async def list_removed(service: Service, request: Request, args: t.ListRemoved) 
 
     def view(item: tuple[str, RemovedFile]) -> t.RemovedView | None:
         key, row = item
-        if not may_see_removed(state, group, request.user, key, row):
+        if args.file_id not in (0, row.file_id) or not may_see_removed(state, group, request.user, key, row):
             return None
         return redundancy.removed_view(state, copy_counter, group, key, row, service.wall_ms())
 

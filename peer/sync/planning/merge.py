@@ -221,7 +221,7 @@ def mass_deletion(before: Tree, after: Tree, other_sizes: Iterable[int] = ()) ->
     files_before, bytes_before = _totals(before)
     files_after, bytes_after = _totals(after)
     sizes = iter(other_sizes)
-    while loss := _describe_loss(files_before, files_after, bytes_before, bytes_after):
+    while loss := describe_loss(files_before, files_after, bytes_before, bytes_after):
         if (size_bytes := next(sizes, None)) is None:
             break
         files_before, files_after = files_before + 1, files_after + 1
@@ -229,7 +229,8 @@ def mass_deletion(before: Tree, after: Tree, other_sizes: Iterable[int] = ()) ->
     return loss
 
 
-def _describe_loss(files_before: int, files_after: int, bytes_before: int, bytes_after: int) -> str:
+def describe_loss(files_before: int, files_after: int, bytes_before: int, bytes_after: int) -> str:
+    """Describe a change of these totals if it is a mass deletion, or return ""."""
     if _is_mostly_gone(files_before, files_after, MASS_DELETION_FILES_MIN):
         return (
             f"most of its files are gone: {files_after} of {format_count(files_before, 'file')} would remain"

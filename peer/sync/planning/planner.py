@@ -20,7 +20,9 @@ from peer.paths import covering_path, path_in_share
 from peer.storage.plan import Policy
 from peer.sync.planning.situation import (
     Adopt,
+    ApplyDeletion,
     Confirm,
+    DeleteShare,
     Discard,
     Get,
     Move,
@@ -381,14 +383,17 @@ def _why_not_followed(situation: Situation, successor: t.FileView) -> Status | N
         return None  # This is the folder's first share.
     is_open = previous is not None and previous.editors == "all"
     # An access key that may publish may also replace any share.
-    if successor.owner == owner or is_open or is_key_user(successor.owner):
+    has_trusted_owner = successor.owner == owner or is_key_user(successor.owner)
+    # Any editor could have renamed a share that is open to all, whoever owns it.
+    if is_open or (has_trusted_owner and successor.editors != "all"):
         return None
     label = folder.target
     if copy.name == folder.name:
         remedy = command_line("get", label, output=copy.output, replace=True)
     else:  # `get` does not take over the working copy of a renamed share.
         remedy = f"add the folder again after {command_line('sync remove', label)}"
-    message = f"the name now belongs to a share of {successor.owner}, not of {owner}; to accept it: {remedy}"
+    kind = "that every member may edit" if has_trusted_owner else f"of {successor.owner}, not of {owner}"
+    message = f"the name now belongs to a share {kind}; to accept it: {remedy}"
     return Status(SyncState.BLOCKED, "owner-changed", message)
 
 
@@ -408,12 +413,16 @@ def _sync(situation: Situation, folder: FolderConfig) -> Candidates:
     if head is None:
         yield from _without_share(situation, folder)
         return
+    if copy.spreads_deletion and folder.mode == "two-way" and head.editors == "all":
+        yield situation.deletion_hold or DeleteShare(head.version_id)
+        return
     # In a group folder, the name on disk must equal the share's name. The side that was not renamed follows.
     if not folder.name and copy.top != head.name:
         if not copy.is_renamed_locally:
             yield from _follow_rename(situation, head)
             return
-        yield RenameShare(copy.top)
+        if disk.presence is Presence.PRESENT:
+            yield RenameShare(copy.top)
     if (skipped := _why_skipped(situation, folder, head)) is not None:
         yield skipped
         return
@@ -442,6 +451,8 @@ def _without_share(situation: Situation, folder: FolderConfig) -> Candidates:
     """Yield the candidates for a working copy whose share is new, deleted, or lost in a restore."""
     copy, disk = situation.copy, situation.disk
     other = None if folder.name else situation.view.by_name(copy.top)
+    if copy.is_removed and folder.mode == "two-way" and not folder.name and not copy.is_pinned:
+        yield Discard() if copy.staging else ApplyDeletion(disk.serial)
     if not copy.share_id:
         if folder.publishes and disk.changes:
             yield Publish(0, disk.serial)
@@ -475,7 +486,7 @@ def _why_skipped(situation: Situation, folder: FolderConfig, head: t.FileView) -
         again = command_line("get", f"{copy.group.name}/{head.name}", output=copy.output)
         move = command_line("sync move", folder.target, "DIR")
         if_moved = f" If you moved it, run `{move}`." if folder.name else ""
-        message = f"it was deleted locally, so it is no longer synced.{if_moved} To sync it again: {again}"
+        message = f"it was deleted locally, so it is no longer synced, but the group still has it.{if_moved} To sync it again: {again}"
         return Status(SyncState.SKIPPED, "deleted-locally", message)
     if situation.exclusion:
         return Status(SyncState.SKIPPED, situation.exclusion, "the patterns leave it out")

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 from enum import Enum, auto
-from typing import TypeAlias
+from typing import Final, TypeAlias
 
 from msgspec import Struct
 
@@ -28,6 +28,9 @@ class Status(Struct, frozen=True):
     state: SyncState
     code: str = ""
     message: str = ""
+
+
+DELETION_UNSETTLED: Final = Status(SyncState.WAITING, "unpublished", "its deletion is not published yet")
 
 
 class Presence(Enum):
@@ -138,6 +141,18 @@ class RenameShare(Struct, frozen=True):
     name: str
 
 
+class DeleteShare(Struct, frozen=True):
+    """Delete the share, whose head is this version, because the user deleted its working copy."""
+
+    version_id: int
+
+
+class ApplyDeletion(Struct, frozen=True):
+    """Delete the working copy, if a two-way folder has deleted its share."""
+
+    serial: int
+
+
 class RunHook(Struct, frozen=True):
     """Run the folder's hook for the base version. `mark` identifies the run, and is saved if it succeeds."""
 
@@ -162,6 +177,8 @@ Step: TypeAlias = (
     | Move
     | SetAside
     | RenameShare
+    | DeleteShare
+    | ApplyDeletion
     | RunHook
     | Discard
 )
@@ -194,6 +211,7 @@ class Situation(Struct, frozen=True, kw_only=True):
     # How long this device has known the head, if the head was published while files were still being written.
     # Otherwise it is 0.
     busy_seconds: float = 0.0
+    deletion_hold: Status | None = None  # Why the deletion of the working copy must not spread yet.
     has_tried_adoption: bool = False  # `Adopt` has run, and found no matching version.
 
     @property

@@ -1,7 +1,7 @@
 """The rule that removes a file, and helpers for all file rules: lookup, validation and ownership.
 
 Removing a file removes the swarms of all its versions. It also revokes the tokens for their manifests, unless
-another file in the group has the same content. An admin can restore the file later.
+another file in the group has the same content. The file can be restored later.
 
 A file's *owner* is the member who first shared it. A *manifest id* identifies the content of a version, and a
 *token* is what a member shows to other peers to download. A *trusted* member is neither a reader nor an
@@ -234,7 +234,14 @@ def _list_as_removed(state: State, draft: Draft, command: RemoveFile) -> None:
     for version in versions:
         swarm_entries = state.swarm_entries.rows(swarm_key(group, name, version.manifest_id)).select(replicas)
         holders.update(peer_id for peer_id, swarm_entry in swarm_entries.items() if swarm_entry.is_in_replica)
-    removed = RemovedFile(name, versions, command.actor, command.at_ms, holders=tuple(sorted(holders)))
+    removed = RemovedFile(
+        name,
+        versions,
+        command.actor,
+        command.at_ms,
+        holders=tuple(sorted(holders)),
+        is_automatic=bool(command.parent_id),
+    )
     state.removed_files.put(group, str(draft.revision), removed)
     excess = state.removed_version_counts.get(group, 0) - limits.REMOVED_VERSIONS_PER_GROUP_MAX
     if excess > 0:
@@ -259,7 +266,12 @@ def remove_file(state: State, command: RemoveFile, draft: Draft) -> Any:
     group, name = command.group, command.name
     actor = require_trusted_member(state, group, command.actor)
     file = find_file(state, group, name)
-    require_owner_or_admin(name, file, command.actor, actor)
+    if not command.parent_id:
+        require_owner_or_admin(name, file, command.actor, actor)
+    elif (file.revision, file.editors) != (command.parent_id, "all"):
+        raise RuleError(
+            Error.FILE_CHANGED, group=group, name=name, author=file.shared_by, version=file.number
+        )
     reserve_revocations(state, group, command.actor, actor, len(state.history(group, name)))
 
     _list_as_removed(state, draft, command)

@@ -1,5 +1,7 @@
 """Rules for soft-deleted files: an admin can restore a removed file, or purge it.
 
+Members can restore the files that a two-way folder has removed.
+
 `remove_file` creates the record of a removed file, and `prune` drops the record after 30 days.
 
 A *replica* is a peer that stores the group's files for redundancy. The trackers store only the record, whose
@@ -17,7 +19,7 @@ from state_machine.commands import ChangeClaims, PurgeFile, RestoreFile
 from state_machine.draft import Draft
 from state_machine.errors import Error, RuleError
 from state_machine.rules.audit_log import log_action
-from state_machine.rules.permissions import require_admin
+from state_machine.rules.permissions import require_admin, require_trusted_member
 from state_machine.rules.registry import rule
 from state_machine.rules.swarms import emit_replicas_changed
 from state_machine.state.rows import RemovedFile
@@ -53,14 +55,19 @@ def record_holder(state: State, command: ChangeClaims, revision: int, *, is_held
         state.removed_files.put(group, key, replace(row, holders=tuple(sorted(holders))))
 
 
-def _find(state: State, group: str, name: str, file_id: int | None) -> list[tuple[str, RemovedFile]]:
-    """Return (key, row) for the unpurged removed files with a name, oldest first.
+def _find(state: State, command: RestoreFile | PurgeFile) -> list[tuple[str, RemovedFile]]:
+    """Return (key, row) for the unpurged removed files that a command names and its actor may see, oldest first.
 
     Raises `RuleError` if none match.
     """
+    group, name = command.group, command.name
     rows = state.removed_files.rows(group).items()
     found = [(key, row) for key, row in rows if row.name == name and not row.is_purged]
-    found = [(key, row) for key, row in found if file_id in (None, row.file_id)]
+    found = [
+        (key, row)
+        for key, row in found
+        if command.file_id in (None, row.file_id) and may_see_removed(state, group, command.actor, key, row)
+    ]
     if not found:
         raise RuleError(Error.REMOVED_FILE_NOT_FOUND, group=group, name=name)
     return sorted(found, key=lambda item: int(item[0]))
@@ -73,8 +80,10 @@ def restore_file(state: State, command: RestoreFile, draft: Draft) -> Any:
     This does not require a replica, because any device may still have the content without announcing it.
     """
     group, name = command.group, command.name
-    actor = require_admin(state, group, command.actor)
-    key, row = _find(state, group, name, command.file_id)[-1]
+    actor = require_trusted_member(state, group, command.actor)
+    key, row = _find(state, command)[-1]
+    if not row.is_automatic:
+        require_admin(state, group, command.actor)
     if state.files.get(group, name) is not None:
         raise RuleError(Error.REMOVED_FILE_NAME_TAKEN, group=group, name=name)
     files.check_file_count(state, group, command.actor, actor)
@@ -106,7 +115,7 @@ def purge_file(state: State, command: PurgeFile, draft: Draft) -> None:
     """
     group = command.group
     require_admin(state, group, command.actor)
-    (key, row), *others = _find(state, group, command.name, command.file_id)
+    (key, row), *others = _find(state, command)
     # Any member can remove a decoy with the same name, so the admin must choose.
     if others and command.file_id is None:
         raise RuleError(Error.REMOVED_FILE_AMBIGUOUS, group=group, name=command.name)

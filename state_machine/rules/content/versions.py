@@ -220,7 +220,8 @@ def rename_file(state: State, command: RenameFile, draft: Draft) -> Any:
     actor = require_trusted_member(state, group, command.actor)
     files.check_file_name(new_name, "new_name")
     current = files.find_file(state, group, name)
-    files.require_owner_or_admin(name, current, command.actor, actor)
+    if current.editors != "all":
+        files.require_owner_or_admin(name, current, command.actor, actor)
     if state.files.get(group, new_name) is not None:
         raise RuleError(Error.FILE_NAME_TAKEN, group=group, name=new_name)
 

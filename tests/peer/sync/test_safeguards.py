@@ -64,6 +64,7 @@ async def test_a_deleted_working_copy_names_the_command_that_syncs_it_again(
 ) -> None:
     ana, ben = await devices.add("ana"), await devices.add("ben")
     anas, bens = write(tmp_path / "anas", brief="first"), tmp_path / working_copy
+    await ana.share(anas, name="campaign")  # The deletion of a restricted share stays local in every folder.
     await ana.sync.add("boats/campaign", anas)
     await ben.sync.add(target, tmp_path / folder, mode=mode, busy_timeout_seconds=0.01)
     await arrives(bens / "brief", "first")

@@ -91,9 +91,8 @@ async def test_an_edit_beats_a_deletion(pair: Pair) -> None:
     assert await pair.converge() == {"brief.txt": "ben's", "budget.csv": "ana's", "photos/a.jpg": "a"}
 
 
-async def test_an_editor_cannot_delete_or_rename_the_share(pair: Pair) -> None:
+async def test_an_editor_cannot_withdraw_the_share(pair: Pair) -> None:
     await fails("denied", pair.ben.rm("boats/campaign"))
-    await fails("denied", pair.ben.mv("boats/campaign", "mine"))
 
 
 async def test_unpublished_edits_are_named(pair: Pair) -> None:
@@ -246,10 +245,6 @@ async def test_a_group_folder_publishes_and_renames_top_level_entries(
     await arrives(anas / "journey/photo", "photo")
     assert {share.name for share in await ana.ls("boats")} == {"note.txt", "journey"}
     assert {name for name in names(anas) if not name.startswith(".")} == {"note.txt", "journey"}
-
-    (anas / "note.txt").unlink()  # Deleting a whole share needs `rm`.
-    await ana.until_skipped("note.txt", "deleted-locally")
-    assert (bens / "note.txt").read_text() == "ana's"
 
 
 async def test_a_server_syncs_one_share_and_runs_its_hook_only_for_that(

@@ -213,7 +213,7 @@ def restore(
 
     `--previous` selects the version before the current one. It publishes a new version too, so running it twice undoes it.
 
-    GROUP/NAME restores a deleted share with its history (admins). Any device that still has it offers it again.
+    GROUP/NAME restores a deleted share with its history (after `rm`, only admins). Any device that still has it offers it again.
 
     Trackers that were restored from a snapshot have lost the later versions. Replicas keep those, and list them in
     `status`. On such a replica, `--orphaned` publishes them again.
