@@ -108,7 +108,7 @@ class Pair:
         sharer, receiver = self.peers
         cpu_seconds = sharer.cpu_seconds() + receiver.cpu_seconds()
         return Counters(
-            cpu_seconds, self._wire_bytes(), *_read_and_written(sharer), *_read_and_written(receiver)
+            cpu_seconds, self._wire_bytes(), *read_and_written(sharer.pid), *read_and_written(receiver.pid)
         )
 
     def _wire_bytes(self) -> int:
@@ -118,13 +118,13 @@ class Pair:
         return sent["v1"] + sent["v2"] - sent["br0"]
 
 
-def _read_and_written(process: Process) -> tuple[int, int]:
+def read_and_written(pid: int) -> tuple[int, int]:
     """Return the bytes that a process has read and written.
 
     Each is the larger of two counts, because system call counts miss mapped files, and disk counts miss the page
     cache.
     """
-    lines = Path(f"/proc/{process.pid}/io").read_text().splitlines()
+    lines = Path(f"/proc/{pid}/io").read_text().splitlines()
     counts = {name: int(count) for name, count in (line.split(":") for line in lines)}
     return max(counts["rchar"], counts["read_bytes"]), max(counts["wchar"], counts["write_bytes"])
 
@@ -152,11 +152,16 @@ def check(source: Path, copy: Path) -> None:
 
 
 @contextmanager
-def started(folder: Path, variables: Mapping[str, str] | None = None) -> Iterator[Pair]:
-    """Run three trackers and two peers with TLS. `variables` are environment variables for all of them."""
+def started(
+    folder: Path, variables: Mapping[str, str] | None = None, link_bytes_per_second: int = 0
+) -> Iterator[Pair]:
+    """Run three trackers and two peers with TLS. `variables` are environment variables for all of them.
+
+    `link_bytes_per_second` shapes the upload of each peer's host. 0 is unlimited.
+    """
     variables = dict(variables or {})
     with ExitStack() as stack:
-        hosts, bridge = stack.enter_context(network_namespaces.limited([0, 0]))
+        hosts, bridge = stack.enter_context(network_namespaces.limited([link_bytes_per_second] * 2))
         trackers = Trackers(folder / "trackers", host=bridge.address, prefix=bridge.prefix)
         stack.callback(trackers.kill)
         nodes = trackers.nodes.values()

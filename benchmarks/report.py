@@ -29,6 +29,8 @@ TITLES = {
     "two_way": {
         "edit": "One edit among 1,000 files",
         "burst": "1,000 new files",
+        "busy-link": "30 MiB in transit at 1 MiB/s",
+        "rename": "Renaming a 5 GB directory",
         "idle": "10,000 unchanged files",
     },
 }

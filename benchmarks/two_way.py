@@ -1,33 +1,41 @@
-"""Measures two-way sync between two devices, beside Syncthing: the latency of an edit, a burst of saves, and idle CPU.
+"""Measures two-way sync between two devices, beside Syncthing: latency, the cost of a rename, and idle CPU.
 
     python -m benchmarks.two_way [--only SCENARIO,...] [--scale S] [--rounds N]
 
 Both programs run with their default settings, one after the other, in the same network namespaces and on equal
-folders. `--scale` multiplies the file counts and the idle time. Files are saved by renaming, as editors do.
+folders. `--scale` multiplies the file counts, the size of the renamed directory and the idle time.
+Files are saved by renaming, as editors do.
 """
 
 from __future__ import annotations
 
 import os
+import shutil
 import statistics
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 from benchmarks import pair
 from benchmarks.contenders import syncthing
-from benchmarks.versions import Measurement, Scenarios, Trial, run_scenarios
+from benchmarks.versions import MB, MIB, Measurement, Scenarios, Trial, run_scenarios, write_random
 from testkit import network_namespaces
 from testkit.network_namespaces import Unavailable
 from testkit.processes import Process, wait_until
+
+T = TypeVar("T")
 
 FILE_BYTES = 2_000
 PROJECT_FILES = 1_000  # The size of the folder in which one file is edited.
 BURST_FILES = 1_000
 IDLE_FILES = 10_000
 IDLE_SECONDS = 120.0
+SLOW_LINK_BYTES_PER_SECOND = MIB
+VIDEO_BYTES = 30 * MIB  # It keeps the slow link busy for longer than either program delays an edit.
+RENAMED_FILES = 100
+RENAMED_BYTES = 5_000 * MB
 REST_SECONDS = 5.0  # The pause before a measurement, in which the work that follows a transfer ends.
 # These are the values that Syncthing gives a new folder.
 SYNCTHING_FOLDER = 'type="sendreceive" rescanIntervalS="3600" fsWatcherEnabled="true" fsWatcherDelayS="10"'
@@ -55,7 +63,18 @@ class Devices(NamedTuple):
                 missing.pop()
             return not missing
 
-        wait_until(has_all, pair.WAIT_SECONDS_MAX, "the saved files", self.daemons)
+        self.wait_until(has_all, "the saved files")
+
+    def received_bytes(self) -> int:
+        """Return the bytes that both hosts have received, including headers and the trackers' traffic."""
+        tables = (Path(f"/proc/{daemon.pid}/net/dev").read_text() for daemon in self.daemons)
+        return sum(int(table.partition("eth0:")[2].split()[0]) for table in tables)
+
+    def written_bytes(self) -> int:
+        return sum(pair.read_and_written(pid)[1] for daemon in self.daemons for pid in daemon.pids())
+
+    def wait_until(self, condition: Callable[[], bool], what: str) -> None:
+        wait_until(condition, pair.WAIT_SECONDS_MAX, what, self.daemons)
 
 
 def content_of(path: Path) -> bytes | None:
@@ -83,17 +102,17 @@ def save(folder: Path, files: Mapping[str, bytes]) -> None:
 
 
 @contextmanager
-def running_trimaran(root: Path, folders: list[Path]) -> Iterator[Devices]:
-    with pair.started(root) as started:
+def running_trimaran(root: Path, folders: list[Path], link_bytes_per_second: int) -> Iterator[Devices]:
+    with pair.started(root, link_bytes_per_second=link_bytes_per_second) as started:
         for person, folder in zip((started.sharer, started.receiver), folders, strict=True):
             pair.run(person, "sync", "add", f"{pair.GROUP}/project", str(folder))
         yield Devices(folders, started.peers)
 
 
 @contextmanager
-def running_syncthing(root: Path, folders: list[Path]) -> Iterator[Devices]:
+def running_syncthing(root: Path, folders: list[Path], link_bytes_per_second: int) -> Iterator[Devices]:
     with ExitStack() as stack:
-        hosts, _ = stack.enter_context(network_namespaces.limited([0, 0]))
+        hosts, _ = stack.enter_context(network_namespaces.limited([link_bytes_per_second] * 2))
         homes, daemons = [root / "home-0", root / "home-1"], []
         syncthing.write_configs(homes, hosts, folders, SYNCTHING_FOLDER)
         for home, host in zip(homes, hosts, strict=True):
@@ -104,8 +123,8 @@ def running_syncthing(root: Path, folders: list[Path]) -> Iterator[Devices]:
 
 
 def compare(
-    trial: Trial, files: Mapping[str, bytes], measure: Callable[[Devices], float]
-) -> tuple[float, float]:
+    trial: Trial, files: Mapping[str, bytes], measure: Callable[[Devices], T], link_bytes_per_second: int = 0
+) -> tuple[T, T]:
     """Sync `files` with Trimaran and then with Syncthing, and return the result of `measure` for each."""
     if reason := syncthing.Syncthing.missing():
         raise Unavailable(reason)
@@ -115,9 +134,10 @@ def compare(
         folders = [root / "first" / "project", root / "second" / "project"]
         save(folders[0], files)
         folders[1].parent.mkdir()
-        with running(root, folders) as devices:
+        with running(root, folders, link_bytes_per_second) as devices:
             devices.wait_for(files, receiver=1)
             results.append(measure(devices))
+        shutil.rmtree(root)
     return results[0], results[1]
 
 
@@ -146,6 +166,59 @@ def burst(trial: Trial) -> Iterator[Measurement]:
     yield Measurement("seconds until a burst of saves arrives", ours, theirs, others={"Syncthing": theirs})
 
 
+def busy_link(trial: Trial) -> Iterator[Measurement]:
+    """Change a small file on either device, while the first device sends a large file over a slow link."""
+    files = random_files("old", 1)
+
+    def edit_during_transfer(devices: Devices, sender: int) -> float:
+        video, before = {f"{os.urandom(4).hex()}.mov": os.urandom(VIDEO_BYTES)}, devices.received_bytes()
+        save(devices.folders[0], video)
+        devices.wait_until(lambda: devices.received_bytes() > before + MIB, "the start of the transfer")
+        seconds = devices.sync({name: os.urandom(FILE_BYTES) for name in files}, sender=sender)
+        devices.wait_for(video, receiver=1)
+        return seconds
+
+    def measure(devices: Devices) -> list[float]:
+        return [
+            statistics.median(edit_during_transfer(devices, sender) for _ in range(trial.rounds))
+            for sender in (0, 1)
+        ]
+
+    results = compare(trial, files, measure, SLOW_LINK_BYTES_PER_SECOND)
+    for role, ours, theirs in zip(("sender", "receiver"), *results, strict=True):
+        yield Measurement(f"seconds for the {role}'s edit", ours, 5, others={"Syncthing": theirs})
+
+
+def rename(trial: Trial) -> Iterator[Measurement]:
+    """Rename a large directory once. The goals leave room for metadata, but not for one file."""
+
+    def measure(devices: Devices) -> tuple[float, float]:
+        first, second = devices.folders
+
+        def wait_for_only(name: str) -> None:
+            def has_arrived() -> bool:
+                return [path.parent.name for path in second.glob("*/*.mov")] == [name] * RENAMED_FILES
+
+            devices.wait_until(has_arrived, f"the directory {name}")
+            time.sleep(2 * REST_SECONDS)
+
+        footage = first.parent / "footage"
+        for number in range(RENAMED_FILES):
+            write_random(footage / f"{number}.mov", int(RENAMED_BYTES * trial.scale / RENAMED_FILES))
+        footage.rename(first / "draft")
+        wait_for_only("draft")
+        received, written = devices.received_bytes(), devices.written_bytes()
+        (first / "draft").rename(first / "final")
+        wait_for_only("final")
+        cost = (devices.received_bytes() - received) / MB, (devices.written_bytes() - written) / MB
+        pair.check(first / "final", second / "final")
+        return cost
+
+    ours, theirs = compare(trial, random_files("old", 1), measure)
+    yield Measurement("MB transferred", ours[0], 5, others={"Syncthing": theirs[0]})
+    yield Measurement("MB written by both devices", ours[1], 25, others={"Syncthing": theirs[1]})
+
+
 def idle(trial: Trial) -> Iterator[Measurement]:
     """Leave a large synced folder alone, and report the daemon that uses more CPU time."""
     seconds = IDLE_SECONDS * trial.scale
@@ -161,7 +234,7 @@ def idle(trial: Trial) -> Iterator[Measurement]:
     yield Measurement("percent of a core while idle", ours, 1, others={"Syncthing": theirs})
 
 
-SCENARIOS: Scenarios = {"edit": edit, "burst": burst, "idle": idle}
+SCENARIOS: Scenarios = {"edit": edit, "burst": burst, "busy-link": busy_link, "rename": rename, "idle": idle}
 
 if __name__ == "__main__":
     raise SystemExit(run_scenarios("two_way", __doc__, SCENARIOS))

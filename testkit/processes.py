@@ -132,6 +132,10 @@ class Process:
                         peak = max(peak, int(line.split()[1]) * 1024)
         return peak
 
+    def pids(self) -> list[int]:
+        """Return the ids of the process and its live children."""
+        return [pid for pid, _ in self._session()]
+
     def _session(self) -> list[tuple[int, list[str]]]:
         """Return (pid, the fields of /proc/PID/stat after the command name) for every live process in the session."""
         found = []

@@ -14,7 +14,7 @@ from benchmarks.swarm import SCENARIOS, Scenario
 from benchmarks.versions import Measurement, row_of
 from testkit.processes import Process, wait_until
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 # These differ from the other scenarios only in numbers, so the contender that starts fastest is enough.
 VARIANTS = ("one-to-eight", "one-to-eight-limited", "flash-crowd", "near")
 
@@ -23,7 +23,7 @@ def output_of(folder: Path, command: str) -> str:
     """Run a benchmark, which must succeed. Skips the test if the benchmark skipped something."""
     benchmark = Process([sys.executable, "-m", *command.split()], folder / "log")
     try:
-        wait_until(lambda: not benchmark.is_alive, 500, command)
+        wait_until(lambda: not benchmark.is_alive, 800, command)
     finally:
         exit_code = benchmark.stop(30, signal.SIGINT)  # lets it end the programs that it started
     assert exit_code == 0, benchmark.output()
@@ -89,7 +89,7 @@ def test_a_column_and_a_whole_file_are_read(tmp_path: Path) -> None:
 @pytest.mark.long
 def test_two_way_sync_is_measured_beside_syncthing(tmp_path: Path) -> None:
     output = output_of(tmp_path, "benchmarks.two_way --scale 0.01 --rounds 1 --keep=")
-    assert output.count("'verdict'") == 3
+    assert output.count("'verdict'") == 7
 
 
 @pytest.mark.long
