@@ -35,6 +35,10 @@ class SmallDisks:
         else:
             self._folders.append(folder)
 
+    def resize(self, size_bytes: int) -> None:
+        for folder in self._folders:
+            subprocess.run(["mount", "-o", f"remount,size={size_bytes}", str(folder)], check=True)
+
     def unmount(self) -> None:
         for folder in self._folders:
             subprocess.run(["umount", "-l", str(folder)], capture_output=True, check=False)

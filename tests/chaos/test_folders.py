@@ -1,4 +1,4 @@
-"""Short forms of `make campaign NAME=folders` and `make campaign NAME=two-way`."""
+"""Short forms of `make campaign NAME=folders` and `make campaign NAME=week`."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from chaos_tests.folders import two_way
 from chaos_tests.folders.campaign import run
+from chaos_tests.folders.week import Week
 
 pytestmark = pytest.mark.slow
 
@@ -16,5 +16,5 @@ def test_real_peers_lose_nothing_and_reach_the_newest_version(tmp_path: Path) ->
     run(tmp_path.resolve(), runs=3, steps=12, derandomize=True)
 
 
-async def test_two_way_sync_converges_and_loses_nothing_while_leaders_are_killed(tmp_path: Path) -> None:
-    await two_way.Run(tmp_path.resolve(), seed=0).run(rounds=2)
+async def test_a_team_loses_nothing_while_a_laptop_sleeps_and_folders_move(tmp_path: Path) -> None:
+    await Week(tmp_path.resolve(), seed=0).run(["sender-sleeps", "reorganize"])
