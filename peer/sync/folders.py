@@ -347,11 +347,10 @@ class Folders:
         """Whether a synced folder is gone, and its files are at `path`."""
         if await asyncio.to_thread(os.path.lexists, folder.path):
             return False
-        return await self._identify(folder, path) is not relocation.Match.DIFFERENT
-
-    async def _identify(self, folder: FolderConfig, path: str) -> relocation.Match:
         members = [live.copy for live in self._copies.in_folder(folder)]
-        return await asyncio.to_thread(relocation.identify, self._context.store.index, members, folder, path)
+        return await asyncio.to_thread(
+            relocation.is_same_folder, self._context.store.index, members, folder, path
+        )
 
     async def move(self, folder: FolderConfig, moved: FolderConfig) -> FolderConfig:
         """Continue a synced folder as `moved`, which has another path, and return that as saved.
@@ -385,9 +384,9 @@ class Folders:
         self, folder: FolderConfig, moved: FolderConfig, members: list[LiveCopy]
     ) -> FolderConfig:
         """Move a folder whose working copies are suspended and locked."""
-        context, copies, is_copy = self._context, self._copies, False
+        context, copies = self._context, self._copies
         if not moved.link:
-            is_copy = await self._move_directory(folder, moved.path)
+            await self._move_directory(folder, moved.path)
         records = {live: relocation.at_new_path(live.copy, folder, moved.path) for live in members}
 
         def save() -> FolderConfig:
@@ -399,7 +398,7 @@ class Folders:
                     )
                 for live, copy in records.items():
                     if live.is_saved:
-                        relocation.move_records(context.store, live.copy, copy, is_copy=is_copy)
+                        relocation.move_records(context.store, live.copy, copy)
                 folder_settings.copy_nested(context.database, context.records_owner, folder, moved.path)
                 return self._save(moved, folder)
 
@@ -417,24 +416,20 @@ class Folders:
         await self._deactivate(folder)
         return saved
 
-    async def _move_directory(self, folder: FolderConfig, path: str) -> bool:
-        """Rename a folder, unless its files are at `path` already. Return whether they must be merged as a copy."""
+    async def _move_directory(self, folder: FolderConfig, path: str) -> None:
+        """Rename a folder, unless its files are at `path` already."""
         exists = await asyncio.to_thread(os.path.lexists, folder.path)
         if not await asyncio.to_thread(folder_settings.has_content, path):
-            # A share appears on disk only when its first download is complete.
+            # A share that has not arrived yet has nothing to rename.
             if exists or any(live.copy.base for live in self._copies.in_folder(folder)):
                 await asyncio.to_thread(_rename_directory, folder, path)
-            return False
-        if exists:
+        elif exists:
             # The user is about to delete the original, so the copy must lack nothing.
             await asyncio.to_thread(sqlite_files.require_closed, folder.path)
             if not await asyncio.to_thread(relocation.is_exact_copy, Path(folder.path), Path(path)):
                 raise errors.move_target_exists(folder, path)
-            return False
-        match = await self._identify(folder, path)
-        if match is relocation.Match.DIFFERENT:
+        elif not await self._has_moved(folder, path):
             raise errors.move_target_exists(folder, path)
-        return match is relocation.Match.COPIED and folder.receives
 
 
 def _replaces(new: FolderConfig, old: FolderConfig) -> bool:

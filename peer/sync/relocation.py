@@ -1,33 +1,56 @@
-"""Moves the rows, the trash and the staging folder of a working copy to another path.
+"""Recognizes a synced folder that was moved or restored from a backup, and adjusts its records.
 
-In a renamed directory or an exact copy, the differences from the rows are the user's changes. A copy whose original
-is gone may be an old backup, so its differences are merged without a base, which deletes nothing. All functions block.
+A working copy that merges has a marker in its folder's metadata directory. The marker is named after the working copy
+and contains its base, and it travels with the files. If it is current, the differences from the rows are the user's
+changes. If it is outdated, they are merged without a base, which deletes nothing. All functions block.
 """
 
 from __future__ import annotations
 
 import filecmp
-from collections import Counter
+import os
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from enum import Enum
 from pathlib import Path
 
 from msgspec.structs import replace
 
 from peer.home.records import FolderConfig, WorkingCopy
-from peer.paths import METADATA_FOLDER, is_housekeeping
+from peer.paths import METADATA_FOLDER, is_housekeeping, path_in_share
 from peer.storage.atomic import remove_tree
-from peer.storage.index import FOLDER, Index, Row, Signature
+from peer.storage.index import Index, Signature
 from peer.storage.store import Store
 
 
-class Match(Enum):
-    """How an entry at the new path relates to its row."""
+def marker_path(copy: WorkingCopy, folder: FolderConfig) -> Path:
+    return Path(copy.path if folder.name else copy.folder, METADATA_FOLDER, f"base-{copy.id}")
 
-    DIFFERENT = 0
-    COPIED = 1  # The size and the modification time are the same.
-    RENAMED = 2  # So is the inode.
+
+def check_marker(index: Index, copy: WorkingCopy, folder: FolderConfig) -> bool:
+    """Bring a working copy's marker up to date, and return whether its files have come from an older backup.
+
+    In that case, the rows that differ from the disk are deleted first. The caller holds the working copy's lock.
+    Raises `OSError`.
+    """
+    marker = marker_path(copy, folder)
+    if copy.base is None or folder.mode in ("mirror", "send-only") or not os.access(marker.parent, os.W_OK):
+        return False
+    base = copy.base.manifest_id
+    try:
+        # A crash or a full disk may have left the marker empty, or ahead of the record.
+        is_restored = marker.read_text(errors="replace") not in ("", copy.marked_base, base)
+    except FileNotFoundError:
+        # The backup of a group folder may predate the share. A single share may be in the middle of `rm -r`.
+        is_restored = bool(copy.marked_base) and not folder.name
+    if is_restored:
+        copy.is_complete = False
+        index.apply_row_changes(copy, dict.fromkeys(_differing_paths(index, copy)), saves_copy=True)
+    if is_restored or copy.marked_base != base:
+        with suppress(OSError):  # A full disk must not stop the scan, and the next one tries again.
+            marker.write_text(base)
+            copy.marked_base = base
+            index.database.put_copy(copy)
+    return is_restored
 
 
 def at_new_path(copy: WorkingCopy, folder: FolderConfig, path: str) -> WorkingCopy:
@@ -44,21 +67,15 @@ def at_new_path(copy: WorkingCopy, folder: FolderConfig, path: str) -> WorkingCo
     )
 
 
-def identify(index: Index, copies: Iterable[WorkingCopy], folder: FolderConfig, path: str) -> Match:
-    """Return how `path` relates to a synced folder that is gone, judging by half of its files."""
-    counts = Counter(
-        match
-        for copy in copies
-        for _, row, match in _compare(index, copy, at_new_path(copy, folder, path))
-        if row.content != FOLDER
-    )
-    if not counts:  # A group folder that has no files yet is recognized by its metadata.
-        return Match.COPIED if not folder.name and Path(path, METADATA_FOLDER).is_dir() else Match.DIFFERENT
-    if 2 * counts[Match.RENAMED] >= counts.total():
-        return Match.RENAMED
-    # A send-only folder cannot merge, so it would publish whatever a copy lacks as a deletion.
-    differences_max = counts.total() / 2 if folder.receives else 0
-    return Match.COPIED if counts[Match.DIFFERENT] <= differences_max else Match.DIFFERENT
+def is_same_folder(index: Index, copies: Iterable[WorkingCopy], folder: FolderConfig, path: str) -> bool:
+    """Whether `path` is a synced folder that is gone. Without a marker, all of its files must be unchanged."""
+    moved = [at_new_path(copy, folder, path) for copy in copies if copy.base]
+    if not moved:
+        return Path(path, METADATA_FOLDER).is_dir() and not folder.name
+    if folder.receives and any(marker_path(copy, folder).exists() for copy in moved):
+        return True
+    has_files = any(copy.base and copy.base.size_bytes and index.has_rows(copy) for copy in moved)
+    return has_files and not any(any(_differing_paths(index, copy)) for copy in moved)
 
 
 def is_exact_copy(original: Path, copy: Path) -> bool:
@@ -71,28 +88,21 @@ def is_exact_copy(original: Path, copy: Path) -> bool:
     return all(is_housekeeping(name) or is_exact_copy(original / name, copy / name) for name in names)
 
 
-def move_records(store: Store, old: WorkingCopy, new: WorkingCopy, *, is_copy: bool) -> None:
+def move_records(store: Store, old: WorkingCopy, new: WorkingCopy) -> None:
     """Save a working copy under its new path. Raises `OSError`."""
-    index = store.index
     if old.staging:
         new.staging = new.metadata + old.staging.removeprefix(old.metadata)
         if old.folder / old.staging != new.folder / new.staging:
             store.stagings.pop(str(old.folder / old.staging), None)
             remove_tree(old.folder / old.staging)  # It has moved with the folder, or is downloaded again.
-    if is_copy:
-        different = [path for path, _, match in _compare(index, old, new) if match is Match.DIFFERENT]
-        index.apply_row_changes(old, dict.fromkeys(different))
-        new.is_complete = False
-    index.move(new, old.top)
+    store.index.move(new, old.top)
 
 
-def _compare(index: Index, old: WorkingCopy, new: WorkingCopy) -> Iterator[tuple[str, Row, Match]]:
-    for path, row in index.iter_rows(old):
-        match = Match.DIFFERENT
+def _differing_paths(index: Index, copy: WorkingCopy) -> Iterator[str]:
+    """Yield the paths of the rows whose entries are missing, or have another size or modification time."""
+    for path, row in index.iter_rows(copy):
         with suppress(OSError):
-            found = Signature.from_stat(Path(new.path + path.removeprefix(old.top)).lstat())
-            if found == row.signature:
-                match = Match.RENAMED
-            elif row.content == FOLDER or replace(found, inode=row.signature.inode) == row.signature:
-                match = Match.COPIED
-        yield path, row, match
+            found = Signature.from_stat(Path(copy.path, path_in_share(path)).lstat())
+            if row.is_folder or replace(found, inode=row.signature.inode) == row.signature:
+                continue
+        yield path

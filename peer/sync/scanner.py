@@ -32,6 +32,7 @@ from peer.sync.changes import Comparison, Observation
 from peer.sync.context import SyncContext
 from peer.sync.copies import LiveCopy, WorkingCopies
 from peer.sync.planning.situation import DELETION_UNSETTLED, Presence
+from peer.sync.relocation import check_marker
 
 log = logging.getLogger("trimaran.peer.sync")
 
@@ -127,6 +128,8 @@ class Scanner:
             def compare(on_read: OnRead) -> Observation:
                 # `Comparison` hashes files only if it has this callback, which raises on cancellation.
                 comparison.on_read = on_read if may_hash else None
+                if comparison.folder and check_marker(context.store.index, copy, comparison.folder):
+                    comparison.only = None
                 found = comparison.run()
                 copy.is_mount_point |= os.path.ismount(copy.path)
                 if found.row_updates:

@@ -157,12 +157,14 @@ async def test_a_moved_folder_keeps_its_base_and_its_history(
     assert (tmp_path / "restored/site/page").read_text() == "first"
 
 
-async def test_changes_in_a_renamed_folder_are_published_without_conflicts(
+async def test_changes_in_a_folder_that_moved_to_another_disk_are_published_without_conflicts(
     devices: Devices, tmp_path: Path
 ) -> None:
     ana, old = await devices.add("ana"), write(tmp_path / "old", dict.fromkeys("abcd", "first"))
     await ana.sync.add("boats/site", old)
-    new = write(old.rename(tmp_path / "new"), a="edited", b=None)
+    await until_up_to_date(ana)
+    new = write(shutil.copytree(old, tmp_path / "new"), a="edited", b=None)
+    shutil.rmtree(old)
     assert "sync move" in (await ana.until_skipped("site", "deleted-locally")).reason
     await ana.sync.move("boats/site", new)
     await eventually(lambda: ana.file_paths("boats/site"), lambda paths: paths == ["a", "c", "d"])
@@ -173,8 +175,10 @@ async def test_changes_in_a_renamed_folder_are_published_without_conflicts(
 async def test_moving_to_an_old_backup_undoes_nothing(devices: Devices, tmp_path: Path) -> None:
     ana, ben, bens = await devices.add("ana"), await devices.add("ben"), tmp_path / "bens"
     anas = write(tmp_path / "anas", dict.fromkeys("abcd", "first"))
+    await ana.sync.add("boats/site", anas)
+    await until_up_to_date(ana)
     backup = shutil.copytree(anas, tmp_path / "backup")
-    await ana.sync.add("boats/site", write(anas, a="newer text", e="added"))
+    await ana.share(write(anas, a="newer text", e="added"), replace=True)
     await ben.sync.add("boats/site", bens)
     await until_up_to_date(ben)
     await fails("target-exists", ana.sync.move("boats/site", backup))

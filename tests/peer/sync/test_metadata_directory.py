@@ -91,3 +91,25 @@ async def test_sync_continues_after_the_metadata_is_deleted(devices: Devices, tm
 def test_no_link_leads_into_the_metadata(target: str) -> None:
     with pytest.raises(ManifestError):
         Manifest.of("folder", [LinkEntry("link", target)])
+
+
+@pytest.mark.parametrize("shared", ["boats", "boats/site"])
+async def test_a_restored_backup_undoes_nothing(devices: Devices, tmp_path: Path, shared: str) -> None:
+    ana, folder = await devices.add("ana"), tmp_path / "folder"
+    site = write(folder / "site" if shared == "boats" else folder, dict.fromkeys("abcd", "first"))
+    await ana.sync.add(shared, folder)
+    await ana.until_sync(lambda report: report.present == 1 and report.sync_state is SyncState.UP_TO_DATE)
+    backup = shutil.copytree(folder, tmp_path / "backup")
+    write(site, a="newer text", e="added")
+    ben = await devices.add("ben")
+    await ben.sync.add("boats/site", tmp_path / "bens")
+    await arrives(tmp_path / "bens/a", "newer text")
+    await arrives(tmp_path / "bens/e", "added")
+    await until_up_to_date(ana)
+
+    await ana.stop()
+    shutil.rmtree(folder)
+    backup.rename(folder)
+    await ana.start()
+    await until_up_to_date(ana)
+    assert read(site).items() >= {("a", b"newer text"), ("e", b"added")}

@@ -19,7 +19,7 @@ from peer.sync import reconciler
 from peer.sync.planning import planner
 from peer.sync.planning.situation import Situation
 from peer.sync.steps import update
-from testkit.files import arrives, disk_space, names, random_file, write
+from testkit.files import arrives, disk_space, names, random_file, read, write
 from testkit.network.ports import free_ports
 from testkit.peers.devices import Device, Devices, fails, fast
 from testkit.waiting import until
@@ -304,7 +304,7 @@ async def test_unsafe_paths_arrive_only_on_request(devices: Devices, crew: Path,
     assert all("with --allow-unsafe " in skipped.reason for skipped in report.skipped)
     await arrives(crew / "code/main.py", "main.py")
     await ben.until_sync(lambda report: report.pending == 0)
-    arrived = {str(path.relative_to(crew)) for path in crew.rglob("*") if path.is_file()}
+    arrived = set(read(crew))
     assert arrived == {f"code/{path}" for path in shares["code"]}
     await ben.get("boats/deep", crew)
     await ben.until_sync(lambda report: len(report.skipped) == 4)
