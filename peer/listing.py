@@ -27,7 +27,7 @@ from typing import Final, Literal, NamedTuple, TypeAlias
 
 from msgspec import Struct
 
-from peer.manifest import Entry, FileEntry, LinkEntry, Manifest, path_of
+from peer.manifest import Entry, FileEntry, FolderEntry, LinkEntry, Manifest, path_of
 from peer.paths import PATH_BYTES_MAX, fold_case
 from trimaran.errors import ConflictError
 from trimaran.rpc.files import LINKS_MAX
@@ -101,7 +101,7 @@ class Tree:
     def leaf(self, row: int) -> FileEntry | LinkEntry | None:
         """Return the file or link at a row, or None for a folder."""
         number, length = divmod(row, _LENGTHS)
-        if number >= self._first_empty_folder or isinstance(leaf := self._leaf(number), str):
+        if number >= self._first_empty_folder or isinstance(leaf := self._leaf(number), FolderEntry):
             return None
         return leaf if len(leaf.path) == length else None  # A shorter row is one of the leaf's parents.
 
@@ -243,12 +243,14 @@ class Tree:
 
     def _between(self, start: str, end: str) -> Iterator[range]:
         """Yield three ranges of leaf numbers for the paths in [start, end): files, links and empty folders."""
-        for leaves, base in ((self._files, 0), (self._links, self._first_link)):
+        for leaves, base in (
+            (self._files, 0),
+            (self._links, self._first_link),
+            (self._empty_folders, self._first_empty_folder),
+        ):
             yield range(
                 base + bisect_left(leaves, start, key=path_of), base + bisect_left(leaves, end, key=path_of)
             )
-        empty, base = self._empty_folders, self._first_empty_folder
-        yield range(base + bisect_left(empty, start), base + bisect_left(empty, end))
 
 
 class Listings:

@@ -92,4 +92,9 @@ class Contents:
             file.path: Entry(self._by_hash.get(file.file_hash, CORRUPT), file.executable)
             for file in manifest.files
         }
-        return dict.fromkeys(with_ancestors([*files, *manifest.empty_folders]), DIRECTORY) | files
+        return (
+            dict.fromkeys(
+                with_ancestors([*files, *(folder.path for folder in manifest.empty_folders)]), DIRECTORY
+            )
+            | files
+        )

@@ -35,7 +35,7 @@ from msgspec.structs import replace
 from cluster.api.network.acceptor import client_network
 from cluster.api.tasks import KeyedLocks, TaskSet, finish_even_if_cancelled
 from peer.home.records import GroupKey
-from peer.manifest import FileEntry, LinkEntry, Manifest
+from peer.manifest import FileEntry, FolderEntry, LinkEntry, Manifest
 from peer.public_links import pages
 from peer.public_links.links import PublicLink, PublicLinks
 from peer.public_links.ranges import content_range, requested_range
@@ -323,7 +323,9 @@ def _list_folder(manifest: Manifest, folder: list[str]) -> list[tuple[str, int, 
     for entry, _ in manifest.entries_below("/".join(folder)):
         if isinstance(entry, LinkEntry):
             continue
-        path, size_bytes = (f"{entry}/", 0) if isinstance(entry, str) else (entry.path, entry.size_bytes)
+        path, size_bytes = (
+            (f"{entry.path}/", 0) if isinstance(entry, FolderEntry) else (entry.path, entry.size_bytes)
+        )
         if path.startswith(prefix) and path != prefix:
             name, slash, _ = path.removeprefix(prefix).partition("/")
             found[name, bool(slash)] = found.get((name, bool(slash)), 0) + size_bytes

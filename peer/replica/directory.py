@@ -38,7 +38,7 @@ from trimaran.errors import UsageError
 
 log = logging.getLogger("trimaran.peer.replica")
 
-REPLICA_FORMAT: Final = 1  # The format version of the whole directory.
+REPLICA_FORMAT: Final = 2  # The format version of the whole directory.
 SHARES: Final = f"{METADATA_FOLDER}/shares"
 _OWNER: Final = f"{METADATA_FOLDER}/replica"
 

@@ -103,7 +103,7 @@ def _write_version(directory: ShareDirectory, manifest: Manifest, output: Path) 
             if not _copy_file(directory, entry, tree.at(path, folder_mode=folder_mode)):
                 damaged.append(path)
         for empty_folder in manifest.empty_folders:
-            tree.at(f"{output.name}/{empty_folder}/.", folder_mode=folder_mode)
+            tree.at(f"{output.name}/{empty_folder.path}/.", folder_mode=folder_mode)
         for link in manifest.links:
             target = tree.at(f"{output.name}/{link.path}", folder_mode=folder_mode)
             os.symlink(link.target, target.name, dir_fd=target.folder)

@@ -593,12 +593,9 @@ class Offers:
             return False
         if held.is_whole or any(held.have) or held.swarm_key in self._fetching:
             return True
-        # A version that two-way sync publishes can consist entirely of other members' files. Its publisher
-        # must offer it even without pieces, because no other peer has the manifest.
-        head = self._views.get(held.group).shares.get(held.share_id)
-        if head is None or head.manifest_id != held.manifest_id:
-            return False
-        return self._is_own(head) and head.kind == "folder" and head.parent_id != 0
+        # Other devices need the manifest to build on the version, unless a later one includes it.
+        version, latest = held.newest, next(reversed(self._held[held.group][held.share_id].values()))
+        return version.parent_id != 0 and (held is latest or not latest.newest.includes(version))
 
     def _sync_swarm(self, key: SwarmKey) -> None:
         """Make a swarm and its announcements agree with the rows."""
@@ -664,10 +661,9 @@ def _next_state(
     if held.era != view.era:
         # The trackers were restored from a snapshot. If they list a child of this version, or a later version
         # from the same era, the snapshot included this version, so it was withdrawn or pruned, not lost.
-        was_in_snapshot = any(
-            (version.parent_era, version.parent_id) == position_of(newest)
-            or (version.era == newest.era and version.version_id > newest.version_id)
-            for version in history
+        last_restored_id = next((version.parent_id for version in history if version.era > newest.era), 0)
+        was_in_snapshot = newest.version_id == last_restored_id or any(
+            version.era == newest.era and version.version_id > newest.version_id for version in history
         )
         if was_in_snapshot:
             return None

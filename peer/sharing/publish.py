@@ -16,6 +16,7 @@ from peer.sharing.offers import Offers
 from peer.storage.store import Store
 from peer.tracker.agent import TrackerAgent
 from state_machine.commands import PublishVersion
+from state_machine.schema.lineage import Lineage
 
 
 async def publish_manifest(
@@ -30,13 +31,12 @@ async def publish_manifest(
     message: str = "",
     is_automatic: bool = False,
     editors: Literal["owner", "all"] = "owner",
-    recovered: t.FileView | None = None,
+    lineage: Lineage | None = None,
 ) -> t.FileView:
     """Save a manifest, publish it as the successor of the version `parent_id`, and return the new version.
 
     A `parent_id` of 0 creates the share. If the head already has this manifest, the head is returned.
-    `recovered` is a version that was lost in a restore of the trackers or skipped by a revert. Pass it only
-    if the manifest includes all of that version's changes. This function does not offer the version to other peers.
+    `lineage` defaults to a successor of the head. This function does not offer the version to other peers.
 
     Raises `TrimaranError`, with the code `conflict` if the head is another version, and `OSError` if the
     home's disk is full.
@@ -62,8 +62,7 @@ async def publish_manifest(
         is_automatic=is_automatic,
         is_busy=bool(manifest.busy),
         editors=editors,
-        recovered_era=recovered.era if recovered else 0,
-        recovered_id=recovered.version_id if recovered else 0,
+        lineage=lineage,
         machine=agent.announcer.machine,
     )
     with translated_errors():

@@ -33,6 +33,7 @@ from peer.sync import errors
 from peer.sync.changes import LocalState
 from peer.sync.context import SyncContext
 from peer.sync.planning.situation import DELETION_UNSETTLED, Failure, Status, Step
+from peer.tracker.group_view import Position
 from trimaran.errors import TrimaranError
 from trimaran.reports import OnProgress
 
@@ -66,6 +67,8 @@ class LiveCopy:
     local: LocalState = field(default_factory=LocalState)  # The results of the latest scans.
     has_tried_adoption: bool = False  # Set when the `Adopt` step need not run again.
     deletion_hold: Status | None = DELETION_UNSETTLED  # `TopLevel` clears this when a deletion may spread.
+    searches: dict[Position, asyncio.Task[None]] = field(default_factory=dict)  # For missing manifests.
+    unavailable: dict[Position, Status] = field(default_factory=dict)  # Why some of them have not arrived.
 
     step: Step | None = None  # The step that `task` runs.
     task: asyncio.Task[None] | None = None

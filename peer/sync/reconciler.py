@@ -28,10 +28,18 @@ from peer.sync import errors
 from peer.sync.check import FINAL_CODES
 from peer.sync.context import SyncContext
 from peer.sync.copies import LiveCopy
+from peer.sync.manifest_search import ManifestSearch
 from peer.sync.planning import situation as s
-from peer.sync.planning.planner import PAUSED, REMOVED, STARTING, compute_sync_status, next_step
-from peer.sync.steps import deletion, hook, identity, publish, share, update
-from peer.tracker.group_view import GroupView
+from peer.sync.planning.planner import (
+    PAUSED,
+    REMOVED,
+    STARTING,
+    compute_sync_status,
+    missing_versions,
+    next_step,
+)
+from peer.sync.steps import deletion, hook, identity, merge, publish, share, update
+from peer.tracker.group_view import GroupView, position_of
 from trimaran.errors import TrimaranError, UnfinishedError
 from trimaran.protocol import daemon_stopped_error
 from trimaran.reports import State, SyncState
@@ -57,7 +65,8 @@ _STEP_FUNCTIONS: Final[dict[type, Callable[[SyncContext, LiveCopy, s.Situation, 
     s.Confirm: publish.confirm,
     s.Record: identity.record,
     s.Adopt: identity.adopt,
-    s.Rebase: identity.rebase,
+    s.Merge: merge.merge,
+    s.Recreate: identity.recreate,
     s.Rebind: identity.rebind,
     s.Move: identity.move,
     s.SetAside: identity.set_aside,
@@ -82,6 +91,14 @@ class Reconciler:
         self._loop_task: asyncio.Task[None] | None = None
         self._groups_with_new_peers: set[str] = set()
         self._has_new_peers = asyncio.Event()
+        self._manifests = ManifestSearch(
+            context.agent,
+            context.downloads,
+            context.copies,
+            context.lock,
+            context.run_in_background,
+            lambda live, error: _status_after(self._as_trimaran_error(live, error)),
+        )
 
         context.agent.views.subscribe(self._view_changed)
 
@@ -139,16 +156,14 @@ class Reconciler:
             if live.busy_head[0] != head.version_id:
                 live.busy_head = head.version_id, now
             busy_seconds = now - live.busy_head[1]
-        is_from_earlier_era = copy.base is not None and copy.base.era != view.era
         return s.Situation(
             copy=copy,
             folder=folder,
             view=view,
             disk=live.local.disk,
             user=self._context.signed_in_as,
-            held=self._context.offers.offered_versions(copy.group, copy.share_id)
-            if is_from_earlier_era
-            else (),
+            held=set(map(position_of, self._context.offers.offered_versions(copy.group, copy.share_id))),
+            unavailable=live.unavailable,
             failures=live.failures,
             now=now,
             busy_seconds=busy_seconds,
@@ -275,8 +290,11 @@ class Reconciler:
         self._copies.backing_off.discard(live)
         # `WorkingCopies.suspended` marks the working copy as dirty again when it releases its hold.
         if live not in self._copies or live.holds:
+            self._manifests.update(live, ())
             return
         situation = self.situation(live)
+        if situation.view.is_listed:
+            self._manifests.update(live, missing_versions(situation))
         wanted = next_step(situation)
         if live.task is not None:
             self._interrupt_if_obsolete(live, wanted)

@@ -17,7 +17,7 @@ import itertools
 import logging
 from collections import Counter
 from collections.abc import Callable, Collection, Coroutine, Iterable, Sequence
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeAlias
 
 import msgspec
 from msgspec import Struct
@@ -142,7 +142,10 @@ class GroupView:
             self._ids_by_name[head.name] = head.file_id
 
 
-def position_of(version: t.FileView) -> tuple[int, int]:
+Position: TypeAlias = tuple[int, int]  # An era and a version id.
+
+
+def position_of(version: t.FileView) -> Position:
     """Return a key that identifies a version and orders it by age, also across restores of the trackers."""
     return version.era, version.version_id
 

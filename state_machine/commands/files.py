@@ -26,6 +26,7 @@ from state_machine.schema.fields import (
     Number,
     Version,
 )
+from state_machine.schema.lineage import Lineage
 from state_machine.schema.operations import Done, Operation, Route
 from state_machine.schema.timestamps import Milliseconds
 from state_machine.schema.views import FileResponse
@@ -48,11 +49,14 @@ class PublishVersion(Command, Operation[FileResponse], tag="version.publish"):
     A nonzero `parent_id` makes the request a compare-and-set: it is rejected unless `parent_id` is the
     `version_id` of the current version. Versions that a file watcher published (`is_automatic`) are pruned by age.
     `machine` is the id of the publisher's device. A replica on that device is never sufficient as the only
-    replica of the version. `editors` applies only if the request creates the file. `recovered_era` and
-    `recovered_id` name a version that was lost in a restore of the cluster or skipped by a revert, if this one
-    includes all of its changes. They are ignored if an access key sends them.
+    replica of the version. `editors` applies only if the request creates the file.
 
-    The response is the version that this request created, or the current version if it has the same manifest.
+    `lineage` lists the versions whose changes this one includes. The default is those of the current version. It
+    must end with the stamp that the new version gets. An access key cannot include versions that were lost in a
+    restore of the cluster.
+
+    The response is the version that this request created, or the current version if it has the same manifest and
+    includes as much.
     """
 
     group: str
@@ -72,18 +76,12 @@ class PublishVersion(Command, Operation[FileResponse], tag="version.publish"):
     machine: Annotated[str, InRequest(MachineId)] = ""
     is_busy: bool = False
     editors: FILE_EDITORS = "owner"
-    recovered_era: Annotated[int, InRequest(Number)] = 0
-    recovered_id: Annotated[int, InRequest(Number)] = 0
+    lineage: Lineage | None = None
 
 
 @Route("POST", "/v1/groups/{group}/files/{name}/versions", allows_keys=True)
 class RevertFile(Command, Operation[FileResponse], tag="file.revert"):
-    """Publish the content of an earlier version as a new version. An online peer must have that content.
-
-    A nonzero `skipped_after` is the id of the newest version whose manifest the caller could get. The later versions
-    are skipped instead of undone: two-way folders that have them publish their changes again. If that is the
-    id of `version` itself, its content need not be available.
-    """
+    """Publish the content of an earlier version as a new version. An online peer must have that content."""
 
     group: str
     name: str
@@ -91,7 +89,6 @@ class RevertFile(Command, Operation[FileResponse], tag="file.revert"):
     message: Annotated[str, InRequest(Message)] = ""
     actor: str = ""
     at_ms: Milliseconds = 0
-    skipped_after: Annotated[int, InRequest(Number)] = 0
 
 
 @Route("DELETE", "/v1/groups/{group}/files/{name}/versions/{version}")

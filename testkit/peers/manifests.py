@@ -13,7 +13,7 @@ import msgspec
 
 from peer.chunks import blake3_digest, chunk_file
 from peer.compression import compress
-from peer.manifest import FORMAT, Entry, FileEntry, LinkEntry, Manifest, Page, Root, path_of
+from peer.manifest import FORMAT, Entry, FileEntry, FolderEntry, LinkEntry, Manifest, Page, Root, path_of
 from peer.paths import is_internal_name
 
 PIECE = 256 << 10
@@ -50,10 +50,14 @@ class Forged(NamedTuple):
     pages: list[bytes]
 
 
-def cut_pages(entries: Iterable[Entry]) -> list[list[Entry]]:
-    """Cut entries into pages as the protocol specifies, without sorting them. The last page may be empty."""
+def cut_pages(entries: Iterable[Entry | str]) -> list[list[Entry]]:
+    """Cut entries into pages as the protocol specifies, without sorting them. The last page may be empty.
+
+    A string is the path of an empty folder.
+    """
     pages: list[list[Entry]] = [[]]
-    for entry in entries:
+    for given in entries:
+        entry = FolderEntry(given) if isinstance(given, str) else given
         pages[-1].append(entry)
         count = len(pages[-1])
         if count == 1024 or (count >= 256 and zlib.crc32(path_of(entry).encode()) % 256 == 0):
@@ -64,7 +68,7 @@ def cut_pages(entries: Iterable[Entry]) -> list[list[Entry]]:
 def forge(pages: Iterable[list[Entry]]) -> Forged:
     """Encode the pages of a folder's manifest without validating them."""
     *full_pages, last_page = (
-        [[entry for entry in page if isinstance(entry, kind)] for kind in (FileEntry, str, LinkEntry)]
+        [[entry for entry in page if isinstance(entry, kind)] for kind in (FileEntry, FolderEntry, LinkEntry)]
         for page in pages
     )
     encoded = list(map(msgspec.msgpack.encode, full_pages))

@@ -77,7 +77,7 @@ def test_a_version_is_exported_from_the_golden_replica(tmp_path: Path) -> None:
     assert (output / "drafts").is_dir()
 
 
-@pytest.mark.parametrize("marker", [f"2\ncrew/4 {PEER_ID}\n", f"crew/4 {PEER_ID}\n"])
+@pytest.mark.parametrize("marker", [f"3\ncrew/4 {PEER_ID}\n", f"crew/4 {PEER_ID}\n"])
 def test_a_replica_of_another_format_is_rejected_and_left_unchanged(tmp_path: Path, marker: str) -> None:
     folder = tmp_path / "replica"
     extract("replica.txt", folder)

@@ -7,6 +7,7 @@ import struct
 import tracemalloc
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from typing import Any
 
 import msgspec
 import pytest
@@ -47,14 +48,16 @@ NOISE = blake3(b"noise").digest(MIB)
 
 
 def file(path: object, size_bytes: object = 5, file_hash: object = HASH) -> list[object]:
-    return [path, size_bytes, file_hash, False, 0]
+    return [path, size_bytes, file_hash, False, 0, 0]
 
 
 def forged(**changes: object) -> bytes:
     """Encode a manifest with some fields replaced, without validation."""
     page = {"files": [file("a")], "empty_folders": [], "links": []}
-    last_page = [changes.pop(name, entries) for name, entries in page.items()]
-    fields = {"format": 3, "kind": "folder", "page_hashes": [], "last_page": last_page, "busy": []}
+    last_page: list[Any] = [changes.pop(name, entries) for name, entries in page.items()]
+    last_page[1] = [[path, 0] for path in last_page[1]]
+    last_page[2] = [[*link, 0] for link in last_page[2]]
+    fields = {"format": 4, "kind": "folder", "page_hashes": [], "last_page": last_page, "busy": []}
     return msgspec.msgpack.encode(list((fields | changes).values()))
 
 
@@ -96,7 +99,7 @@ def test_the_cut_points_of_huge_files_are_pinned(size_bytes: int, first: int) ->
 def test_the_id_is_pinned_and_does_not_depend_on_the_order() -> None:
     content: Content = {"b/ü.sh": b"text", "a": b"", "film": NOISE, "z": None, "y": None, "link": "b"}
     manifest = Shared(content).manifest
-    assert manifest.id == "f80f0d6ffb6a4640acd6f11daf600f9bad7545ddbc15c3600ca72a90ad042ea1"
+    assert manifest.id == "b755223224c246669bca8b1f6e6353afa45a0e23be0887aaf3d2a269bbf13aa1"
     assert manifest.id == blake3(zstd.decompress(manifest.encode_root())).hexdigest()
     assert manifest.id == Manifest.of("folder", reversed(manifest.files), ["z", "y"], manifest.links).id
 
@@ -262,7 +265,7 @@ def test_a_name_that_is_not_utf8_is_rejected_at_share() -> None:
         forged() + b"\0",
         forged(more=1),
         forged(format=2),
-        forged(format=4),
+        forged(format=5),
         forged(format="2"),
         forged(kind="link"),
         forged(files=[file("a", -5)]),
@@ -275,9 +278,9 @@ def test_a_name_that_is_not_utf8_is_rejected_at_share() -> None:
         forged(files=[file("a", 5, HASH[1:])]),
         forged(files=[file("a")[:3]]),
         forged(files=[[*file("a"), 1]]),
-        forged(files=[["a", 5, HASH, 1, 0]]),
-        forged(files=[["a", 5, HASH, False, -1]]),
-        forged(files=[["a", 5, HASH, False, 1 << 63]]),
+        forged(files=[["a", 5, HASH, 1, 0, 0]]),
+        forged(files=[["a", 5, HASH, False, -1, 0]]),
+        forged(files=[["a", 5, HASH, False, 1 << 63, 0]]),
         forged(files=[file(b"a")]),
         forged(files=[file("a/" * 600 + "b")]),
         forged(files=[file("b"), file("a")]),

@@ -13,6 +13,7 @@ from peer.chunks import blake3_digest
 from peer.manifest import (
     Entry,
     FileEntry,
+    FolderEntry,
     LinkEntry,
     Manifest,
     ManifestError,
@@ -37,7 +38,7 @@ def pages_with(*entries: Entry, files: Iterable[Entry] = FILES) -> list[list[Ent
 
 def test_pages_are_cut_as_the_protocol_specifies() -> None:
     manifest = Manifest.of("folder", reversed(FILES), ["d05/empty"], [LinkEntry("d20/link", "f00")])
-    forged = forge(pages_with("d05/empty", LinkEntry("d20/link", "f00")))
+    forged = forge(pages_with(FolderEntry("d05/empty"), LinkEntry("d20/link", "f00")))
     assert manifest.id == decode_manifest(*forged).id == forged.id
     assert len(manifest.pages) > 3
     assert list(manifest.files) == [manifest.files[number] for number in range(3000)] == FILES
@@ -103,8 +104,8 @@ BETWEEN = [file(f"a.{number:04}") for number in range(3000)]
         (pages_with(file("z", 6, FILES[0].path)), "does not fit the size"),
         ([FIRST, [file(f"{path_of(FIRST[-1])}/below")]], "both a folder"),
         (pages_with(file("a"), file("a/b"), files=BETWEEN), "both a folder"),
-        (pages_with(LinkEntry("a", "x"), "a/b", files=BETWEEN), "both a folder"),
-        (pages_with("a", LinkEntry("a/b/c", "x"), files=BETWEEN), "both a folder"),
+        (pages_with(LinkEntry("a", "x"), FolderEntry("a/b"), files=BETWEEN), "both a folder"),
+        (pages_with(FolderEntry("a"), LinkEntry("a/b/c", "x"), files=BETWEEN), "both a folder"),
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )

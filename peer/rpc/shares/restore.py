@@ -22,7 +22,7 @@ from cluster.api.tasks import finish_in_thread
 from peer.download.download import Download
 from peer.download.errors import share_label
 from peer.errors import translated_errors
-from peer.manifest import Entry, Manifest, ManifestError, path_of
+from peer.manifest import Entry, Manifest, ManifestError
 from peer.paths import path_in_share, staging_name
 from peer.rpc.host import Count, Host, handles
 from peer.rpc.shares.files import announce_all_versions, check_message, get_with_consent
@@ -34,11 +34,11 @@ from peer.storage.index import FileStatus, Signature
 from peer.storage.trash import Origin, Trash, as_snapshot
 from peer.sync.planning.situation import Presence
 from state_machine import commands as c
+from state_machine.schema.lineage import next_lineage
 from trimaran import reports as r
 from trimaran.client import Client
 from trimaran.errors import (
     ConflictError,
-    IntegrityError,
     NotFoundError,
     TrimaranError,
     UnfinishedError,
@@ -92,46 +92,25 @@ async def restore(
                 host, await _restore_path(host, history, number, path, message)
             )
     else:
-        restored = await _restore_version(
-            host, history, number, message or f"Restore version {number}", previous
-        )
+        restored = await _restore_version(host, history, number, message or f"Restore version {number}")
     return replace(restored, source_version=number, is_unchanged=restored.version == history[-1].version)
 
 
 async def _restore_version(
-    host: Host, history: Sequence[t.FileView], number: int, message: str, previous: bool
+    host: Host, history: Sequence[t.FileView], number: int, message: str
 ) -> r.RestoredFile:
     """Publish the whole content of version `number` as a new version."""
     group, name = history[-1].group, history[-1].name
     version = next((listed for listed in history[:-1] if listed.version == number), None)
-    # --previous is a rollback, which no device may undo by publishing the current version's changes again.
-    skipped_after = 0
-    if version is not None and not previous:
-        skipped_after = await _last_reachable_id(host, history, version)
-    if (
-        version is not None
-        and version.leechers
-        and not version.seeders
-        and skipped_after != version.version_id
-    ):
+    if version is not None and version.leechers and not version.seeders:
         engine = await host.engine()
         # If some content is missing, the trackers reject the revert, with an error that says what to do.
         with suppress(UnfinishedError), translated_errors():
             await _collect(engine, version)
             await engine.offers.flush()
     with _suggesting_available_version(history, number):
-        response = await host.write(
-            c.RevertFile(group, name, number, message=message, skipped_after=skipped_after)
-        )
-    restored = await _update_send_only_folders(host, response.file)
-    if not skipped_after or response.file.skipped_after != skipped_after:
-        return restored
-    first = next(listed.version for listed in history if listed.version_id > skipped_after)
-    warning = (
-        f"The changes from version {first} on were skipped, not undone, because no online device has them. "
-        "A two-way folder that has them publishes them again when it returns."
-    )
-    return replace(restored, warnings=[warning, *restored.warnings])
+        response = await host.write(c.RevertFile(group, name, number, message=message))
+    return await _update_send_only_folders(host, response.file)
 
 
 @contextmanager
@@ -156,37 +135,6 @@ async def _previous_number(host: Host, group: str, name: str) -> int:
         if not version.is_busy:
             return version.version
     raise NotFoundError(f"{group}/{name} has no earlier version. Nothing was restored.", code="not-found")
-
-
-async def _last_reachable_id(host: Host, history: Sequence[t.FileView], restored: t.FileView) -> int:
-    """Return the id of the newest version from `restored` on whose manifest is available. Return 0 if that is the head.
-
-    Nobody here can have seen the later versions, so reverting does not mean that their changes are unwanted.
-    Raises `UnfinishedError` if an online device has one of them but does not respond, because it would publish the
-    skipped changes again at once.
-    """
-    engine = await host.engine()
-    with translated_errors():
-        await engine.agent.ensure_token(restored.group)
-    for version in reversed(history[history.index(restored) :]):
-        is_online = bool(version.seeders or version.leechers)
-        patience_seconds = engine.timings.unavailable_seconds if is_online else 0
-        try:
-            with translated_errors():
-                await engine.downloads.fetch_manifest(version, patience_seconds)
-        except IntegrityError:
-            continue  # No device can have applied a version whose manifest is invalid or contradicts its listing.
-        except UnfinishedError as error:
-            if not is_online:
-                continue
-            rollback = command_line("restore", share_label(version), previous=True)
-            raise UnfinishedError(
-                f"An online device has version {version.version}, but cannot be reached. Nothing was restored.",
-                code="no-peers",
-                hint=f"Try again later. To undo the current version without seeing it: {rollback}",
-            ) from error
-        return 0 if version is history[-1] else version.version_id
-    return 0
 
 
 async def _update_send_only_folders(host: Host, head: t.FileView) -> r.RestoredFile:
@@ -266,6 +214,8 @@ async def _restore_path(
         await _collect(engine, head, {entry.file_hash for entry in manifest.files})
     key = engine.agent.credentials.require_group(group)
     message = message or f"Restore a path from version {number}"
+    lineage = next_lineage(engine.agent.views.get(key).era, head.lineage, [head.lineage])
+    manifest = await asyncio.to_thread(manifest.stamped, head_manifest, lineage.stamp)
     published = await publish_manifest(
         engine.agent,
         engine.store,
@@ -275,6 +225,7 @@ async def _restore_path(
         manifest,
         parent_id=head.version_id,
         message=message,
+        lineage=lineage,
     )
     await engine.offers.offer(key, published, manifest)
     await engine.offers.flush()
@@ -288,7 +239,7 @@ def _is_within(path: str, folder: str) -> bool:
 def _with_path_from(head: Manifest, earlier: Manifest, path: str, version: t.FileView) -> Manifest:
     """Return `head` with everything at and below `path` taken from `earlier`. Raises TrimaranError."""
     shared = f"{share_label(version)}@{version.version}"
-    restored = [entry for entry, _ in earlier.entries_below("") if _is_within(path_of(entry), path)]
+    restored = [entry for entry, _ in earlier.entries_below("") if _is_within(entry.path, path)]
     if not restored:
         raise NotFoundError(
             f"{shared} has no {path}.",
@@ -296,9 +247,9 @@ def _with_path_from(head: Manifest, earlier: Manifest, path: str, version: t.Fil
             hint=f"To list its files: {command_line('ls', shared)}",
         )
     # An empty folder above the path is about to have entries.
-    empty = [folder for folder in head.empty_folders if not _is_within(path, folder)]
+    empty = [folder for folder in head.empty_folders if not _is_within(path, folder.path)]
     current: Iterable[Entry] = chain(head.files, head.links, empty)
-    kept = [entry for entry in current if not _is_within(path_of(entry), path)]
+    kept = [entry for entry in current if not _is_within(entry.path, path)]
     try:
         return Manifest.of(head.kind, kept + restored, busy=head.busy)
     except ManifestError as error:

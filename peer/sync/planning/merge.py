@@ -13,7 +13,17 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final, TypeAlias
 
-from peer.manifest import BUSY_PATHS_MAX, BusyPath, Entry, FileEntry, Kind, LinkEntry, Manifest, path_of
+from peer.manifest import (
+    BUSY_PATHS_MAX,
+    BusyPath,
+    Entry,
+    FileEntry,
+    FolderEntry,
+    Kind,
+    LinkEntry,
+    Manifest,
+    path_of,
+)
 from peer.paths import parent_of, path_errors, path_in_share, with_ancestors
 from peer.storage.index import FOLDER, ContentScope, FileStatus, Row, Signature, TreeEntry
 from peer.storage.plan import FOLDER_ROW, TargetEntry, has_same_content
@@ -137,9 +147,9 @@ def next_manifest(parent: Manifest, before: Tree, after: Tree, busy: Iterable[Bu
     changes: dict[str, Entry | None] = dict.fromkeys(removed)
     for entry in _manifest_entries(after):
         # A directory that is empty in this part may have entries outside it.
-        below = parent.entries_below(entry) if isinstance(entry, str) else ()
-        if all(path_of(other) in removed for other, _ in below):
-            changes[path_of(entry)] = entry
+        below = parent.entries_below(entry.path) if isinstance(entry, FolderEntry) else ()
+        if all(other.path in removed for other, _ in below):
+            changes[entry.path] = entry
     return parent.edited(changes, busy)
 
 
@@ -153,7 +163,7 @@ def _manifest_entries(tree: Tree) -> Iterator[Entry]:
         elif (target := item.link_target) is not None:
             yield LinkEntry(relative, target)
         elif relative and path not in parents:
-            yield relative
+            yield FolderEntry(relative)
 
 
 def next_busy(
@@ -173,7 +183,7 @@ def next_busy(
     return tuple(sorted(current[:BUSY_PATHS_MAX]))
 
 
-def rebase(rows: Mapping[str, Row], old: Tree | None, new: Tree, scope: ContentScope) -> RowUpdates:
+def rebase(rows: Mapping[str, Row], old: Tree | None, new: Tree) -> RowUpdates:
     """Return the row updates that make `new` the merge base, without looking at the disk.
 
     `old` is the current base. Only the paths at which the two trees differ are rebased, and only if their
@@ -183,8 +193,8 @@ def rebase(rows: Mapping[str, Row], old: Tree | None, new: Tree, scope: ContentS
     Without `old`, every path is rebased, and a path of `new` that is not on disk then counts as a local
     deletion.
 
-    An updated row matches no file's signature, so the next scan hashes the file. A row with new content gets `scope`,
-    which must be `LOCAL` unless this device wrote those entries of `new`. The store serves every chunk of a `GROUP` row
+    An updated row matches no file's signature, so the next scan hashes the file. This device must have written
+    the changed entries of `new`. The store serves every chunk of a `GROUP` row
     that matches its hash, so the author of `new` could otherwise read a local file by guessing it byte by byte.
     """
     updates: RowUpdates = {}
@@ -193,7 +203,7 @@ def rebase(rows: Mapping[str, Row], old: Tree | None, new: Tree, scope: ContentS
         if has_same_content(row, item):
             continue
         if old is None or has_same_content(row, old.get(path)):
-            new_scope = row.scope if row and item and row.content == item.content else scope
+            new_scope = row.scope if row and item and row.content == item.content else ContentScope.GROUP
             updates[path] = _unverified_row(item, new_scope)
         elif row is not None and not has_same_content(old.get(path), item):
             updates[path] = None

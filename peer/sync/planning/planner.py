@@ -11,7 +11,7 @@ their ids, so a version is identified by its era and its id together.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator
 from typing import Final, TypeAlias
 
 from cluster.api import types as t
@@ -25,12 +25,13 @@ from peer.sync.planning.situation import (
     DeleteShare,
     Discard,
     Get,
+    Merge,
     Move,
     Presence,
     Publish,
-    Rebase,
     Rebind,
     Record,
+    Recreate,
     RenameShare,
     Resend,
     RunHook,
@@ -81,23 +82,6 @@ def compute_sync_status(
 
     `transfer` is that of the `running` step's download, if known.
     """
-    status = _status_of_step(situation, running, transfer)
-    copy, folder, head = situation.copy, situation.folder, situation.head
-    # A publishing folder takes the head as its base as soon as it has the manifest. Until then, its edits
-    # wait.
-    if status.code != "no-peers" or folder is None or not folder.publishes:
-        return status
-    if copy.base is None or head is None or has_version(copy, head):
-        return status
-    # The base itself may have been pruned, or lost in a restore of the trackers.
-    older_versions = (situation.history or ())[:-1]
-    numbers = [listed.version for listed in older_versions if position_of(listed) <= position_of(copy.base)]
-    skip = command_line("restore", f"{copy.group.name}/{head.name}@{max(numbers, default='N')}")
-    message = f"version {head.version} is only on an offline device of {head.shared_by}; to go on without it: {skip}"
-    return Status(status.state, status.code, message)
-
-
-def _status_of_step(situation: Situation, running: Step | None, transfer: Status | None) -> Status:
     step = running or next_step(situation)
     if isinstance(step, Status):
         return step
@@ -117,123 +101,91 @@ def _is_superseded(situation: Situation, step: Step) -> bool:
         return not has_version(situation.copy, head)
     if isinstance(step, Publish):
         return step.parent_id != head.version_id
-    return isinstance(step, Update) and step.version_id != head.version_id
+    return isinstance(step, Update) and step.version_id != (_target(situation) or head).version_id
 
 
-def descends_from(history: Sequence[t.FileView], version: t.FileView) -> bool:
-    """Whether the head of a history is `version` or one of its descendants, even if `version` was pruned.
+def missing_versions(situation: Situation) -> list[t.FileView]:
+    """Return the listed versions whose manifests should be fetched, newest first.
 
-    Within one era, a share's history is linear and version ids increase. The first version of a later era
-    names the last surviving version of an earlier one as its parent. A version that republishes lost work
-    descends from the lost version too.
+    A two-way folder needs those that neither the base nor a held version includes. A share that has only one version
+    leaves no choice, so its first update fetches the manifest.
     """
-    for listed in history:
-        # The three cases are: a version at least as new in the same era, a direct child, and a republication.
-        if listed.era == version.era and listed.version_id >= version.version_id:
-            return True
-        if (listed.parent_era, listed.parent_id) == position_of(version):
-            return True
-        if listed.recovered_era == version.era and listed.recovered_id >= version.version_id:
-            return True
-    return False
-
-
-def merge_base(situation: Situation) -> t.FileView | None:
-    """Return the version against which a publishing working copy is merged with the head, or None.
-
-    That is its base, unless the base was lost in a restore of the trackers or skipped by a revert. A base
-    that is still valid is returned as the same object, so callers can compare with `is`. The working copy
-    must have a base, and its share's history must be loaded.
-    """
-    copy, base, history = situation.copy, situation.copy.base, situation.history
-    assert base is not None and history is not None
-    if not descends_from(history, base):
-        ancestor = _common_ancestor(situation, base)
-        return ancestor and _before_skipped_changes(situation, ancestor)
-    if copy.lost_base is not None and skipping_revert(history, copy.lost_base) is None:
-        # Another device may have republished a part of the lost work since this one went back to the ancestor.
-        ancestor = _common_ancestor(situation, copy.lost_base)
-        if ancestor is not None and position_of(ancestor) > position_of(base):
-            return ancestor
-    return _before_skipped_changes(situation, base)
-
-
-def _before_skipped_changes(situation: Situation, base: t.FileView) -> t.FileView:
-    """Return the version to merge against if a revert has skipped `base`, and otherwise `base` itself."""
-    history = situation.history or ()
-    # A version that was withdrawn after the revert must not be published again.
-    is_listed = any(position_of(version) == position_of(base) for version in history)
-    may_republish = is_listed or history[-1].withdrawn_revision < base.version_id
-    revert = skipping_revert(history, base)
-    if revert is None or not may_republish or situation.folder is None or not situation.folder.receives:
-        return base
-    # Only the changes after this version were skipped. The revert may have undone earlier ones on purpose.
-    for version in history:
-        if version.version_id == revert.skipped_after:
-            return version
-    # Without that version the two cannot be told apart. If it was pruned, it is better to bring back too much.
-    return revert if history[-1].withdrawn_revision < revert.version_id else base
-
-
-def skipping_revert(history: Sequence[t.FileView], version: t.FileView) -> t.FileView | None:
-    """Return the first revert that has skipped a version, unless a device has published its changes again."""
-    if any(listed.era > version.era and listed.version_id <= version.version_id for listed in history):
-        return None  # The version was lost in a restore that reused ids, so its id says nothing about a skip.
-    for index, revert in enumerate(history):
-        if not 0 < revert.skipped_after < version.version_id < revert.version_id:
+    copy, folder, head = situation.copy, situation.folder, situation.head
+    if head is None or copy.is_pinned:
+        return []
+    if folder is None or folder.mode != "two-way":
+        # Peers exchange content within the swarm of one version. An author who receives nothing must therefore
+        # hold the head, in case the two-way folders have merged its version before downloading the files.
+        is_author = copy.base is not None and copy.base.shared_by == situation.user
+        is_needed = is_author and head.is_automatic and not (folder and folder.receives)
+        return [head] if is_needed and position_of(head) not in situation.held else []
+    if not (copy.base or head.parent_id) or _why_skipped(situation, folder, head):
+        return []
+    known = [copy.base] if copy.base else []
+    missing: list[t.FileView] = []
+    for version in reversed(situation.history or [head]):
+        if any(other.includes(version) for other in known) or 0 < folder.max_size_bytes < version.size_bytes:
             continue
-        # A mark that the revert has inherited describes work that may have been skipped too.
-        marks = {(later.recovered_era, later.recovered_id) for later in history[index:]}
-        marks.remove((revert.recovered_era, revert.recovered_id))
-        recovered_ids = (version_id for era, version_id in marks if era == version.era)
-        if not any(version.version_id <= version_id < revert.version_id for version_id in recovered_ids):
-            return revert
-    return None
+        (known if position_of(version) in situation.held else missing).append(version)
+    return missing
 
 
-def is_left_behind(history: Sequence[t.FileView], version: t.FileView) -> bool:
-    """Whether a version was lost or skipped, and no device has published its changes again."""
-    return not descends_from(history, version) or skipping_revert(history, version) is not None
+def _held_versions(situation: Situation) -> list[t.FileView]:
+    """Return the listed versions that a two-way folder can merge, newest first. Other folders merge none."""
+    if situation.folder is None or situation.folder.mode != "two-way":
+        return []
+    listed = reversed(situation.history or ([situation.head] if situation.head else []))
+    return [version for version in listed if position_of(version) in situation.held]
 
 
-def _common_ancestor(situation: Situation, lost: t.FileView) -> t.FileView | None:
-    """Return the newest listed or held version from which both the head and a lost version descend."""
-    history = situation.history or ()
-    lineage = [lost]
-    for held in sorted(situation.held, key=position_of, reverse=True):
-        # A held version is no ancestor if an earlier restore has lost it.
-        if position_of(held) < position_of(lost) and descends_from(lineage, held):
-            lineage.append(held)
-    # A revert inherits the recovery mark of a version that it skips, so after a skip only the listing is reliable.
-    has_new_skip = bool(history) and history[-1].last_skip_id != lost.last_skip_id
-    ancestors = [
-        version
-        for version in (history if has_new_skip else (*history, *lineage))
-        if descends_from(history, version) and descends_from(lineage, version)
-        # If a revert that skipped versions was lost too, their absence here must not pass for a change.
-        if version.last_skip_id == lost.last_skip_id
-    ]
-    return max(ancestors, key=position_of, default=None)
+def _may_be_withdrawn(situation: Situation, base: t.FileView) -> bool:
+    """Whether the base has left the history, and was neither lost in a restore nor provably just pruned."""
+    history = situation.history
+    if history is None or situation.is_listed(base) or position_of(base) in situation.held:
+        return False
+    return history[-1].withdrawn_revision > base.version_id
+
+
+def _target(situation: Situation) -> t.FileView | None:
+    """Return the version that a working copy should have as its base, or None if none is available yet.
+
+    For a two-way folder, that is the newest held version that includes the base. For any other, it is the head.
+    """
+    copy, folder, head, base = situation.copy, situation.folder, situation.head, situation.copy.base
+    if folder is None or folder.mode != "two-way" or head is None or copy.is_pinned:
+        return head
+    held = _held_versions(situation)
+    if base is None:
+        return next(iter(held), None) if head.parent_id else head
+    if _may_be_withdrawn(situation, base):  # Building on it would publish its content again.
+        return next((version for version in held if position_of(version) > position_of(base)), None)
+    return next((version for version in held if version.includes(base)), base)
+
+
+def _due_merge(situation: Situation, head: t.FileView, ours: t.FileView) -> Merge | None:
+    """Return the step that merges a held version which `ours` lacks, or that lists the changes of `ours` again."""
+    for theirs in _held_versions(situation):
+        if not ours.includes(theirs):
+            return Merge(head.version_id, position_of(ours), position_of(theirs))
+    if any(version.includes(ours) for version in reversed(situation.history or [head])):
+        return None
+    return Merge(head.version_id, position_of(ours), position_of(ours))
 
 
 def _is_rollback(situation: Situation, head: t.FileView) -> bool:
-    """Whether the base was lost in a restore of the trackers, and `head` may be older.
+    """Whether `head` lacks the changes of the base, and nobody has chosen that.
 
-    A version that somebody has published by hand since the restore is deliberate. An automatic one is not,
-    because a synced folder that was behind republishes what it has.
+    A withdrawal is deliberate, and so is a version that somebody has published by hand since the base.
     """
     copy, history = situation.copy, situation.view.history(head.file_id) or [head]
-    if copy.base is None or copy.is_removed or descends_from(history, copy.base):
+    if (
+        copy.base is None
+        or copy.is_removed
+        or head.includes(copy.base)
+        or _may_be_withdrawn(situation, copy.base)
+    ):
         return False
-    return all(version.is_automatic or version.era <= copy.base.era for version in history)
-
-
-def is_parent(version: t.FileView, pending: PendingPublish) -> bool:
-    """Whether a pending version was built on `version`.
-
-    The id alone is not enough, because a restore can reuse it.
-    """
-    return version.version_id == pending.parent_id and pending.parent_manifest_id in ("", version.manifest_id)
+    return all(version.is_automatic or position_of(version) <= position_of(copy.base) for version in history)
 
 
 def hook_mark(copy: WorkingCopy, command: str) -> str:
@@ -296,7 +248,7 @@ def _settle(situation: Situation, pending: PendingPublish) -> Step | Status:
     head = situation.head if pending.parent_id else view.by_name(copy.name)
     if head is None:
         return Confirm(None) if pending.parent_id else Resend()
-    if is_parent(head, pending):
+    if head.version_id == pending.parent_id:
         return Resend()
     history = view.history(head.file_id)
     for version in history or [head]:
@@ -432,19 +384,36 @@ def _sync(situation: Situation, folder: FolderConfig) -> Candidates:
     if base is None and (folder.name or folder.publishes) and not situation.has_tried_adoption:
         yield Adopt(head.version_id)
         return
-    # Before merging a different head, check that it descends from the base. That may need the history.
     if base is not None and not copy.is_pinned and not has_version(copy, head):
-        if situation.history is None and (folder.publishes or not descends_from([head], base)):
+        if situation.history is None and (folder.publishes or not head.includes(base)):
             yield STARTING
             return
-        if folder.publishes and merge_base(situation) is not base:
-            yield Rebase(head.version_id)
+        if folder.mode != "two-way" and _is_rollback(situation, head):
+            if folder.publishes and base.includes(head) and (merge := _due_merge(situation, head, base)):
+                yield merge
+            yield _ahead(situation, base)
             return
-        if _is_rollback(situation, head):
-            message = f"the trackers have lost version {base.version}, which is kept here; publish it again"
-            yield Status(SyncState.BLOCKED, "ahead", message)
-            return
-    yield from _exchange(situation, folder, head)
+    target = _target(situation)
+    is_awaiting_head = position_of(head) not in situation.unavailable and position_of(head) in map(
+        position_of, missing_versions(situation)
+    )
+    if target is None or (is_awaiting_head and has_version(copy, target)):
+        yield situation.unavailable.get(position_of(head), SYNCING)
+        return
+    if base is not None and not copy.is_pinned and (merge := _due_merge(situation, head, target)):
+        yield merge
+        if not situation.is_listed(target):
+            return  # Only a merge checks whether a lost version may be published again.
+    yield from _exchange(situation, folder, target, head.version_id)
+
+
+def _ahead(situation: Situation, base: t.FileView) -> Status:
+    """Return the status of a one-way folder that keeps its base, because the head does not include it."""
+    if base.era == situation.view.era:
+        message = f"version {base.version} is kept here until a two-way folder has merged it"
+        return Status(SyncState.WAITING, "ahead", message)
+    message = f"the trackers have lost version {base.version}, which is kept here; publish it again"
+    return Status(SyncState.BLOCKED, "ahead", message)
 
 
 def _without_share(situation: Situation, folder: FolderConfig) -> Candidates:
@@ -458,9 +427,7 @@ def _without_share(situation: Situation, folder: FolderConfig) -> Candidates:
             yield Publish(0, disk.serial)
         yield Status(SyncState.WAITING, "no-share", "the group has no such share yet")
     elif not copy.is_removed and folder.publishes and disk.presence is Presence.PRESENT:
-        # The share was lost in a restore. Detach the working copy from it, so that it is published as a new
-        # share.
-        yield Rebase(0)
+        yield Recreate()
     elif other is not None and (folder.publishes or not _is_rollback(situation, other)):
         yield SetAside(other.file_id)
     elif not copy.is_removed:
@@ -504,8 +471,8 @@ def _why_skipped(situation: Situation, folder: FolderConfig, head: t.FileView) -
     return None
 
 
-def _exchange(situation: Situation, folder: FolderConfig, head: t.FileView) -> Candidates:
-    """Yield the steps that run the hook, publish and download, for a head that may be merged."""
+def _exchange(situation: Situation, folder: FolderConfig, target: t.FileView, head_id: int) -> Candidates:
+    """Yield the steps that run the hook, publish and download, given the result of `_target`."""
     copy, disk, base = situation.copy, situation.disk, situation.copy.base
     hook = _due_hook(situation, folder)
     hook_failure = situation.failures.get(RunHook)
@@ -513,12 +480,12 @@ def _exchange(situation: Situation, folder: FolderConfig, head: t.FileView) -> C
     # fix.
     if hook is not None and (hook_failure is None or hook_failure.step != hook):
         yield hook
-    # A busy head needs a successor once its paths have settled, even if they ended up unchanged.
-    may_publish = folder.publishes and has_version(copy, head) and (folder.receives or copy.is_whole)
-    if may_publish and (disk.changes or (head.is_busy and not disk.busy)):
-        yield Publish(head.version_id, disk.serial)
+    # A busy version needs a successor once its paths have settled, even if they ended up unchanged.
+    may_publish = folder.publishes and has_version(copy, target) and (folder.receives or copy.is_whole)
+    if may_publish and (disk.changes or (target.is_busy and not disk.busy)):
+        yield Publish(head_id, disk.serial)
 
-    is_current = has_version(copy, head) and copy.is_complete
+    is_current = has_version(copy, target) and copy.is_complete
     if copy.selection.has_patterns and copy.selection != folder.selection:
         is_current = False
     is_mirror = folder.mode == "mirror"
@@ -526,7 +493,7 @@ def _exchange(situation: Situation, folder: FolderConfig, head: t.FileView) -> C
         disk.changes or disk.presence is Presence.DELETED or _keeps_changing(copy)
     )
     if folder.receives and (must_revert or _has_changed_unsafe_path(situation) or not is_current):
-        if base is not None and copy.is_pinned and not has_version(copy, head):
+        if base is not None and copy.is_pinned and not has_version(copy, target):
             yield Status(
                 SyncState.BLOCKED,
                 "pinned",
@@ -534,13 +501,13 @@ def _exchange(situation: Situation, folder: FolderConfig, head: t.FileView) -> C
             )
         elif copy.is_paused:
             yield PAUSED
-        elif is_mirror and head.is_busy:
-            yield _busy_head(situation, folder, head)
+        elif is_mirror and target.is_busy:
+            yield _busy_head(situation, folder, target)
         else:
             policy = Policy.MIRROR if is_mirror else Policy.MERGE
             # A revert includes the scan's serial, so that new local changes are not subject to an earlier
             # backoff.
-            yield Update(head.version_id, policy, disk.serial if is_current else 0)
+            yield Update(target.version_id, policy, disk.serial if is_current else 0, target.era)
             yield _compare(situation) if is_current else SYNCING
         return
     # A hook that has failed is retried only when there is nothing to download.
@@ -564,7 +531,7 @@ def _compare(situation: Situation) -> Status:
     copy, disk, folder, head = situation.copy, situation.disk, situation.folder, situation.head
     if head is None:
         return REMOVED
-    if not has_version(copy, head) or not copy.is_complete:
+    if not has_version(copy, _target(situation) or head) or not copy.is_complete:
         message = f"the group has version {head.version}, by {head.shared_by}; to download it: {copy.update_command}"
         return Status(SyncState.BLOCKED, "stale-copy", message)
     # Only the first issue is reported.
@@ -579,6 +546,8 @@ def _compare(situation: Situation) -> Status:
         )
     if disk.changes:
         return Status(SyncState.BLOCKED, "local-changes", f"local changes: {_named(disk.changes)}")
+    if missing := missing_versions(situation):
+        return situation.unavailable.get(position_of(missing[0]), SYNCING)
     if folder.command and head.is_busy:
         return _busy_head(situation, folder, head)
     if folder.command and copy.hook_mark != hook_mark(copy, folder.command):

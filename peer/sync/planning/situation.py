@@ -18,7 +18,7 @@ from msgspec import Struct
 from cluster.api import types as t
 from peer.home.records import FolderConfig, GetRequest, PathIssue, ShareRequest, WorkingCopy
 from peer.storage.plan import Policy
-from peer.tracker.group_view import GroupView
+from peer.tracker.group_view import GroupView, Position, position_of
 from trimaran.reports import SyncState
 
 
@@ -70,15 +70,16 @@ class Share(Struct, frozen=True):
 
 
 class Update(Struct, frozen=True):
-    """Merge the head into the working copy. `serial` is set if a mirror reverts local changes."""
+    """Merge a version into the working copy. `serial` is set if a mirror reverts local changes."""
 
     version_id: int
     policy: Policy
     serial: int = 0
+    era: int = 0  # Of the version.
 
 
 class Publish(Struct, frozen=True):
-    """Publish the head plus the local changes, unless the head has moved. Parent 0 creates the share."""
+    """Publish the base plus the local changes, unless the head has moved. Parent 0 creates the share."""
 
     parent_id: int
     serial: int
@@ -108,13 +109,16 @@ class Adopt(Struct, frozen=True):
     version_id: int
 
 
-class Rebase(Struct, frozen=True):
-    """Take another version as the base without changing the files, because the head left the base behind.
+class Merge(Struct, frozen=True):
+    """Publish the merge of two versions, unless the head has moved. A lost base is merged with itself."""
 
-    The differences from that version become local changes. Without one, every local file is new.
-    """
+    parent_id: int
+    ours: Position  # The base, or a version that includes it.
+    theirs: Position
 
-    version_id: int  # Of the head, or 0 if the trackers have lost the whole share.
+
+class Recreate(Struct, frozen=True):
+    """Create a share again that the trackers have lost, or else leave it for the share that has its name now."""
 
 
 class Rebind(Struct, frozen=True):
@@ -172,7 +176,8 @@ Step: TypeAlias = (
     | Confirm
     | Record
     | Adopt
-    | Rebase
+    | Merge
+    | Recreate
     | Rebind
     | Move
     | SetAside
@@ -201,9 +206,8 @@ class Situation(Struct, frozen=True, kw_only=True):
     view: GroupView
     disk: DiskState
     user: str = ""  # The signed-in user, as the trackers name the author of a version.
-    # The versions whose manifests this device has, including lost ones. Set only if the base is from an
-    # earlier era.
-    held: Collection[t.FileView] = ()
+    held: Collection[Position] = ()  # The versions whose manifests this device offers, and the lost ones.
+    unavailable: Mapping[Position, Status] = {}  # The versions whose manifests did not arrive in time.
     failures: Mapping[type, Failure] = {}  # The latest failure of each type of step.
     now: float = 0.0  # On the clock of `Failure.retry_at`.
     exclusion: str = ""  # "excluded" or "not-included" if the folder's patterns leave out the whole share.
@@ -223,3 +227,12 @@ class Situation(Struct, frozen=True, kw_only=True):
     def history(self) -> Sequence[t.FileView] | None:
         """The share's listed versions, oldest first and ending with the head. None if they are unknown."""
         return self.view.history(self.copy.share_id)
+
+    def is_listed(self, version: t.FileView) -> bool:
+        """Whether a version is in the loaded history."""
+        return position_of(version) in map(position_of, self.history or ())
+
+    def version(self, position: Position) -> t.FileView:
+        """Return the version that a step names, which is either listed or the base."""
+        known = filter(None, (self.head, *(self.history or ()), self.copy.base))
+        return next(version for version in known if position_of(version) == position)

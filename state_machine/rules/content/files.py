@@ -14,7 +14,7 @@ import heapq
 from collections import Counter
 from typing import Any
 
-from msgspec.structs import asdict
+import msgspec
 
 from state_machine import limits
 from state_machine.commands import PublishVersion, RemoveFile, RemoveVersion
@@ -61,17 +61,18 @@ def file_view(state: State, group: str, name: str, row: File) -> FileView:
         version_id=row.revision,
         parent_id=row.parent_id,
         era=row.era,
-        parent_era=row.parent_era,
         is_busy=row.is_busy,
         is_automatic=row.is_automatic,
-        skipped_after=row.skipped_after,
-        last_skip_id=row.last_skip_id,
-        recovered_era=row.recovered_era,
-        recovered_id=row.recovered_id,
+        lineage=row.lineage,
         editors=row.editors,
         withdrawn_revision=row.withdrawn_revision,
         modified_revision=row.modified_revision,
     )
+
+
+def file_document(state: State, group: str, name: str, row: File) -> dict[str, Any]:
+    """Return a view as plain JSON data, for an event or a result. Such data is the same after a snapshot."""
+    return msgspec.json.decode(msgspec.json.encode(file_view(state, group, name, row)), type=dict)
 
 
 def file_event_path(group: str, name: str) -> str:
@@ -131,8 +132,6 @@ def new_file(command: PublishVersion, revision: int) -> File:
         publisher_device_id=command.machine,
         is_busy=command.is_busy,
         editors=command.editors,
-        recovered_era=command.recovered_era,
-        recovered_id=command.recovered_id,
     )
 
 
@@ -140,7 +139,7 @@ def put_current_version(state: State, group: str, name: str, file: File) -> dict
     """Store the current version of a file, and return its view as the value for an event."""
     state.files.put(group, name, file)
     unrevoke_manifest(state, group, file.manifest_id)
-    return asdict(file_view(state, group, name, file))
+    return file_document(state, group, name, file)
 
 
 def unrevoke_manifest(state: State, group: str, manifest_id: str) -> None:

@@ -155,7 +155,7 @@ def _redundant_automatic_versions(listed: list[File], new: File) -> list[File]:
     """Return the versions from the author's file watcher that the retention policy prunes.
 
     The newest `AUTOMATIC_VERSIONS_KEPT` versions stay. Of the others, the last version of each hour stays for a
-    day, and after that the last version of each day.
+    day, and after that the last version of each day. A skipped version stays until it has been merged.
     """
     now_ms = min(new.shared_ms, listed[-1].shared_ms)  # Using the earlier time tolerates one fast clock.
     automatic = [version for version in listed if version.is_automatic and version.shared_by == new.shared_by]
@@ -164,7 +164,11 @@ def _redundant_automatic_versions(listed: list[File], new: File) -> list[File]:
     for index, version in enumerate(reversed(automatic)):
         period_ms = HOUR_MS if now_ms - version.shared_ms < DAY_MS else DAY_MS
         period = (period_ms, version.shared_ms // period_ms)
-        if period in periods and index >= limits.AUTOMATIC_VERSIONS_KEPT:
+        if (
+            period in periods
+            and index >= limits.AUTOMATIC_VERSIONS_KEPT
+            and version.lineage.stamp in new.lineage
+        ):
             pruned.append(version)
         periods.add(period)
     return pruned

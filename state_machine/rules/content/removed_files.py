@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from msgspec.structs import asdict, replace
+from msgspec.structs import replace
 
 from state_machine.commands import ChangeClaims, PurgeFile, RestoreFile
 from state_machine.draft import Draft
@@ -103,7 +103,7 @@ def restore_file(state: State, command: RestoreFile, draft: Draft) -> Any:
     value["restored_manifest_ids"] = sorted({version.manifest_id for version in earlier})
     draft.emit("file.published", files.file_event_path(group, name), value)
     log_action(state, draft, group, command.at_ms, command.actor, "restore_file", name=name)
-    return {"file": asdict(files.file_view(state, group, name, current))}
+    return {"file": files.file_document(state, group, name, current)}
 
 
 @rule

@@ -7,18 +7,20 @@ that raises `RuleError` is rolled back, together with the events that it added t
 
 from __future__ import annotations
 
+from itertools import product
 from operator import attrgetter
 from typing import Any
 
-from msgspec.structs import asdict, replace
+from msgspec.structs import replace
 
+from state_machine import limits
 from state_machine.commands import PublishVersion, RemoveVersion, RenameFile, RevertFile, SetFileEditors
 from state_machine.draft import Draft
 from state_machine.errors import Error, RuleError
 from state_machine.rules.audit_log import log_action
 from state_machine.rules.permissions import require_trusted_member, require_writer
 from state_machine.rules.registry import rule
-from state_machine.rules.validation import check_limit
+from state_machine.schema.lineage import Lineage, next_lineage
 from state_machine.schema.names import message_error
 from state_machine.state.rows import File, Member, swarm_key
 from state_machine.state.state import State
@@ -33,18 +35,15 @@ def publish_version(state: State, command: PublishVersion, draft: Draft) -> Any:
     actor = require_writer(state, group, command.actor)
     files.check_publish_fields(command)
     _check_message(command.message)
-    # A mark that names a future version would hide from peers what a later restore loses.
-    era = history.group_row(state, group).restored_floor
-    check_limit(command.recovered_era, "recovered_era", 0, era)
-    if command.recovered_id and command.recovered_era == era:
-        check_limit(command.recovered_id, "recovered_id", 0, draft.revision - 1)
-    if actor.is_key:
-        # A restore of the cluster makes revoked keys valid again, and a false mark makes peers discard lost work.
-        command = replace(command, recovered_era=0, recovered_id=0)
     before = state.files.get(group, name)
     new = files.new_file(command, draft.revision)
-    if before is not None and _is_duplicate(new, before):
-        return {"file": asdict(files.file_view(state, group, name, before))}
+    era = history.group_row(state, group).restored_floor
+    head = before.lineage if before else None
+    successor = next_lineage(era, head, [head] if head else [])
+    claimed = command.lineage or successor
+    includes_more = next_lineage(era, head, [successor, claimed]) != successor
+    if before is not None and _is_duplicate(new, before) and not includes_more:
+        return {"file": files.file_document(state, group, name, before)}
     if before is not None:
         _check_replace(state, command, before, actor)
     elif command.parent_id:
@@ -52,8 +51,21 @@ def publish_version(state: State, command: PublishVersion, draft: Draft) -> Any:
     else:
         files.check_file_count(state, group, command.actor, actor)
 
-    new = _add_version(state, draft, group, name, new, actor)
-    return {"file": asdict(files.file_view(state, group, name, new))}
+    if claimed.stamp != successor.stamp:
+        raise RuleError(Error.WRONG_STAMP, name=name)
+    if actor.is_key and includes_more:
+        # A restore of the cluster makes revoked keys valid again, and a false claim makes peers discard lost work.
+        listed = (version.lineage for version in state.history(group, name))
+        claimed = _intersection(claimed, next_lineage(era, head, listed))
+    lineage = next_lineage(era, head, [claimed])
+    new = _add_version(state, draft, group, name, replace(new, lineage=lineage), actor)
+    return {"file": files.file_document(state, group, name, new)}
+
+
+def _intersection(claimed: Lineage, known: Lineage) -> Lineage:
+    """Return the part of `claimed` that is in `known`. `next_lineage` removes the empty ranges of the result."""
+    pairs = product(claimed.ranges, known.ranges[-limits.LINEAGE_RANGES_MAX :])
+    return replace(claimed, ranges=tuple((max(one[0], two[0]), min(one[1], two[1])) for one, two in pairs))
 
 
 def _is_duplicate(version: File, current: File) -> bool:
@@ -105,6 +117,11 @@ def _add_version(state: State, draft: Draft, group: str, name: str, new: File, a
     before = state.files.get(group, name)
     era = history.group_row(state, group).restored_floor
     new = replace(new, number=history.last_version_number(state, group, name) + 1, era=era)
+    # Closing a gap would discard the changes in it, so a publisher that needs too many has to wait instead.
+    if len(new.lineage.ranges) > limits.LINEAGE_RANGES_MAX and (
+        before is None or len(new.lineage.ranges) > len(before.lineage.ranges) + (before.era != era)
+    ):
+        raise RuleError(Error.TOO_MANY_SKIPS, name=name)
     if before is None:
         history.mark_name_used(state, group, name)
         draft.emit(
@@ -119,18 +136,12 @@ def _add_version(state: State, draft: Draft, group: str, name: str, new: File, a
         raise RuleError(Error.CANNOT_CHANGE_KIND, name=name, owner=before.owner)
     pruned = history.plan_pruning(state, group, name, new, manages=manages)
 
-    # Later versions inherit the mark, so that it survives pruning. The latest one wins, because it cannot be verified.
-    marked = new if new.recovered_id else before
     new = replace(
         new,
         first_revision=before.first_revision,
         first_shared_by=before.owner,
         renamed_revision=before.renamed_revision,
         parent_id=before.revision,
-        parent_era=before.era,
-        last_skip_id=new.revision if new.skipped_after else before.last_skip_id,
-        recovered_era=marked.recovered_era,
-        recovered_id=marked.recovered_id,
         editors=before.editors,
         editors_revision=before.editors_revision,
         withdrawn_revision=before.withdrawn_revision,
@@ -154,12 +165,12 @@ def revert_file(state: State, command: RevertFile, draft: Draft) -> Any:
         raise RuleError(Error.CANNOT_REVERT_FILE, group=group, name=name, owner=current.owner)
     version = files.find_version(state, group, name, command.version)
     if _is_duplicate(version, current):
-        return {"file": asdict(files.file_view(state, group, name, current))}
-    # To continue from the newest reachable version, nobody has to download it. Waiting edits may have replaced its files.
-    needs_seeder = command.skipped_after != version.revision
-    if needs_seeder and not state.swarm_count(swarm_key(group, name, version.manifest_id)).seeders:
+        return {"file": files.file_document(state, group, name, current)}
+    if not state.swarm_count(swarm_key(group, name, version.manifest_id)).seeders:
         raise RuleError(Error.VERSION_UNAVAILABLE, group=group, name=name, version=version.number)
 
+    era = history.group_row(state, group).restored_floor
+    lineage = next_lineage(era, current.lineage, [current.lineage, version.lineage])
     new = replace(
         version,
         shared_by=command.actor,
@@ -167,12 +178,11 @@ def revert_file(state: State, command: RevertFile, draft: Draft) -> Any:
         revision=draft.revision,
         message=command.message,
         is_automatic=False,
-        skipped_after=command.skipped_after,
-        recovered_id=0,
+        lineage=replace(lineage, revert_stamp=lineage.stamp),
     )
     new = _add_version(state, draft, group, name, new, actor)
     log_action(state, draft, group, command.at_ms, command.actor, "revert", name=name, version=version.number)
-    return {"file": asdict(files.file_view(state, group, name, new))}
+    return {"file": files.file_document(state, group, name, new)}
 
 
 @rule
@@ -233,7 +243,7 @@ def rename_file(state: State, command: RenameFile, draft: Draft) -> Any:
     state.move_file(group, name, new_name, renumbered)
     history.mark_name_used(state, group, new_name)
     history.mark_name_unused(state, group, name, current.number)
-    value = asdict(files.file_view(state, group, new_name, renumbered[-1]))
+    value = files.file_document(state, group, new_name, renumbered[-1])
     draft.emit(
         "file.renamed",
         files.file_event_path(group, new_name),
@@ -251,7 +261,7 @@ def set_file_editors(state: State, command: SetFileEditors, draft: Draft) -> Any
     current = files.find_file(state, group, name)
     files.require_owner_or_admin(name, current, command.actor, actor)
     if current.editors == editors:
-        return {"file": asdict(files.file_view(state, group, name, current))}
+        return {"file": files.file_document(state, group, name, current)}
 
     changed = replace(current, editors=editors, editors_revision=draft.revision)
     value = files.put_current_version(state, group, name, changed)

@@ -10,7 +10,7 @@ import pytest
 
 from peer.chunks import blake3_digest
 from peer.home.home import Home
-from peer.manifest import FILES_MAX, MIB, FileEntry, LinkEntry, Manifest, ManifestError, Root
+from peer.manifest import FILES_MAX, MIB, FileEntry, FolderEntry, LinkEntry, Manifest, ManifestError, Root
 from peer.manifest_folder import page_name
 from peer.paths import iter_with_ancestors, with_ancestors
 from testkit.peers.devices import Devices, fails
@@ -85,7 +85,7 @@ def test_a_million_files_are_accepted_and_one_more_is_not() -> None:
     )
     assert len(manifest.files) == 1_000_000
     with pytest.raises(ManifestError, match="more than 1000000 files"):
-        manifest.edited({"more": "more"}, busy=())
+        manifest.edited({"more": FolderEntry("more")}, busy=())
 
 
 async def test_the_share_name_counts_because_it_is_part_of_every_planned_path(

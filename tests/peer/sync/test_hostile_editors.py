@@ -10,7 +10,7 @@ import pytest
 
 from peer.chunks import blake3_digest
 from peer.manifest import FileEntry, LinkEntry, Manifest
-from state_machine.commands import RevertFile
+from state_machine.schema.lineage import Lineage
 from testkit.files import arrives, read, write
 from testkit.peers.devices import Devices
 from testkit.peers.fake_seeder import fake_seeder
@@ -177,7 +177,9 @@ async def test_a_forged_skip_does_not_complete_a_git_repository(devices: Devices
 
     (head,) = (await ana.internals.engine.client.list_files("boats")).files
     async with fake_seeder(devices, "eve") as eve:
-        await eve.trackers.send(RevertFile("boats", "project", 2, skipped_after=head.parent_id))
+        stamp = head.lineage.stamp + 1
+        manifest = Manifest.of("folder", [FileEntry("d/HEAD", 0, EMPTY, stamp=stamp)])
+        await eve.publish("project", manifest, lineage=Lineage(((stamp, stamp),)))
         await ana.until_sync(lambda report: report.reason_code == "unsafe-path" or (anas / "d/HEAD").exists())
     assert not (anas / "d/HEAD").exists()
 
@@ -227,7 +229,8 @@ async def test_a_forged_skip_does_not_offer_another_groups_manifest(devices: Dev
             offered = engine.offers.offered_versions(group, bait.file_id)
             return any(version.manifest_id == secret.manifest_id for version in offered)
 
-        await mal.trackers.send(RevertFile("boats", "project", 1, skipped_after=bait.version_id))
+        await mal.publish("project", manifest, sent=Forged(secret.manifest_id, b"", []), **sizes)
+        await mal.publish("project", manifest, lineage=Lineage(((0, 2), (4, 4))))
         await ana.until_sync(
             lambda report: is_offered() or report.reason_code in ("no-peers", "bad-manifest")
         )

@@ -1,16 +1,14 @@
-"""Versions that the history leaves behind: lost in a restore of the trackers, or skipped by `restore NAME@N`."""
+"""Versions that the history leaves behind: lost in a restore of the trackers, or skipped while their author was away."""
 
 from __future__ import annotations
 
+import socket
 from pathlib import Path
 
 import pytest
-from msgspec.structs import replace
 
 from testkit.files import arrives, read, write
-from testkit.peers.devices import Device, Devices, fails, fast
-from testkit.peers.piece_requester import chunks_in
-from testkit.peers.raw_member import RawMember, raw_member
+from testkit.peers.devices import Device, Devices
 from testkit.waiting import eventually, until
 from trimaran.reports import SyncState
 
@@ -26,12 +24,16 @@ def directory_of(device: Device) -> Path:
 async def until_current(*devices: Device) -> None:
     """Wait until these devices are up to date, and have the same files."""
 
-    async def has_converged() -> bool:
-        states = {report.sync_state for device in devices for report in await device.sync.list()}
-        first, *others = (read(directory_of(device)) for device in devices)
-        return states == {SyncState.UP_TO_DATE} and all(files == first for files in others)
+    async def observe() -> list[tuple[object, ...]]:
+        return [
+            (report.sync_state, report.reason, read(directory_of(device)))
+            for device in devices
+            for report in await device.sync.list()
+        ]
 
-    await until(has_converged, what="the devices have the same files")
+    await eventually(
+        observe, lambda seen: seen[0][0] == SyncState.UP_TO_DATE and seen == seen[:1] * len(devices)
+    )
 
 
 async def edit(device: Device, **files: str | None) -> None:
@@ -59,27 +61,75 @@ async def ana(devices: Devices) -> Device:
     return device
 
 
-# --- restore NAME@N -----------------------------------------------------------------------------
+# --- an absent author ---------------------------------------------------------------------------
 
 
-async def test_changes_that_a_restore_has_skipped_are_published_when_their_device_returns(
-    devices: Devices, ana: Device
+@pytest.mark.parametrize("is_frozen", [False, True])
+async def test_the_group_continues_without_the_last_editor(
+    devices: Devices, ana: Device, is_frozen: bool
 ) -> None:
     ben = await start_syncing(devices, "ben")
     await ben.stop()
-    await edit(ana, plan="tuesday", results="new")
-    await ana.stop()
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        if is_frozen:
+            await ana.restart(advertise=(f"http://127.0.0.1:{silent.getsockname()[1]}",))
+        await edit(ana, plan="tuesday", results="ana's")
+        if not is_frozen:
+            await ana.stop()
+        await ben.start()
+        cat = await devices.add("cat")
+        await cat.sync.add(SHARE, directory_of(cat))
+        await arrives(directory_of(cat) / "plan", "monday")
+        report = await ben.until_sync(lambda report: report.reason_code == "no-peers")
+        assert "ana" in report.reason
+        if is_frozen:
+            await ana.stop()
+        write(directory_of(ben), budget=None, results="ben's")
+        await arrives(directory_of(cat) / "results", "ben's")
+
+    await ana.start(advertise=())
+    await until_current(ana, ben, cat)
+    files = {path.partition("-")[0]: content for path, content in read(directory_of(cat)).items()}
+    assert files == {"plan": b"tuesday", "results": b"ana's", "results.conflict": b"ben's"}
+
+
+async def skip_head(ben: Device) -> None:
+    """Start a device, and have it publish an edit while the head is unavailable."""
     await ben.start()
     write(directory_of(ben), budget="2000")
-    report = await ben.until_sync(lambda report: report.reason_code == "no-peers")
-    assert "ana" in report.reason
+    await eventually(lambda: ben.log(SHARE), lambda versions: versions[-1].shared_by == "ben")
 
-    assert (await ben.restore(f"{SHARE}@1")).warnings
-    await eventually(lambda: ben.log(SHARE), lambda versions: len(versions) == 4)
+
+async def test_a_withdrawn_version_is_not_merged(devices: Devices, ana: Device) -> None:
+    ben, server = await start_syncing(devices, "ben"), await start_syncing(devices, "server", mode="mirror")
+    await devices.promote("ben")
+    await ben.stop()
+    await edit(ana, leak="a mistake")
+    await until_current(ana, server)
+    await ana.stop()
+    await server.stop()
+    await skip_head(ben)
+    await ben.rm(f"{SHARE}@2")
     await ana.start()
-    await arrives(directory_of(ana) / "budget", "2000")
+    await server.start()
+    await until_current(ana, ben, server)
+    assert read(directory_of(ana)) == {"plan": b"monday", "budget": b"2000"}
+
+
+async def test_divergent_edits_of_a_single_file_are_both_kept(devices: Devices) -> None:
+    ana, ben = await devices.add("ana"), await devices.add("ben")
+    await ana.sync.add("boats", write(directory_of(ana), notes="first"))
+    await ben.sync.add("boats", directory_of(ben))
     await until_current(ana, ben)
-    assert read(directory_of(ben)) == {"plan": b"tuesday", "results": b"new", "budget": b"2000"}
+    await ben.stop()
+    await edit(ana, notes="ana's")
+    await ana.stop()
+    await ben.start()
+    write(directory_of(ben), notes="ben's")
+    await eventually(lambda: ben.log(SHARE), lambda versions: len(versions) == 3)
+    await ana.start()
+    await until_current(ana, ben)
+    assert sorted(read(directory_of(ana)).values()) == [b"ana's", b"ben's"]
 
 
 @pytest.mark.parametrize("why", ["seen", "withdrawn"])
@@ -105,103 +155,6 @@ async def test_a_restore_undoes_a_version_that_was_seen_or_withdrawn(
     assert (await ben.log(SHARE))[-1].version == 3
 
 
-async def skip_to(editor: RawMember, number: int) -> None:
-    """Revert as a hostile editor, who falsely claims that the later versions are unavailable."""
-    path = "/v1/groups/boats/files/notes/versions"
-    listing = await editor.trackers.list_versions("boats", "notes")
-    body = {"version": number, "skipped_after": listing.versions[number - 1].version_id}
-    reply = await editor.devices.trackers.call("POST", path, body=body, session=editor.session)
-    assert reply.status == 200, reply.body
-
-
-async def test_a_rebase_does_not_let_an_editor_probe_a_secret(devices: Devices) -> None:
-    ana = await devices.add("ana")
-    source = write(directory_of(ana), plan="monday", probe="S")
-    await ana.share(source)
-    (guess,) = await ana.log(SHARE)
-    # The victim also receives the guessed content under another name, which must not make the probe trusted.
-    (source / "probe").rename(source / "decoy")
-    (source / "probe").symlink_to(".env")
-    await ana.share(source, replace=True)
-    ben = await devices.add("ben")
-    await ben.sync.add(SHARE, directory_of(ben), allow_unsafe=["probe"])
-    await ben.until_sync(lambda report: report.sync_state == SyncState.UP_TO_DATE)
-    await ben.stop()
-    write(directory_of(ben), {".env": "SECRET=1"})
-
-    attacker = await raw_member(devices, "ana")
-    await skip_to(attacker, guess.version)
-    # A head that nobody has keeps the victim from publishing, which would replace the rebased rows.
-    assert (await attacker.publish("notes", replace(guess, manifest_id="f" * 64))).status == 200
-    await ben.start()
-    await ben.until_sync(lambda report: report.reason_code == "no-peers")
-    status, body = await attacker.request(ben, guess.manifest_id, "pieces/0")
-    assert (status, chunks_in(body)) == (200, b"monday")
-
-
-async def test_a_rebase_does_not_switch_off_the_secret_check(devices: Devices) -> None:
-    ana = await devices.add("ana")
-    source = write(directory_of(ana), plan="monday", id_rsa="placeholder")
-    for mode in (0o755, 0o644):
-        (source / "id_rsa").chmod(mode)
-        await ana.share(source, replace=True, allow_secrets=["id_rsa"])
-    await ana.call(lambda client: client.sync.editors(SHARE, "all"))
-    ben = await start_syncing(devices, "ben")
-    await ben.stop()
-    await skip_to(await raw_member(devices, "ana"), 1)
-    await ben.start()
-    # The victim publishes the mode as its own change.
-    await eventually(lambda: ben.log(SHARE), lambda versions: len(versions) > 3)
-    await until_current(ben)
-
-    count = len(await ben.log(SHARE))
-    write(directory_of(ben), id_rsa="the real key", plan="wednesday")
-    await eventually(lambda: ben.log(SHARE), lambda versions: len(versions) > count)
-    report = await ben.until_sync(lambda report: report.sync_state in ("blocked", "up-to-date"))
-    assert [conflict.code for conflict in report.conflicts] == ["secrets"]
-
-
-@pytest.mark.parametrize("is_withdrawn", [False, True])
-async def test_a_returning_device_does_not_republish_what_a_restore_has_undone(
-    devices: Devices, ana: Device, is_withdrawn: bool
-) -> None:
-    ben = await start_syncing(devices, "ben")
-    await devices.promote("ben")
-    await edit(ana, plan="a mistake")
-    await until_current(ana, ben)
-    await ben.stop()
-    await edit(ana, results="new")
-    await ana.stop()
-    await ben.start()
-    await ben.restore(f"{SHARE}@1")
-    await arrives(directory_of(ben) / "plan", "monday")
-    if is_withdrawn:
-        await ben.rm(f"{SHARE}@2")
-    await ana.start()
-    await until_current(ana, ben)
-    skipped = {} if is_withdrawn else {"results": b"new"}
-    assert read(directory_of(ben)) == {"plan": b"monday", "budget": b"100", **skipped}
-
-
-async def test_a_restore_does_not_skip_a_version_whose_online_seeder_is_unreachable(
-    devices: Devices, ana: Device
-) -> None:
-    ben = await start_syncing(devices, "ben")
-    await ben.stop()
-    await ana.restart(advertise=("http://127.0.0.1:1",))
-    await edit(ana, plan="a mistake")
-    await eventually(lambda: ana.log(SHARE), lambda versions: versions[-1].seeders)
-    await ben.start()
-    await fails("no-peers", ben.restore(f"{SHARE}@1"))
-    assert len(await ben.log(SHARE)) == 2
-
-    restored = await ben.restore(SHARE, previous=True)
-    assert not restored.warnings
-    await arrives(directory_of(ana) / "plan", "monday")
-    await until_current(ana, ben)
-    assert len(await ben.log(SHARE)) == 3
-
-
 async def test_skipped_changes_are_published_again_only_once(devices: Devices, ana: Device) -> None:
     ben, cat = await start_syncing(devices, "ben"), await start_syncing(devices, "cat")
     await ben.stop()
@@ -209,8 +162,7 @@ async def test_skipped_changes_are_published_again_only_once(devices: Devices, a
     await until_current(ana, cat)
     await ana.stop()
     await cat.stop()
-    await ben.start()
-    await ben.restore(f"{SHARE}@1")
+    await skip_head(ben)
     await ana.start()
     await arrives(directory_of(ben) / "results", "new")
     await until_current(ana, ben)
@@ -218,20 +170,19 @@ async def test_skipped_changes_are_published_again_only_once(devices: Devices, a
 
     await cat.start()
     await until_current(ana, ben, cat)
-    assert read(directory_of(cat)) == {"plan": b"monday", "budget": b"100"}
+    assert read(directory_of(cat)) == {"plan": b"monday", "budget": b"2000"}
 
 
-async def test_a_version_that_was_shared_by_hand_is_skipped_too(devices: Devices, ana: Device) -> None:
+async def test_a_version_is_merged_although_its_author_does_not_sync(devices: Devices, ana: Device) -> None:
     ben = await start_syncing(devices, "ben")
     await ben.stop()
-    await ana.restart(timings=fast(settle_seconds=600))  # The folder must not publish the edit by itself.
-    await ana.share(write(directory_of(ana), results="new"), replace=True, message="Add the results")
+    await ana.sync.remove(SHARE)
+    await ana.share(write(directory_of(ana), results="new"), replace=True)
     await ana.stop()
-    await ben.start()
-    await ben.restore(f"{SHARE}@1")
-    await ana.start(timings=fast())
-    await until_current(ana, ben)
-    assert read(directory_of(ben)) == {"plan": b"monday", "budget": b"100", "results": b"new"}
+    await skip_head(ben)
+    await ana.start()
+    await until_current(ben)
+    assert read(directory_of(ben)) == {"plan": b"monday", "budget": b"2000", "results": b"new"}
 
 
 # --- a restore of the trackers ------------------------------------------------------------------
@@ -279,14 +230,11 @@ async def test_a_device_that_was_behind_does_not_republish_older_work(devices: D
     await ben.start()
     await until_current(ana, ben)
     assert read(directory_of(ben)) == {"plan": b"wednesday", "budget": b"100"}
+    await eventually(lambda: ben.log(SHARE), lambda versions: versions[-1].seeders == 2)
 
 
-@pytest.mark.parametrize("remedy", ["restore", "replace"])
-async def test_lost_work_comes_back_if_nobody_has_the_restored_head(
-    devices: Devices, ana: Device, remedy: str
-) -> None:
-    ben, cat = await start_syncing(devices, "ben"), await devices.add("cat")
-    await cat.stop()
+async def test_lost_work_comes_back_if_nobody_has_the_restored_head(devices: Devices, ana: Device) -> None:
+    ben = await start_syncing(devices, "ben")
     await ben.stop()
     await edit(ana, plan="tuesday")
     await ana.stop()  # Otherwise the snapshot lists her device as online.
@@ -300,18 +248,9 @@ async def test_lost_work_comes_back_if_nobody_has_the_restored_head(
     devices.trackers.restore(snapshot)
 
     await ben.start()
-    report = await ben.until_sync(lambda report: report.reason_code == "no-peers")
-    assert f"{SHARE}@1" in report.reason
-    if remedy == "restore":
-        await ben.restore(f"{SHARE}@1")
-        expected = [b"100", b"wednesday"]
-    else:
-        await cat.start()
-        await cat.share(write(directory_of(cat), plan="friday", budget="100"), replace=True, force=True)
-        expected = [b"100", b"friday", b"wednesday"]
-    await eventually(lambda: ben.log(SHARE), lambda versions: len(versions) >= 4)
+    await eventually(lambda: ben.log(SHARE), lambda versions: len(versions) == 3)
     await until_current(ben)
-    assert sorted(read(directory_of(ben)).values()) == expected
+    assert read(directory_of(ben)) == {"plan": b"wednesday", "budget": b"100"}
 
 
 @pytest.mark.parametrize("is_restricted", [False, True])

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from peer.home.records import Selection
 from peer.manifest import BUSY_PATHS_MAX, BusyPath
 from peer.paths import covering_path, outermost_paths, with_ancestors
-from peer.storage.index import FOLDER, ContentScope, FileStatus, Row, Signature
+from peer.storage.index import FOLDER, FileStatus, Row, Signature
 from peer.storage.plan import Selector, TargetEntry, target_entries
 from peer.sync.planning.merge import (
     Tree,
@@ -127,7 +127,7 @@ def test_confirming_a_publish_rebases_only_the_paths_that_it_changed() -> None:
     rows = rows_of({"sent": b"1", "deleted": b"1", "not downloaded": b"1"})
     parent = tree_of({"sent": b"1", "deleted": b"1", "not downloaded": b"2"})
     version = tree_of({"sent": b"22", "not downloaded": b"2"})
-    assert rebase(rows, parent, version, ContentScope.GROUP) == {
+    assert rebase(rows, parent, version) == {
         "top/sent": Row(version["top/sent"].content, Signature(2, 0, 0), status=FileStatus.CHANGED),
         "top/deleted": None,
     }
@@ -136,9 +136,7 @@ def test_confirming_a_publish_rebases_only_the_paths_that_it_changed() -> None:
 @given(base=contents, ancestor=contents)
 def test_a_full_rebase_gives_the_rows_of_the_ancestor(base: Content, ancestor: Content) -> None:
     rows = rows_of(base)
-    assert flat({**rows, **rebase(rows, None, tree_of(ancestor), ContentScope.LOCAL)}) == flat(
-        tree_of(ancestor)
-    )
+    assert flat({**rows, **rebase(rows, None, tree_of(ancestor))}) == flat(tree_of(ancestor))
 
 
 def test_busy_paths_are_inherited_until_their_device_settles_them_or_they_expire() -> None:

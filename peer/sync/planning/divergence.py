@@ -1,0 +1,79 @@
+"""Merges two versions of a share of which neither includes the other. This module does no I/O.
+
+A manifest and its lineage form an observed-remove map, so the merge needs neither a common ancestor nor the disk.
+An entry that the other version lacks is *new* unless that version includes the entry's stamp, in which case the
+other side has seen the entry, and has replaced or deleted it. At a path where the versions differ:
+
+- If one entry is new, it wins. An edit therefore beats a deletion.
+- If both are new, the older one keeps the name, and the other becomes a conflict copy. Every device picks the same
+  winner, or else two independent merges would cancel each other.
+- If neither is new, the path was deleted, or a revert has brought an entry back. A revert lists an earlier
+  manifest again, with its old stamps, so its entries stay unless the other version includes the revert.
+
+Stamps and lineages are claims of editors. False ones can only select among the entries of the two manifests.
+"""
+
+from __future__ import annotations
+
+from itertools import count
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from peer.manifest import Entry, FolderEntry, Manifest, content_of
+from peer.paths import conflict_copy_path, parent_of, with_ancestors
+from state_machine.schema.lineage import Lineage
+
+
+class Side(NamedTuple):
+    """One of the two versions of a merge."""
+
+    manifest: Manifest
+    lineage: Lineage
+    label: str  # Names the conflict copies of its entries; see `conflict_label`.
+
+
+def surviving_entries(path: str, ours: Side, theirs: Side) -> list[tuple[Entry, Side]]:
+    """Return the entries that survive at a path, with their sides. If there are two, the first keeps the name."""
+    new, restored, replaced = [], [], []
+    for side, other in ((ours, theirs), (theirs, ours)):
+        entry, _ = side.manifest.entry_at(path)
+        if entry is None:
+            continue
+        if (entry.stamp or side.lineage.ranges[0][0]) not in other.lineage:
+            new.append((entry, side))
+        elif side.lineage.revert_stamp and side.lineage.revert_stamp not in other.lineage:
+            restored.append((entry, side))
+        else:
+            replaced.append((entry, side))
+    # If each side has replaced the other's entry, neither has deleted the path, so that is a conflict too.
+    survivors = new or restored or (replaced if len(replaced) == 2 else [])
+    survivors.sort(key=lambda survivor: survivor[0].stamp)
+    is_conflict = len({content_of(entry) for entry, _ in survivors}) == 2
+    return survivors if is_conflict else survivors[:1]
+
+
+def merge_folders(ours: Side, theirs: Side, stamp: int) -> Manifest:
+    """Return the merge of two versions of a folder. Conflict copies get `stamp`. Raises ManifestError.
+
+    Only the pages in which the manifests differ are read. If a file has the name of a directory of the other side,
+    the file becomes a conflict copy.
+    """
+    paths = sorted(ours.manifest.changed_paths(theirs.manifest))
+    survivors = {path: surviving_entries(path, ours, theirs) for path in paths}
+    parents = set(with_ancestors(parent_of(path) for path in paths if survivors[path]))
+    changes: dict[str, Entry | None] = dict.fromkeys(paths)
+
+    def is_free(path: str) -> bool:
+        is_ours = ours.manifest.entry_at(path)[0] or any(ours.manifest.entries_below(path))
+        return not (is_ours or path in changes or path in parents)
+
+    for path in paths:
+        for entry, side in survivors[path]:
+            if path not in parents and changes[path] is None:
+                changes[path] = entry
+            elif not isinstance(entry, FolderEntry):
+                names = (conflict_copy_path(path, side.label, number) for number in count(1))
+                name = next(filter(is_free, names))
+                changes[name] = replace(entry, path=name, stamp=stamp)
+    return ours.manifest.edited(changes, ours.manifest.busy or theirs.manifest.busy)

@@ -1,0 +1,60 @@
+"""The set of versions whose changes a version includes. It is the causal context of an observed-remove map.
+
+See Almeida, Shoker and Baquero, "Delta State Replicated Data Types" (2018), in which a stamp is called a dot.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Annotated, Final
+
+from msgspec import Meta, Struct
+
+Stamp = Annotated[int, Meta(ge=0, le=(1 << 63) - 1)]
+
+# The stamps of an era start at the era times this factor. Successive eras differ by at least a million, and two
+# restores of the same snapshot by the seconds between them, so the stamps of lost versions are not used again.
+STAMPS_PER_ERA: Final = 1_000_000
+
+
+class Lineage(Struct, frozen=True):
+    """The versions of a file whose changes a version includes, identified by their stamps.
+
+    Stamps count the versions of a file. Unlike a version id, a stamp is known before its version is published,
+    and unlike a version number, it survives a rename.
+
+    - `ranges`: ascending, inclusive ranges of stamps, which end with the version's own stamp. There is only one
+      range, unless versions were skipped or the cluster was restored from a snapshot.
+    - `revert_stamp`: the stamp of the newest included revert, or 0.
+    """
+
+    ranges: Annotated[tuple[tuple[Stamp, Stamp], ...], Meta(min_length=1, max_length=256)] = ((0, 0),)
+    revert_stamp: Stamp = 0
+
+    @property
+    def stamp(self) -> int:
+        """The stamp of the version itself."""
+        return self.ranges[-1][1]
+
+    def __contains__(self, stamp: int) -> bool:
+        return any(first <= stamp <= last for first, last in self.ranges)
+
+
+def next_lineage(era: int, head: Lineage | None, sources: Iterable[Lineage]) -> Lineage:
+    """Return the lineage of the version that replaces `head` in `era`, and includes the changes of `sources`.
+
+    `head` is None for the first version of a file. Stamps after that of the new version are left out.
+    """
+    stamp = max(era * STAMPS_PER_ERA, head.stamp + 1 if head else 0)
+    spans, revert_stamp = {(stamp, stamp)}, 0
+    for source in sources:
+        spans.update(span for span in source.ranges if span[0] <= span[1] <= stamp)
+        if revert_stamp < source.revert_stamp < stamp:
+            revert_stamp = source.revert_stamp
+    ranges: list[tuple[int, int]] = []
+    for first, last in sorted(spans):
+        if ranges and first <= ranges[-1][1] + 1:
+            ranges[-1] = ranges[-1][0], max(ranges[-1][1], last)
+        else:
+            ranges.append((first, last))
+    return Lineage(tuple(ranges), revert_stamp)

@@ -1,0 +1,79 @@
+"""The merge of two versions by their stamps."""
+
+from __future__ import annotations
+
+from hypothesis import given
+from hypothesis import strategies as st
+from msgspec.structs import replace
+
+from peer.chunks import blake3_digest
+from peer.manifest import Entry, FileEntry, FolderEntry, LinkEntry, Manifest, content_of
+from peer.paths import conflict_original_path
+from peer.sync.planning.divergence import Side, merge_folders
+from state_machine.schema.lineage import Lineage, next_lineage
+
+Tree = dict[str, str]
+_contents = st.sampled_from(["1", "2", "3", "link", "folder"])
+flat_trees = st.dictionaries(st.sampled_from(["a", "b", "c/d"]), _contents)
+nested_trees = st.dictionaries(st.sampled_from(["a", "a/b", "a/b/c", "a/d", "e"]), _contents).map(
+    lambda tree: {
+        path: tree[path] for path in tree if not any(other.startswith(f"{path}/") for other in tree)
+    }
+)
+
+
+def entry(path: str, content: str) -> Entry:
+    if content == "folder":
+        return FolderEntry(path)
+    return LinkEntry(path, "x") if content == "link" else FileEntry(path, 1, blake3_digest(content.encode()))
+
+
+def version(tree: Tree, parent: Side | None = None, stamp: int = 0) -> Side:
+    manifest = Manifest.of("folder", map(entry, tree, tree.values()))
+    if parent is None:
+        return Side(manifest, Lineage(), "ana-2026-01-01")
+    lineage = next_lineage(0, Lineage(((0, stamp - 1),)), [parent.lineage])
+    return Side(manifest.stamped(parent.manifest, stamp), lineage, parent.label)
+
+
+@given(flat_trees, flat_trees, flat_trees)
+def test_a_change_on_one_side_wins_without_a_conflict(base: Tree, ours: Tree, theirs: Tree) -> None:
+    root = version(base)
+    merged = merge_folders(version(ours, root, 1), version(theirs, root, 2), 3)
+    for path in base | ours | theirs:
+        changes = {ours.get(path), theirs.get(path)} - {base.get(path)}
+        if len(changes) < 2:
+            expected, found = next(iter(changes), base.get(path)), merged.entry_at(path)[0]
+            assert (found and content_of(found)) == (expected and content_of(entry(path, expected)))
+            assert path not in map(conflict_original_path, merged.paths())
+
+
+@given(nested_trees, nested_trees, nested_trees)
+def test_a_merge_is_symmetric_and_loses_no_edit(base: Tree, ours: Tree, theirs: Tree) -> None:
+    root = version(base)
+    one, two = version(ours, root, 1), version(theirs, root, 2)
+    merged = merge_folders(one, two, 3)
+    assert merged.id == merge_folders(two, one, 3).id
+    kept = {
+        content_of(replace(found, path=conflict_original_path(found.path) or found.path))
+        for found, _ in merged.entries_below("")
+    }
+    for path, content in (ours.items() | theirs.items()) - base.items():
+        assert content == "folder" or content_of(entry(path, content)) in kept
+    for side in (root, one, two):
+        assert merge_folders(Side(merged, Lineage(((0, 3),)), ""), side, 4).id == merged.id
+
+
+@given(nested_trees, nested_trees)
+def test_a_revert_survives_a_concurrent_change(good: Tree, bad: Tree) -> None:
+    first = version(good)
+    revert = first._replace(lineage=Lineage(((0, 2),), revert_stamp=2))
+    concurrent = version(bad | {"new": "1"}, version(bad, first, 1), 3)
+    assert merge_folders(concurrent, revert, 4).has_content_of(version(good | {"new": "1"}).manifest)
+
+
+def test_stamps_and_merges_rebuild_only_the_changed_pages() -> None:
+    tree = {f"{number:04}": "1" for number in range(3000)}
+    base = version(tree, version({}), 1)
+    merged = merge_folders(version(tree | {"0000": "2"}, base, 2), version(tree | {"2999": "2"}, base, 3), 4)
+    assert len(merged.pages_not_in(base.manifest)) == 2 < len(merged.pages)
