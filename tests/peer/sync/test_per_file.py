@@ -167,3 +167,13 @@ async def test_a_renamed_directory_is_neither_copied_nor_trashed(
     await team.ben.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
     assert [(team.bens / "2026" / name).stat().st_ino for name in ("a", "old/twin")] == inodes
     assert not (team.bens / "photos").exists() and not await team.ben.trash.list()
+
+
+async def test_the_publisher_does_not_copy_a_renamed_file(team: Team) -> None:
+    photo = os.urandom(123_456)
+    write(team.bens, {"photos/a": photo})
+    await arrives(team.anas / "photos/a", photo)
+    (team.anas / "photos").rename(team.anas / "2026")
+    await arrives(team.bens / "2026/a", photo)
+    await team.ana.stop()
+    assert len(photo) not in [path.lstat().st_size for path in team.ana.settings.home.rglob("*")]
