@@ -209,7 +209,8 @@ async def test_a_replica_and_a_synced_folder_download_a_file_once(
 
     monkeypatch.setattr(Staging, "receive", count)
     await crew.add_replica("ben")
-    await trickle(crew, "plan")
+    content = random.Random(3).randbytes(16 << 20)  # The replica waits longer for a larger file.
+    await trickle(crew, "plan", content)
     await crew.share(plan := write(crew.directory / "eve/plan", notes=b"two"), "eve", wait=False)
     await crew["ben"].sync.add("boats", synced := crew.directory / "synced")
     downloads = crew["ben"].internals.engine.downloads.active
@@ -226,7 +227,7 @@ async def test_a_replica_and_a_synced_folder_download_a_file_once(
     await crew["eve"].limit(upload=0)
     await crew.until_replicated("plan", 1, 1)
     await until(lambda: (synced / "plan").exists() and read(synced / "plan") == read(plan))
-    assert len(BIG) <= sum(received_bytes) < 1.3 * len(BIG)
+    assert len(content) <= sum(received_bytes) < 1.3 * len(content)
 
 
 async def test_a_synced_folder_does_not_wait_for_the_replica(crew: Crew) -> None:
