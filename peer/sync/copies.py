@@ -224,7 +224,7 @@ class WorkingCopies:
         copy, folder = live.copy, self.synced_folder(live.copy)
         if folder is None or folder.name or folder.mode != "two-way":
             return False
-        if copy.is_pinned or copy.is_removed or copy.is_mount_point:
+        if copy.is_pinned or copy.is_removed or copy.is_mount_point or copy.metadata_place == "inside":
             return False
         if copy.base is None:
             return not copy.share_id

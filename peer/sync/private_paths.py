@@ -96,6 +96,9 @@ class PrivatePaths:
     def _caseless(self) -> _Rules:
         return _Rules(self._folder, self._options, fold_case)
 
+    def is_private_file(self, path: str) -> bool:
+        return self._matching_rules(path, is_folder=False) is not None
+
     def blocked_paths(self, plan: Plan) -> dict[str, PathIssue]:
         """Return the paths at which a merge would set aside a private entry, or adopt it under another spelling."""
         list_names = cache(lambda folder: set(os.listdir(folder)))  # noqa: PTH208 - only names are needed

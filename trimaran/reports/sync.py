@@ -89,7 +89,7 @@ class SkippedShare(Struct, frozen=True, kw_only=True):
 
     Codes are those of errors (such as "no-space", "over-quota" and "target-exists"), those of `Progress.reason_code`, and
     "excluded", "not-included", "too-large", "shared-earlier", "deleted-locally", "synced-elsewhere", "pinned", "paused",
-    "removed", "rename-blocked", "unsafe-path", "unsafe-link", "local-changes", "unpublished", "stale-copy", "ahead",
+    "removed", "moved", "rename-blocked", "unsafe-path", "unsafe-link", "local-changes", "unpublished", "stale-copy", "ahead",
     "owner-changed", "busy-paths", "mass-deletion", "hook-failed", "checking", "check-failed", "cannot-switch",
     "in-use", "side-file" and "too-many-versions".
     """

@@ -24,9 +24,17 @@ from peer.manifest import (
     Manifest,
     path_of,
 )
-from peer.paths import parent_of, path_errors, path_in_share, with_ancestors
+from peer.paths import (
+    conflict_copy_path,
+    covering_path,
+    parent_of,
+    path_errors,
+    path_in_share,
+    with_ancestors,
+)
 from peer.storage.index import FOLDER, ContentScope, FileStatus, Row, Signature, TreeEntry
-from peer.storage.plan import FOLDER_ROW, TargetEntry, has_same_content
+from peer.storage.plan import FOLDER_ROW, Selector, TargetEntry, has_same_content
+from peer.sync.planning.moves import Moves, destination_of
 from trimaran.formatting import format_count, format_size
 
 # The entries of a version by path, including every directory, as `target_entries` returns them.
@@ -80,6 +88,43 @@ def apply_changes(
     return tree, updates
 
 
+def carry_along(
+    tree: dict[str, TargetEntry],
+    updates: RowUpdates,
+    rows: Mapping[str, Row],
+    moves: Moves,
+    selector: Selector,
+    conflict_label: str,
+) -> set[str]:
+    """Apply local moves to the entries that this device excludes or has not received.
+
+    `tree` and `updates` come from `apply_changes`, and are changed in place. Return the paths that this adds to the
+    tree or changes in it. They are not on disk, so their rows must not advance.
+    """
+    carried, vacated = set(), []
+    for path, entry in sorted(tree.items()):
+        moved = covering_path(path, moves)
+        # The mover can resolve an ambiguous move only for the files that this device syncs.
+        if moved is None or (moves[moved] is None and (entry.is_folder or not selector.selects(path))):
+            continue
+        if not entry.is_folder and has_same_content(rows.get(path), entry) and selector.selects(path):
+            continue  # The mass-deletion guard has held back its deletion.
+        destination = destination_of(path, moves, conflict_label)
+        if entry.link_target and destination.count("/") < path.count("/"):
+            continue  # The link might point out of the share.
+        own = tree.get(destination)
+        if not has_same_content(own, entry):
+            if own is not None and not has_same_content(own, rows.get(path)):
+                destination = conflict_copy_path(destination, conflict_label)  # Both sides have changed it.
+            if parent_of(destination) not in tree or not _can_add(tree, destination, entry):
+                continue
+            tree[destination] = entry
+            carried.add(destination)
+        vacated.append(path)
+    updates |= _remove_entries(tree, rows, dict.fromkeys(vacated))
+    return carried
+
+
 def leaves_gaps(tree: Tree, updates: RowUpdates) -> bool:
     """Whether the result of `apply_changes` has a directory that is missing locally and needs an update."""
     return any(row is None and path in tree for path, row in updates.items())
@@ -115,7 +160,7 @@ def _remove_entries(
     return updates
 
 
-def _can_add(tree: Tree, path: str, change: Row) -> bool:
+def _can_add(tree: Tree, path: str, change: TreeEntry) -> bool:
     """Whether the tree stays valid with `change` at `path`."""
     if path in tree:
         # A directory that is still in the tree has entries.

@@ -1,0 +1,110 @@
+"""Makes the changes of a two-way folder follow a concurrent move.
+
+If the group has the move first, `follow_remote_moves` renames the local changes before the merge. If the group has
+the changes first, the merge leaves them out (`awaiting_local_moves`), and the version that publishes the move
+carries them along (`carry_along`). All functions block.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Hashable, Mapping
+from contextlib import suppress
+from typing import Final
+
+from cluster.api.durable_files import sync_open_folder
+from peer.home.records import PathIssue, WorkingCopy
+from peer.paths import outermost_paths, with_ancestors
+from peer.storage import sqlite_files
+from peer.storage.atomic import PROCESS_UMASK, Tree, rename_new
+from peer.storage.index import Index, Row
+from peer.storage.plan import FOLDER_ROW, has_same_content
+from peer.sync.changes import Change, LocalState
+from peer.sync.planning import merge
+from peer.sync.planning.moves import Moves, destination_of, detect_moves
+
+_MOVED: Final = PathIssue("moved", "it was moved here, and the group's changes follow once that is published")
+
+
+def local_moves(index: Index, copy: WorkingCopy, changes: Mapping[str, Change]) -> Moves:
+    """Return the moves among local changes. A rename preserves a file's signature, so nothing is hashed."""
+    deleted = {path for path, change in changes.items() if change is None}
+    if not deleted:
+        return {}
+    rows = index.rows_around(copy, outermost_paths(changes))
+    removed = {path: _identity(rows[path]) for path in deleted & rows.keys()}
+    added = {
+        path: _identity(changes.get(path))
+        for path in with_ancestors(changes.keys() - deleted)
+        if path not in rows
+    }
+    return detect_moves(removed, added)
+
+
+def _identity(entry: Change) -> Hashable | None:
+    return None if entry is None or entry == FOLDER_ROW else entry.signature
+
+
+def awaiting_local_moves(moves: Moves, rows: Mapping[str, Row], wanted: merge.Tree) -> dict[str, PathIssue]:
+    """Return the locally moved paths that a merge would bring back, because the version changes them."""
+    changed = (path for path, entry in wanted.items() if not has_same_content(rows.get(path), entry))
+    return dict.fromkeys(moves.keys() & with_ancestors(changed), _MOVED)
+
+
+def follow_remote_moves(
+    index: Index,
+    copy: WorkingCopy,
+    local: LocalState,
+    rows: dict[str, Row],
+    wanted: merge.Tree,
+    *,
+    is_protected: Callable[[str], bool],
+    conflict_label: str,
+) -> list[str]:
+    """Rename the edited and new files that the version `wanted` has moved, and return their new paths.
+
+    Only publishable files move, so private ones stay where their patterns apply. No file moves from or to a path that
+    `is_protected`. An edited file gets its row at the new path, in the index and in `rows`. After a crash in between,
+    the merge makes it a conflict copy. The caller must hold the working copy's lock.
+    """
+    # Directories have no size. Neither have empty files, which are all alike.
+    moves = detect_moves(
+        {
+            path: row.content if row.signature.size_bytes else None
+            for path, row in rows.items()
+            if path not in wanted
+        },
+        {
+            path: entry.content if entry.size_bytes else None
+            for path, entry in wanted.items()
+            if path not in rows
+        },
+    )
+    followed, moved_rows = [], {}
+    with Tree(copy.folder) as sources, Tree(copy.folder) as targets:
+        for path, signature in local.changed_files.items():
+            destination = destination_of(path, moves, conflict_label)
+            if destination == path or is_protected(path) or is_protected(destination):
+                continue
+            with suppress(OSError):  # The file then stays, and is published at its old path.
+                source = sources.at(path)
+                is_open = sqlite_files.is_in_use(str(copy.folder / path), counts_idle=True)
+                if is_open or source.signature().inode != signature.inode:
+                    continue
+                target = targets.at(destination, folder_mode=0o777 & ~PROCESS_UMASK)
+                rename_new(source, target)
+                sync_open_folder(target.folder)  # Without the file, its new row would be a deletion.
+                followed.append(destination)
+                if path in rows and destination in wanted:
+                    moved_rows[destination] = rows[path]
+        # A new directory that is left empty would bring back its parent's old name.
+        filled = set(with_ancestors(followed))
+        for path in sorted(local.observation.changes.keys() - rows.keys(), reverse=True):
+            if destination_of(path, moves, conflict_label) in filled:
+                with suppress(OSError):
+                    emptied = sources.at(path)
+                    os.rmdir(emptied.name, dir_fd=emptied.folder)
+    if moved_rows:
+        index.apply_row_changes(copy, moved_rows)
+        rows |= moved_rows
+    return followed
