@@ -20,8 +20,9 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from peer.manifest import Entry, FolderEntry, Manifest, content_of
+from peer.manifest import Entry, FileEntry, FolderEntry, Manifest, content_of
 from peer.paths import conflict_copy_path, parent_of, with_ancestors
+from peer.sync.planning.moves import Identities, destination_of, detect_moves
 from state_machine.schema.lineage import Lineage
 
 
@@ -61,12 +62,13 @@ def merge_folders(ours: Side, theirs: Side, stamp: int) -> Manifest:
     """
     paths = sorted(ours.manifest.changed_paths(theirs.manifest))
     survivors = {path: surviving_entries(path, ours, theirs) for path in paths}
+    _follow_moves(survivors, ours, theirs, stamp)
+    paths = sorted(survivors)
     parents = set(with_ancestors(parent_of(path) for path in paths if survivors[path]))
     changes: dict[str, Entry | None] = dict.fromkeys(paths)
 
     def is_free(path: str) -> bool:
-        is_ours = ours.manifest.entry_at(path)[0] or any(ours.manifest.entries_below(path))
-        return not (is_ours or path in changes or path in parents)
+        return not (_has_path(ours, path) or path in changes or path in parents)
 
     for path in paths:
         for entry, side in survivors[path]:
@@ -77,3 +79,38 @@ def merge_folders(ours: Side, theirs: Side, stamp: int) -> Manifest:
                 name = next(filter(is_free, names))
                 changes[name] = replace(entry, path=name, stamp=stamp)
     return ours.manifest.edited(changes, ours.manifest.busy or theirs.manifest.busy)
+
+
+def _follow_moves(
+    survivors: dict[str, list[tuple[Entry, Side]]], ours: Side, theirs: Side, stamp: int
+) -> None:
+    """Move each side's surviving files into the directories that the other side has moved.
+
+    Without an ancestor, it is unknown whether the mover has edited a file too. An edit therefore becomes a conflict
+    copy next to the moved file.
+    """
+    deleted = [path for path, entries in survivors.items() if not entries]
+    kept = {path: entries[0] for path, entries in survivors.items() if entries}
+    for mover, editor in ((ours, theirs), (theirs, ours)):
+        moves = detect_moves(_only_in(editor, mover, deleted), _only_in(mover, editor, list(kept)))
+        for path, (entry, side) in kept.items():
+            destination = destination_of(path, moves, editor.label)
+            if side is editor and isinstance(entry, FileEntry) and not _has_path(editor, destination):
+                del survivors[path][0]
+                rivals = survivors.setdefault(destination, [])
+                if all(content_of(rival) != content_of(entry) for rival, _ in rivals):
+                    rivals.append((replace(entry, path=destination, stamp=stamp), side))
+
+
+def _only_in(side: Side, other: Side, paths: list[str]) -> Identities:
+    """Return those of the paths and their ancestors that only `side` has."""
+    found = {}
+    for path in with_ancestors(paths):
+        if _has_path(side, path) and not _has_path(other, path):
+            entry, _ = side.manifest.entry_at(path)
+            found[path] = entry.file_hash if isinstance(entry, FileEntry) and entry.size_bytes else None
+    return found
+
+
+def _has_path(side: Side, path: str) -> bool:
+    return side.manifest.entry_at(path)[0] is not None or any(side.manifest.entries_below(path))

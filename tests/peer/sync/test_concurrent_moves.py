@@ -109,6 +109,26 @@ async def test_changes_follow_a_concurrent_move(devices: Devices, tmp_path: Path
     }
 
 
+async def test_changes_follow_a_move_in_a_version_that_was_skipped(devices: Devices, tmp_path: Path) -> None:
+    ana, ben, anas, bens = await devices.add("ana"), await devices.add("ben"), tmp_path / "a", tmp_path / "b"
+    await ana.sync.add("boats/work", write(anas, {"drafts/one": "one", "drafts/two": "two"}))
+    await ben.sync.add("boats/work", bens)
+    await ben.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
+    await ben.stop()
+    (anas / "drafts").rename(anas / "final")
+    await until_version(ana, 2)
+    await ana.stop()
+    write(bens, {"drafts/one": "edited", "drafts/new": "new"})
+    await ben.start()
+    await until_version(ben, 3)
+    await ana.start()
+    await arrives(anas / "final/new", "new")
+    new, one, conflict_copy, two = await ana.file_paths("boats/work")
+    assert (new, one, two) == ("final/new", "final/one", "final/two")
+    assert conflict_original_path(conflict_copy) == one
+    await arrives(anas / conflict_copy, "edited")
+
+
 @pytest.mark.parametrize("loses_response", [False, True])
 async def test_a_move_carries_the_entries_that_the_mover_lacks(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, loses_response: bool
