@@ -171,7 +171,8 @@ def _redundant_automatic_versions(listed: list[File], new: File) -> list[File]:
         ):
             pruned.append(version)
         periods.add(period)
-    return pruned
+    # A revert keeps its source. Peers would take its removal for a withdrawal, and stop serving the content.
+    return [version for version in pruned if version.manifest_id != new.manifest_id]
 
 
 def intermediate_versions(listed: list[File]) -> list[int]:
