@@ -50,25 +50,29 @@ def begin_new_cluster(state: State, node_id: str, tokens_end_ms: int) -> None:
     `tokens_end_ms`. Members get new tokens. Sessions stay valid: the leader keeps the inherited keys
     until the last session has expired, or the CA is rotated.
     """
-    state.revision += REVISIONS_AHEAD
+    # The era also advances with the clock, so that two recoveries of the same state use different revisions. A peer
+    # could otherwise resume its watch in the second cluster without noticing the recovery.
+    minutes = (tokens_end_ms - _NUMBERS_SINCE_MS) // 60_000
+    skipped = max(1, minutes - state.revision // REVISIONS_AHEAD) * REVISIONS_AHEAD
+    state.revision += skipped
     state.cluster_version = CLUSTER_VERSION_MAX  # The only node runs this release.
     # These invites may have been used or revoked since the state was saved.
     for invite in state.all_invites("tracker", "account", "device", "group"):
         state.invites.drop(invite.scope, invite.secret_hash)
-    # Revisions form eras of `REVISIONS_AHEAD` each, and every recovery enters the next era. Its first
+    # Revisions form eras of `REVISIONS_AHEAD` each, and every recovery enters a later era. Its first
     # revision, `first_epoch`, exceeds the epoch of every old token, so a revocation there invalidates them
     # all. New tokens take their epoch from the membership, which therefore moves into the new era too.
     first_epoch = state.revision - state.revision % REVISIONS_AHEAD
     for group, _ in list(state.groups.items()):
         for user, member in list(state.members.rows(group).items()):
-            state.members.put(group, user, replace(member, epoch=member.epoch + REVISIONS_AHEAD))
+            state.members.put(group, user, replace(member, epoch=member.epoch + skipped))
         # Removed files are keyed by revision. Comparing the key with a member's epoch tells whether the
         # member joined before the removal, so the keys must move by the same amount.
         removed = list(state.removed_files.rows(group).items())
         for revision, _ in removed:
             state.removed_files.drop(group, revision)
         for revision, file in removed:
-            state.removed_files.put(group, str(int(revision) + REVISIONS_AHEAD), file)
+            state.removed_files.put(group, str(int(revision) + skipped), file)
         # Without a user and a manifest, a revocation covers the whole group.
         revocation = Revocation(user="", manifest_id="", epoch=first_epoch, expires_ms=tokens_end_ms)
         state.revocations.put(group, revocation_key("", ""), revocation)

@@ -24,6 +24,7 @@ from .network import NETWORK, PORT
 ADDRESS: Final = "192.0.2.100"
 URL: Final = f"http://{ADDRESS}:{PORT}"
 _TOKEN_MS: Final = 7 * 86_400_000
+_RESTORE_MS: Final = 60_000  # Two real restores are at least this far apart. A run does not wait that long.
 
 
 class Tracker:
@@ -31,6 +32,7 @@ class Tracker:
 
     def __init__(self) -> None:
         self.history: list[t.FileView] = []
+        self._restores = 0
         # These are called when the change is committed, before any device hears of it.
         self.on_published: Callable[[t.FileView], None] = lambda _: None
         self.on_withdrawn: Callable[[t.FileView], None] = lambda _: None
@@ -90,5 +92,6 @@ class Tracker:
         loader = machine.loader()
         loader.feed(state)
         loader.finish()
-        begin_new_cluster(machine.state, "n1", unix_ms() + _TOKEN_MS)
+        self._restores += 1
+        begin_new_cluster(machine.state, "n1", unix_ms() + _TOKEN_MS + self._restores * _RESTORE_MS)
         await self.start(directory, machine)

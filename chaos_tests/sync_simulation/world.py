@@ -254,4 +254,3 @@ class World:
         # As the backup guide says, a restore also undoes the withdrawals since the snapshot.
         self._oracle.withdrawn &= self._withdrawn_in_snapshot
         await self._tracker.restore_snapshot(self._root / f"tracker-{LOOP.now}")
-        await asyncio.sleep(1)  # Two restores in the same second would use the same version numbers.
