@@ -42,7 +42,9 @@ async def delete_share(context: SyncContext, live: LiveCopy, situation: Situatio
     await context.scanner.scan(live)
     if live.local.disk.presence is not Presence.DELETED:
         return
-    if has_version(copy, head) and copy.is_whole:
+    await context.agent.views.wait_for_histories(copy.group, [copy.share_id])
+    has_seen_all = situation.history is not None and all(map(head.includes, situation.history))
+    if has_version(copy, head) and copy.is_whole and has_seen_all:
         with translated_errors():
             await context.client.remove_file(copy.group.name, head.name, parent_id=head.version_id)
     elif head.kind == "folder":

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 import socket
 from pathlib import Path
 
@@ -26,7 +27,7 @@ async def until_current(*devices: Device) -> None:
 
     async def observe() -> list[tuple[object, ...]]:
         return [
-            (report.sync_state, report.reason, read(directory_of(device)))
+            (report.sync_state, report.reason, directory_of(device).exists() and read(directory_of(device)))
             for device in devices
             for report in await device.sync.list()
         ]
@@ -114,6 +115,21 @@ async def test_a_withdrawn_version_is_not_merged(devices: Devices, ana: Device) 
     await server.start()
     await until_current(ana, ben, server)
     assert read(directory_of(ana)) == {"plan": b"monday", "budget": b"2000"}
+
+
+async def test_deleting_a_top_level_folder_spares_a_skipped_edit(devices: Devices, ana: Device) -> None:
+    ben = await devices.add("ben")
+    await ben.sync.add("boats", directory_of(ben).parent, allow_mass_deletion=True)
+    await until_current(ana, ben)
+    await ben.stop()
+    await edit(ana, results="new")
+    await ana.stop()
+    await skip_head(ben)
+    shutil.rmtree(directory_of(ben))
+    await eventually(lambda: ben.log(SHARE), lambda versions: len(versions) == 4)
+    await ana.start()
+    await until_current(ana, ben)
+    assert read(directory_of(ben)) == {"results": b"new"}
 
 
 async def test_divergent_edits_of_a_single_file_are_both_kept(devices: Devices) -> None:
