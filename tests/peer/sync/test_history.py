@@ -138,7 +138,7 @@ async def test_a_synced_copy_is_renamed_without_a_download(
     ana, ben, crew = await devices.add("ana"), await devices.add("ben"), tmp_path / "crew"
     await ana.share(model := write(tmp_path / "model", weights=BIG))
     await ben.sync.add("boats", crew, mode="receive-only")
-    await until((crew / "model").exists)
+    await until((crew / "model/weights").exists)
     inode = (crew / "model/weights").stat().st_ino
     if is_offline:
         await ben.stop()
