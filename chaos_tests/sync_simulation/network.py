@@ -6,6 +6,7 @@ import asyncio
 import errno
 import os
 import random
+import socket
 from collections import deque
 from collections.abc import Callable
 from types import SimpleNamespace
@@ -183,6 +184,10 @@ def install() -> None:
         NETWORK.listen(server)
         return host, PORT
 
+    def resolve(*_: object) -> None:
+        raise socket.gaierror("the simulated network has no host names")
+
+    patch(socket, getaddrinfo=resolve)
     patch(LOOP, create_connection=NETWORK.connect)
     patch(aiohappyeyeballs, start_connection=choose_address)
     patch(LimitedServer, listen=listen)

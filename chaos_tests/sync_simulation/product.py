@@ -13,6 +13,7 @@ from pathspec import GitIgnoreSpec
 
 from cluster.api.network.time_slices import TimeSlices
 from cluster.client import http_exchange
+from cluster.client.tracker_pool import TrackerPool
 from cluster.service.periodic_tasks import PeriodicTasks
 from cluster.service.watch.hub import Watcher
 from peer.download.download import Download
@@ -60,6 +61,7 @@ def _remove_unrelated_work() -> None:
         pass
 
     patch(PeriodicTasks, add=add_needed_task)
+    patch(TrackerPool, _start_discovery=lambda _: None)
     patch(TimeSlices, run=run_at_once)
     patch(Rollout, run=report_nothing)
     patch(GitIgnoreSpec, from_lines=lambda lines: compile_patterns(tuple(lines)))

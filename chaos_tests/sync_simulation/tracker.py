@@ -11,14 +11,16 @@ import msgspec
 
 from cluster.api import types as t
 from cluster.api.wall_clock import unix_ms
+from cluster.consensus import NodeInfo
 from cluster.http.server import make_runner
 from cluster.service.service import Service
 from cluster.service.settings import ServiceSettings
 from state_machine.machine import StateMachine
 from state_machine.recovery import begin_new_cluster
+from testkit.trackers import memory_consensus
 from testkit.trackers.memory_consensus import MemoryCluster
 
-from .loop import Process
+from .loop import Process, patch
 from .network import NETWORK, PORT
 
 ADDRESS: Final = "192.0.2.100"
@@ -40,6 +42,8 @@ class Tracker:
     async def start(self, directory: Path, machine: StateMachine) -> None:
         self.process, self._machine = Process("tracker", ADDRESS), machine
         self.consensus = MemoryCluster().add("n1", machine)
+        # Clients discover the node under the address that its status advertises.
+        patch(memory_consensus, NodeInfo=lambda node_id, *_: NodeInfo(node_id, "", URL, ""))
         await self.process.start(self._serve(directory))
 
     async def _serve(self, directory: Path) -> None:
