@@ -32,6 +32,7 @@ from peer.home.saved_setting import SavedSetting, write_rate_pause
 from peer.home.state_db import StateDatabase
 from peer.tracker.retries import retry_seconds
 from peer.tracker.trackers import Trackers
+from state_machine.recovery import REVISIONS_AHEAD
 
 log = logging.getLogger("trimaran.peer.trackers")
 
@@ -94,6 +95,10 @@ class GroupView:
 
     def apply(self, change: ShareChange) -> None:
         """Apply a change. If the view already has a later state of the share, the head stays."""
+        if self.is_listed and not change.is_event and change.revision > self.revision + REVISIONS_AHEAD // 2:
+            # The trackers were restored, and the watch is about to list the new era. In this one, what they have lost
+            # would look deleted or withdrawn.
+            return
         share_id, history = change.share_id, self.history(change.share_id)
         if change.revision > max(self.revision, self._ahead.get(share_id, 0)):
             self._ahead[share_id] = change.revision

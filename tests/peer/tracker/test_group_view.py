@@ -15,9 +15,10 @@ from cluster.client.client import TrackerClient
 from cluster.client.errors import ApiProblem, Unavailable
 from peer.home.records import GroupKey
 from peer.tracker.agent import TrackerAgent
-from peer.tracker.group_view import EARLIER_GROUP, GroupView, load_views
+from peer.tracker.group_view import EARLIER_GROUP, GroupView, ShareChange, load_views
 from state_machine import commands as c
 from state_machine import limits, queries
+from state_machine.recovery import REVISIONS_AHEAD
 from state_machine.state.state import State
 from testkit.trackers.in_memory import running
 from testkit.waiting import until
@@ -74,6 +75,19 @@ async def change_something(client: TrackerClient, state: State, rng: random.Rand
     with suppress(ApiProblem):
         return getattr(await client.send(rng.choice(operations)), "file", None)
     return None
+
+
+async def test_a_response_from_restored_trackers_does_not_look_like_a_deletion(tmp_path: Path) -> None:
+    async with running(tmp_path) as trackers:
+        session = await trackers.user("ana")
+        await trackers.group("boats", session)
+        async with TrackerClient([trackers[0].url], insecure=True, session=session) as client:
+            head = (await client.send(version("a", 1))).file
+    view = GroupView(GroupKey("boats", 1))
+    view.replace_all([head], head.modified_revision)
+    view.is_listed = True
+    view.apply(ShareChange(head.file_id, REVISIONS_AHEAD, None))
+    assert view.by_name("a") == head
 
 
 @pytest.mark.parametrize("seed", range(3))
