@@ -95,6 +95,7 @@ class Device:
             except (OSError, TrimaranError):
                 if not was_full and not self.disk.is_full:
                     raise
+                (self.home / "lock").unlink(missing_ok=True)
                 await asyncio.sleep(5)  # A service manager would start the daemon again.
 
     def kill(self) -> None:

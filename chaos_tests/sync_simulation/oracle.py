@@ -38,6 +38,8 @@ class Oracle:
         self._moves: list[tuple[str, str]] = []  # The source and target of each directory move.
         self._live: dict[int, Device] = {}  # The edits that no user has discarded, and where they were saved.
         self._removed: defaultdict[Placed, set[str]] = defaultdict(set)  # Who has replaced or deleted a file.
+        self._existed: set[Placed] = set()  # In any version or two-way folder.
+        self._rewritten: set[Placed] = set()  # A user has put these back, so they may return.
         self._private: set[int] = set()
         self._own: dict[str, Entry | None] = {}  # The files with a single writer, as that user left them.
         self._reverted_paths: set[str] = set()
@@ -85,6 +87,8 @@ class Oracle:
             self._live.pop(edit, None)
 
     def _record_writes(self, seen: set[Write], before: Tree, after: Tree) -> None:
+        self._rewritten |= (after.items() - before.items()) & self._existed
+        self._existed.update(before.items(), after.items())
         for placed in before.items():
             for write in self._writes[placed][:1]:  # Later writes of the same entry cannot be told apart.
                 seen |= {write, *write.past}
@@ -97,6 +101,7 @@ class Oracle:
 
     def check_version(self, label: str, tree: Tree) -> None:
         """Check a version at the moment at which it is published."""
+        self._existed.update(tree.items())
         for path, entry in tree.items():
             where = f"{path}{entry} in {label}"
             if entry.edit == CORRUPT:
@@ -138,7 +143,7 @@ class Oracle:
 
     def _removers(self, path: str, entry: Entry) -> set[str]:
         """Return the users who have removed a file, unless a user has also written it a second time."""
-        return self._removed[path, entry] if len(self._writes[path, entry]) <= 1 else set()
+        return self._removed[path, entry] if (path, entry) not in self._rewritten else set()
 
     def _writes_of(self, edit: int) -> list[Write]:
         return [
