@@ -230,7 +230,10 @@ def _candidates(situation: Situation) -> Candidates:
     is_downloading = False
     for candidate in candidates:
         is_downloading |= isinstance(candidate, Update) or candidate is PAUSED
-        is_final = isinstance(candidate, Status) and candidate.state is not SyncState.WAITING
+        is_final = isinstance(candidate, Status) and candidate.state not in (
+            SyncState.WAITING,
+            SyncState.SYNCING,
+        )
         if is_final and copy.staging and not is_downloading:
             yield Discard()
         # A refusal replaces only the status, so that taking the name does not stop a renamed share's updates.
