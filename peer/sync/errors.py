@@ -415,7 +415,7 @@ def link_inside_share(folder: FolderConfig) -> TrimaranError:
 
 def lost_share(copy: WorkingCopy) -> TrimaranError:
     """Return the error for a share that the trackers have lost, and that this device may not recreate."""
-    message = f"the trackers have lost {copy.label}; its owner must publish it again from a complete copy"
+    message = f"the trackers have lost {copy.label}; its owner must publish it again"
     return ConflictError(message, code="ahead")
 
 

@@ -143,7 +143,7 @@ def _may_be_withdrawn(situation: Situation, base: t.FileView) -> bool:
     history = situation.history
     if history is None or situation.is_listed(base) or position_of(base) in situation.held:
         return False
-    return history[-1].withdrawn_revision > base.version_id
+    return history[-1].file_id == base.file_id and history[-1].withdrawn_revision > base.version_id
 
 
 def _target(situation: Situation) -> t.FileView | None:

@@ -300,6 +300,26 @@ async def test_a_lost_share_comes_back_with_its_editors_and_does_not_roll_a_mirr
     assert read(directory_of(server)) == {"plan": b"tuesday"}
 
 
+async def test_a_lost_share_that_a_partial_copy_recreates_is_merged_with_later_work(devices: Devices) -> None:
+    ana, ben = await devices.add("ana"), await devices.add("ben")
+    snapshot = devices.trackers.snapshot()
+    await ana.sync.add(SHARE, write(directory_of(ana), plan="monday", draft="draft", film="film"))
+    await ben.sync.add(SHARE, directory_of(ben), exclude=["film"])
+    await arrives(directory_of(ben) / "plan", "monday")
+    await until_current(ben)
+    await ben.stop()
+    await edit(ana, plan="tuesday", draft=None)
+    await ana.stop()
+    devices.trackers.restore(snapshot)
+
+    await ben.start()
+    await eventually(lambda: ben.ls("boats"), bool)
+    await ana.start()
+    await arrives(directory_of(ben) / "plan", "tuesday")
+    await until_current(ana)
+    assert read(directory_of(ana)) == {"plan": b"tuesday", "film": b"film"}
+
+
 async def test_a_lost_share_stays_restricted_if_no_version_followed_the_restriction(devices: Devices) -> None:
     ana, ben = await devices.add("ana"), await devices.add("ben")
     snapshot = devices.trackers.snapshot()
