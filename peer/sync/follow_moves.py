@@ -14,11 +14,12 @@ from typing import Final
 
 from cluster.api.durable_files import sync_open_folder
 from peer.home.records import PathIssue, WorkingCopy
-from peer.paths import outermost_paths, with_ancestors
+from peer.paths import conflict_original_path, outermost_paths, with_ancestors
 from peer.storage import sqlite_files
 from peer.storage.atomic import PROCESS_UMASK, Tree, rename_new
 from peer.storage.index import Index, Row
 from peer.storage.plan import FOLDER_ROW, has_same_content
+from peer.storage.update import DiskInspector
 from peer.sync.changes import Change, LocalState
 from peer.sync.planning import merge
 from peer.sync.planning.moves import Moves, destination_of, detect_moves
@@ -108,3 +109,31 @@ def follow_remote_moves(
         index.apply_row_changes(copy, moved_rows)
         rows |= moved_rows
     return followed
+
+
+def drop_superseded_conflicts(
+    index: Index, copy: WorkingCopy, rows: dict[str, Row], wanted: merge.Tree, look: DiskInspector
+) -> list[str]:
+    """Mark as deleted the new conflict copies of files that the user has since replaced, and return their paths.
+
+    A merge of manifests makes such copies, although their content may no longer exist on any device. Each gets a
+    row without a file, in the index and in `rows`. The caller must hold the working copy's lock.
+    """
+    superseded = {}
+    for path in wanted.keys() - rows.keys():
+        original = conflict_original_path(path) or path
+        row, entry = rows.get(original), wanted[path]
+        # If the version still has the file under its original name, the conflict copy is some user's own duplicate.
+        if (
+            row
+            and row.is_file
+            and has_same_content(row, entry)
+            and not has_same_content(row, wanted.get(original))
+        ):
+            found = look(original, entry)
+            if (found is None or found.content != row.content) and look(path, entry) is None:
+                superseded[path] = row
+    if superseded:
+        index.apply_row_changes(copy, superseded)
+        rows |= superseded
+    return list(superseded)

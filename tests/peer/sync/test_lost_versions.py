@@ -101,6 +101,24 @@ async def skip_head(ben: Device) -> None:
     await eventually(lambda: ben.log(SHARE), lambda versions: versions[-1].shared_by == "ben")
 
 
+async def test_nobody_waits_for_a_conflict_copy_that_its_author_has_overwritten(
+    devices: Devices, ana: Device
+) -> None:
+    ben = await start_syncing(devices, "ben", allow_mass_deletion=True)
+    await ben.stop()
+    await edit(ana, plan="ana's")
+    await ana.stop()
+    await ben.start()
+    write(directory_of(ben), plan="too large for a snapshot" * 50_000)
+    await eventually(lambda: ben.log(SHARE), lambda versions: versions[-1].seeders and len(versions) == 3)
+    await ben.stop()
+    write(directory_of(ben), plan="ben's")
+    await ana.start()
+    await ben.start()
+    await until_current(ana, ben)
+    assert sorted(read(directory_of(ana)).values()) == [b"100", b"ana's", b"ben's"]
+
+
 async def test_a_withdrawn_version_is_not_merged(devices: Devices, ana: Device) -> None:
     ben, server = await start_syncing(devices, "ben"), await start_syncing(devices, "server", mode="mirror")
     await devices.promote("ben")
