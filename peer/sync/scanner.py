@@ -22,7 +22,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final
 
-from cluster.api.tasks import wait_for_event
+from cluster.api.tasks import finish_in_thread, wait_for_event
 from peer.home.records import WorkingCopy
 from peer.paths import outermost_paths
 from peer.storage.index import Index, Row
@@ -132,8 +132,6 @@ class Scanner:
                     comparison.only = None
                 found = comparison.run()
                 copy.is_mount_point |= os.path.ismount(copy.path)
-                if found.row_updates:
-                    _save_file_states(context.store.index, copy, found.row_updates)
                 return found
 
             # A scan that does not hash is short, and must not queue behind an author's long ones.
@@ -152,6 +150,9 @@ class Scanner:
                     live.deletion_hold = DELETION_UNSETTLED
                     await self._copies.save_if_possible(live)
                 self._record(live, found)
+            # This comes last, so that the status shows the changes even if the disk is full.
+            if found.row_updates:
+                await finish_in_thread(_save_file_states, context.store.index, copy, found.row_updates)
         if is_path_reused:
             await self._copies.forget(live)  # Its folder creates a new one, which is merged without a base.
             return
