@@ -338,6 +338,18 @@ def test_an_edit_after_a_crash_conflicts_only_if_the_new_file_had_not_arrived(
             break
 
 
+def test_a_new_file_that_is_deleted_after_a_crash_stays_deleted(tmp_path: Path) -> None:
+    new = {"notes": b"old", "draft": b"new"}
+    for number, ben in receivers(tmp_path, {"notes": b"old"}, {}):
+        is_killed = is_killed_in_update(ben, new, Policy.MERGE, number)
+        had_arrived = "draft" in ben.content()
+        (ben.target / "draft").unlink(missing_ok=True)
+        ben.get(new)
+        assert ("draft" in ben.content()) != had_arrived, number
+        if not is_killed:
+            break
+
+
 @pytest.mark.parametrize("leftover", [".DS_Store", "private"])
 def test_only_ignored_files_follow_a_change_of_case_of_their_directory(ben: Receiver, leftover: str) -> None:
     """On a case-insensitive disk, a directory that stays would keep its old name, which would be published again."""
