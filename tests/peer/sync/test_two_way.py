@@ -446,3 +446,22 @@ async def test_the_group_can_remove_its_file_from_a_folder_that_seems_to_hold_ke
     await until(lambda: "campaign/keys" in live.local.observation.issues, what="the folder is skipped")
     (pair.anas / "keys/operator.pem").unlink()
     await until(lambda: names(pair.bens / "keys") == {"operator.key"}, what="the certificate is removed")
+
+
+async def test_a_rename_during_the_lookup_of_a_version_does_not_delay_it(
+    pair: Pair, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    show_swarm, is_asking, is_renamed = TrackerClient.show_swarm, asyncio.Event(), asyncio.Event()
+
+    async def delayed(client: TrackerClient, *arguments: Any, **options: Any) -> Any:
+        if options.get("manifest_id"):
+            is_asking.set()
+            await is_renamed.wait()
+        return await show_swarm(client, *arguments, **options)
+
+    monkeypatch.setattr(TrackerClient, "show_swarm", delayed)
+    write(pair.anas, {"brief.txt": "ana's"})
+    await until(is_asking.is_set)
+    await pair.ana.mv("boats/campaign", "launch")
+    is_renamed.set()
+    await arrives(pair.bens / "brief.txt", "ana's")
