@@ -36,7 +36,9 @@ async def merge(context: SyncContext, live: LiveCopy, situation: Situation, step
     copy, head = live.copy, situation.head
     versions = situation.version(step.ours), situation.version(step.theirs)
     await recover_rows(context, live)
-    if not situation.is_listed(versions[0]) and versions[0].era != situation.view.era:
+    is_lost = not situation.is_listed(versions[0]) and versions[0].era != situation.view.era
+    # Pruning marks files like a withdrawal does, so the marks count only if there may have been a withdrawal.
+    if is_lost and (step.ours not in situation.held or (head is not None and head.withdrawn_revision)):
         await asyncio.to_thread(reject_withdrawn_files, context.store.index, copy)
     ours, theirs = [_side(version, await manifest_of_version(context, version)) for version in versions]
     lineage = next_lineage(situation.view.era, head.lineage if head else None, [ours.lineage, theirs.lineage])

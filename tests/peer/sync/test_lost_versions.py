@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from state_machine import limits
 from testkit.files import arrives, read, write
 from testkit.peers.devices import Device, Devices
 from testkit.waiting import eventually, until
@@ -265,6 +266,23 @@ async def test_a_device_that_was_behind_does_not_republish_older_work(devices: D
     await until_current(ana, ben)
     assert read(directory_of(ben)) == {"plan": b"wednesday", "budget": b"100"}
     await eventually(lambda: ben.log(SHARE), lambda versions: versions[-1].seeders == 2)
+
+
+async def test_pruning_after_a_restore_does_not_block_lost_work(
+    devices: Devices, ana: Device, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "AUTOMATIC_VERSIONS_KEPT", 1)
+    ben = await start_syncing(devices, "ben")
+    await ana.stop()
+    snapshot = devices.trackers.snapshot()
+    await edit(ben, results="lost")
+    await ben.stop()
+    devices.trackers.restore(snapshot)
+    await ana.start()
+    await edit(ana, plan="tuesday")
+    await edit(ana, plan="wednesday")
+    await ben.start()
+    await arrives(directory_of(ana) / "results", "lost")
 
 
 async def test_lost_work_comes_back_if_nobody_has_the_restored_head(devices: Devices, ana: Device) -> None:
