@@ -150,8 +150,9 @@ class World:
     async def _withdraw(self, device: Device) -> None:
         await self._run_on_earlier_version(device, "rm")
 
-    async def _run_on_earlier_version(self, device: Device, command: str) -> None:
-        if device.is_online and (earlier := self._tracker.history[-4:-1]):
+    async def _run_on_earlier_version(self, device: Device, command: str, among: int = 3) -> None:
+        """Run a command on one of the `among` versions before the head."""
+        if device.is_online and (earlier := self._tracker.history[-1 - among : -1]):
             shared = f"{SHARE}@{self._random.choice(earlier).version}"
             self._trace.note(device.name, "runs", command, shared)
             try:
@@ -228,7 +229,10 @@ class World:
         if self._random.random() < 0.3:
             self._kill(device)
         if self._random.random() < 0.5:
-            await self._work(self._random.choice(self._writers))
+            other = self._random.choice(self._writers)
+            await self._work(other)
+            if self._random.random() < 0.3:
+                await self._run_on_earlier_version(other, "rm", among=1)
 
     async def _interrupt_transfer(self, device: Device) -> None:
         await self._work(device, is_large=True)
