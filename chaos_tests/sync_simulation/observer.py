@@ -76,7 +76,13 @@ class Observer:
     def withdrawn(self, version: t.FileView) -> None:
         self._trace.event("tracker", "withdraws", f"@{version.version}")
         listed = [self._contents.in_version(other) for other in self._tracker.history]
-        self._oracle.withdrew(self._contents.in_version(version), listed)
+        tree, head = self._contents.in_version(version), self._tracker.history[-1]
+        self._oracle.withdrew(tree, listed)
+        if not head.includes(version):
+            # Withdrawing a skipped version reverts its changes, in favor of the head and the other skipped versions.
+            for other in self._tracker.history:
+                if other is head or not head.includes(other):
+                    self._oracle.reverted(tree, self._contents.in_version(other))
 
     def _newest_tree(self, devices: list[Device]) -> Tree:
         """Return the tree of the newest listed version whose manifest one of these devices has."""
