@@ -90,8 +90,9 @@ class Oracle:
         self._rewritten |= (after.items() - before.items()) & self._existed
         self._existed.update(before.items(), after.items())
         for placed in before.items():
-            for write in self._writes[placed][:1]:  # Later writes of the same entry cannot be told apart.
-                seen |= {write, *write.past}
+            if writes := self._writes[placed]:
+                # If several writes made this entry, the user has certainly seen only what they have in common.
+                seen |= set.intersection(*({write, *write.past} for write in writes))
         for path, entry in sorted(after.items() - before.items()):
             write = Write(path, entry, frozenset(other for other in seen if overlap(other.path, path)))
             self._writes[path, entry].append(write)
