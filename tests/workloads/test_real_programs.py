@@ -93,7 +93,7 @@ def test_three_devices_edit_one_project(deployment: Deployment) -> None:
         b"Title\nby Ana\n",
         b"Title\nby Cho\n",
     )
-    assert content.pop("chapters/2.txt") == b"draft\none\ntwo\nthree\nfour\n"
+    assert content["parts/2.txt"] == b"draft\none\ntwo\nthree\nfour\n"
     assert sorted(content) == ["parts/0.txt", "parts/1.txt", "parts/2.txt"]
 
 

@@ -311,17 +311,12 @@ async def test_concurrent_downloads_do_not_count_on_the_same_free_space(
         await mal.publish(name, Manifest.of("folder", files))
     downloads = ben.internals.engine.downloads.active
 
-    async def count_rejected() -> int:
-        (report,) = await ben.sync.list()
-        return sum(skipped.code == "no-space" for skipped in report.skipped)
-
-    async def has_decided() -> bool:
-        return await count_rejected() + sum(download.has_begun for download in downloads) == 2
-
     with disk_space(total_bytes=20 * MIB, free_bytes=MIB + 1_500_000, below=crew):
         await ben.sync.add("boats", crew, mode="receive-only")
-        await until(has_decided)
-        assert await count_rejected() == 1
+        await until(lambda: sum(download.has_begun for download in downloads) == 2)
+        claims = sorted(download.unallocated_bytes(crew.stat().st_dev) for download in downloads)
+    # The later download leaves out the files that do not fit beside those of the earlier one.
+    assert 0 < claims[0] <= 500_000 and claims[1] == 1_000_000
 
 
 @pytest.mark.parametrize("role", ["sync", "replica"])

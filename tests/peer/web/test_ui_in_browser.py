@@ -19,6 +19,7 @@ from peer.sharing.publish import publish_manifest
 from peer.storage.trash import TRASH
 from peer.web import browsing
 from testkit.browser import WANTS_SCREENSHOTS, Browser, assert_accessible, take_screenshot
+from testkit.files import read
 from testkit.peers.devices import Device, Devices, fails
 from testkit.trackers.in_memory import stop_node
 from testkit.waiting import eventually, until
@@ -355,7 +356,7 @@ async def test_share_a_folder_then_search_and_download_parts_of_it(
     await page.get_by_label("Select d.jpg").click()
     await button(page, "Download").click()
     await wait_until_local(page, odd)
-    assert files_in(here) == files_in(shoot) - {"d.jpg", ".env"}
+    assert files_in(here) == read(shoot).keys() - {"d.jpg", ".env"}
 
     # The open folder updates to a new version, and a local edit is replaced only after confirmation.
     (here / "a.jpg").write_text("my edit")
