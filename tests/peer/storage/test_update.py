@@ -455,7 +455,8 @@ def test_moves_survive_a_crash_without_a_download(tmp_path: Path, renames: str) 
         is_killed = is_killed_in_update(ben, after, Policy.MERGE, number)
         ben.get(after)
         assert (ben.content(), ben.fetched_bytes) == (after, 0), number
-        assert renames != "exchange" or not ben.trashed(), number
+        # A file that gives way to a directory counts as replaced, so it is copied. The other one is renamed.
+        assert renames != "exchange" or ben.trashed() == [b"one"], number
         if not is_killed:
             break
 
