@@ -177,3 +177,20 @@ async def test_the_publisher_does_not_copy_a_renamed_file(team: Team) -> None:
     await arrives(team.bens / "2026/a", photo)
     await team.ana.stop()
     assert len(photo) not in [path.lstat().st_size for path in team.ana.settings.home.rglob("*")]
+
+
+async def test_a_file_stays_until_it_can_move_into_a_read_only_directory(
+    team: Team, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    write(team.anas, {"archive/index": "index", "drafts/plan": "plan"})
+    await arrives(team.bens / "drafts/plan", "plan")
+    access = os.access
+    with monkeypatch.context() as patch:  # Permissions do not apply to root.
+        patch.setattr(os, "access", lambda path, mode: path != team.bens / "archive" and access(path, mode))
+        (team.anas / "drafts").rename(team.anas / "archive/drafts")
+        await team.ben.until_skipped("work", "unwritable")
+        await team.exchange_small_changes()
+        assert (team.bens / "drafts/plan").exists()
+    await team.ben.restart()
+    await arrives(team.bens / "archive/drafts/plan", "plan")
+    assert not (team.bens / "drafts").exists() and not (team.anas / "drafts").exists()
