@@ -34,7 +34,6 @@ from peer.settings import DEFAULT_TIMINGS, PeerSettings, Timings
 from peer.sharing.listener import LimitedServer
 from peer.swarm.authorization import Authorizer
 from peer.swarm.cluster_clock import ClusterClock
-from peer.sync.context import SyncContext
 from peer.sync.status.reporter import GroupSyncStatus, Reporter, ShareStatus
 from peer.tracker.agent import TrackerAgent
 from peer.tracker.events import TrackerEvents
@@ -169,14 +168,9 @@ class SimulatedPeer:
         if self._reporter is None:
             _counts.set(self.counts)
             account = self._account
-            context = SimpleNamespace(
-                timings=Timings(),
-                client=self._client,
-                database=account.database,
-                peer_id=account.identity.peer_id,
-                records_owner=ANY_KEY,
+            self._reporter = Reporter(
+                self._client, account.database, account.identity.peer_id, ANY_KEY, Timings()
             )
-            self._reporter = Reporter(cast(SyncContext, context))
             self._run_in_background(self._reporter.run_report_loop([GROUP]))
             self._report()
 

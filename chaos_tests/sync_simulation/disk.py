@@ -20,7 +20,7 @@ from typing import Any, Final, NamedTuple
 
 from peer.paths import is_internal_name
 from peer.storage import atomic
-from peer.sync import watcher
+from peer.sync.scan import watcher
 
 from .loop import Process, current_process, patch
 

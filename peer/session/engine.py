@@ -1,8 +1,7 @@
 """The engine: the composition root of a running peer.
 
 `Engine` creates, starts and stops the components, and routes events between them. It passes each component its
-collaborators, except that the sync engine reads them through `SyncContext`. The tracker agent
-reports to it through `TrackerEvents`, which documents the event methods.
+collaborators. The tracker agent reports to it through `TrackerEvents`, which documents the event methods.
 
 All components run in one event loop. Blocking work goes to three thread pools: `piece_threads` reads, hashes and writes
 single pieces, and `file_threads` runs long jobs such as hashing a share, so that they do not delay pieces.
@@ -18,7 +17,6 @@ import socket
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from pathlib import Path
 from typing import Any, TypeVar
 
 from cluster.api import types as t
@@ -38,7 +36,7 @@ from peer.download.space import DiskSpace
 from peer.errors import as_sentence, not_signed_in_error
 from peer.home.home import Home, record_owner_name
 from peer.home.identity import Identity
-from peer.home.records import GroupKey, ShareKey
+from peer.home.records import GroupKey, ShareKey, WorkingCopy
 from peer.home.state_db import StateDatabase
 from peer.public_links.links import PublicLinks
 from peer.public_links.server import PublicLinkServer
@@ -61,16 +59,7 @@ from peer.swarm.cluster_clock import ClusterClock
 from peer.swarm.connections import SwarmConnections
 from peer.swarm.response_budget import ResponseBudget
 from peer.swarm.swarm import Swarm, Swarms
-from peer.sync.copies import WorkingCopies
-from peer.sync.exec_hooks.hooks import Hooks
-from peer.sync.folders import Folders
-from peer.sync.gets import Gets
-from peer.sync.links import follow_links
-from peer.sync.reconciler import Reconciler
-from peer.sync.scanner import Scanner
-from peer.sync.shares import Shares
-from peer.sync.status.rollout import Rollout
-from peer.sync.watcher import Watcher
+from peer.sync.engine import SyncEngine
 from peer.tracker.agent import TrackerAgent
 from peer.tracker.local_addresses import LocalAddresses
 from peer.tracker.trackers import Trackers
@@ -110,8 +99,7 @@ class Engine:
         self.swarms = Swarms()
         clock = ClusterClock()
         self.authorizer = Authorizer(wall_ms=clock.now_ms)
-        self.cores = os.cpu_count() or 1
-        threads = self.cores + 2  # Some threads are always waiting for the disk.
+        threads = (os.cpu_count() or 1) + 2  # Some threads are always waiting for the disk.
         self.piece_threads = ThreadPoolExecutor(threads, thread_name_prefix="pieces")
         self.file_threads = FileThreads(threads)
         self.scan_threads = FileThreads(threads)
@@ -139,13 +127,13 @@ class Engine:
             user=self.signed_in_as,
             timings=self.timings,
         )
-        self.copies = WorkingCopies(self)
+        records: dict[int, WorkingCopy] = {}
         soon = asyncio.get_running_loop().call_soon_threadsafe
         self.store = Store(
             home,
             Index(database),
-            self.copies.records,
-            lambda copy_id, path: soon(self.scanner.mark_suspect, copy_id, path),
+            records,
+            lambda copy_id, path: soon(self.sync.scanner.mark_suspect, copy_id, path),
         )
         self.trash = Trash(self.store, lambda rows: soon(self._trash_deleted, rows))
         agent, store, trash = self.agent, self.store, self.trash
@@ -206,18 +194,25 @@ class Engine:
             tasks,
             settings.advertise,
         )
-        self.scanner: Scanner = Scanner(self, self.copies)
-        self.hooks = Hooks(self)
-        self.folders = Folders(self)
-        self.reconciler: Reconciler = Reconciler(self)
-        self.rollout: Rollout = Rollout(self)
-        self.gets = Gets(self)
-        self.shares = Shares(self)
-        self.agent.announcer.on_forgotten = self.rollout.reporter.repeat
+        self.sync: SyncEngine = SyncEngine(
+            agent,
+            store,
+            trash,
+            self.space,
+            offers,
+            self.swarms,
+            self.fetcher,
+            self.downloads,
+            records=records,
+            is_in_replica=lambda path: self.replicas.contains(path),
+            file_threads=self.file_threads,
+            scan_threads=self.scan_threads,
+            tasks=tasks,
+        )
         new_replica = partial(
             Replica, agent, store, trash, offers, self.space, self.downloads, self.file_threads
         )
-        self.replicas = Replicas(agent, store, offers, tasks, new_replica)
+        self.replicas: Replicas = Replicas(agent, store, offers, tasks, new_replica)
         self.on_session_ended: Callable[[], None] = lambda: None
         self.on_join_requests: Callable[[], None] = lambda: None
         self._is_resumed = False
@@ -239,19 +234,15 @@ class Engine:
         await self._find_addresses(host, port)
         await self.connections.start()
         await asyncio.to_thread(self.store.cache.delete_folder)
-        await self.reconciler.load()
+        await self.sync.copies.load()
         await self.replicas.load()
         await self.offers.load()
-        await self.folders.load()
-        await self.scanner.scan_all()
-        self.run_in_background(self.scanner.run(self.folders.top_level.scan_all))
-        self.run_in_background(follow_links(self.folders, self.copies))
-        self.run_in_background(Watcher(self, self.folders).run())
+        await self.sync.watch()
         self.run_in_background(self.cleaner.run())
         self.run_in_background(self.readings.run_cleanup())
         self.run_in_background(self.public_links.run_revalidation())
         await self.agent.start()
-        self.reconciler.start()
+        self.sync.reconciler.start()
         if resume:
             await self.resume()
 
@@ -259,8 +250,7 @@ class Engine:
         """Continue unfinished downloads, synced groups, replicas and public links."""
         if not self._is_resumed:
             self._is_resumed = True
-            self.reconciler.resume()
-            self.run_in_background(self.rollout.run())
+            self.sync.resume()
             self.replicas.start()
             self.run_in_background(self.public_link_server.run())
 
@@ -315,9 +305,9 @@ class Engine:
         return bound_host, bound_port
 
     async def stop(self) -> None:
-        self.gets.is_stopping = True
+        self.sync.gets.is_stopping = True
         await self.readings.stop()
-        await self.reconciler.stop()
+        await self.sync.reconciler.stop()
         await self.replicas.stop()
         await self.peer_discovery.finish_reports()
         await cancel_and_wait(*self._tasks)
@@ -339,9 +329,6 @@ class Engine:
         return self._tasks.start(work)
 
     # --- callbacks of the components ------------------------------------------------------------
-
-    def is_in_replica(self, path: Path) -> bool:
-        return self.replicas.contains(path)
 
     def _publisher(self, swarm: Swarm) -> str:
         """Return who published the newest version of a swarm's share, or "" if that is unknown."""
@@ -377,14 +364,14 @@ class Engine:
 
     def peer_joined(self, group: str, manifest_id: str, peer: t.SwarmPeer) -> None:
         if peer.peer_id != self.peer_id:
-            self.reconciler.swarms_changed(group)
+            self.sync.reconciler.swarms_changed(group)
         # The replica also waits for this device to announce what the user has shared here.
         self.replicas.peer_joined(group, manifest_id, is_seeder=peer.complete)
         for driver in self._drivers(group, manifest_id):
             self.peer_discovery.add_peers(driver, [peer])
 
     def swarms_changed(self, group: str) -> None:
-        self.reconciler.swarms_changed(group)
+        self.sync.reconciler.swarms_changed(group)
         self.replicas.swarms_changed(group)
         for driver in self._drivers(group):
             if not driver.has_source:
@@ -424,32 +411,7 @@ class Engine:
         self.permissions_changed()
 
     def group_deleted(self, group: str, group_id: int) -> None:
-        self.run_in_background(self.forget(group, lambda known_id: known_id == group_id))
-
-    async def forget(self, group: str, is_lost: Callable[[int | None], bool]) -> int:
-        """Delete the records of the groups with this name whose id satisfies `is_lost`, and return how many.
-
-        This covers shares, downloads and synced folders. Complete files and replicas stay on disk. Raises `OSError`
-        or `TrimaranError` if the disk is full.
-        """
-        # The command that deletes a group and the resulting event both call this.
-        async with self.lock(("forget", group)):
-            folders = [
-                folder
-                for folder in self.folders.all()
-                if folder.group.name == group and is_lost(folder.group.id)
-            ]
-            copies = [
-                live for live in self.copies if live.copy.group.name == group and is_lost(live.copy.group.id)
-            ]
-            count = len(folders) + sum(live.is_saved for live in copies)
-            for folder in folders:
-                await self.folders.remove(folder)
-            for live in copies:
-                await self.gets.stop_download(live, discards=True)
-                async with self.copies.suspended(live):
-                    await self.copies.forget(live)
-        return count
+        self.run_in_background(self.sync.forget(group, lambda known_id: known_id == group_id))
 
     def share_rejected(self, key: ShareKey, reason: str) -> None:
         self.offers.reject(key, reason)
@@ -465,7 +427,7 @@ class Engine:
             driver.feed(ev.TrackersUnreachable())
 
     def trackers_reachable(self) -> None:
-        self.reconciler.retry_waiting()
+        self.sync.reconciler.retry_waiting()
         for driver in self.drivers:
             driver.feed(ev.TrackersReachable())
 

@@ -27,7 +27,8 @@ from peer.replica.replicas import saved_replica_reports
 from peer.session.accounts import AccountSession
 from peer.session.engine import Engine
 from peer.settings import PeerSettings
-from peer.sync.status import reports
+from peer.sync.status.folders import saved_folder_reports
+from peer.sync.status.transfers import saved_transfer_rows
 from peer.tracker.saved_permissions import clear_saved_permissions
 from peer.tracker.tracker_search import TrackerSearch
 from peer.tracker.trackers import Trackers
@@ -86,7 +87,7 @@ class LocalSession(AccountSession):
     async def close(self) -> None:
         self.is_closing = True
         if self.engine is not None:
-            self.engine.gets.is_stopping = True
+            self.engine.sync.gets.is_stopping = True
         await self.events.closing()
         async with self._engine_lock:
             await self._stop_engine()
@@ -215,8 +216,8 @@ class LocalSession(AccountSession):
 
     async def list_transfers(self) -> list[Transfer]:
         if (engine := self.engine) is not None:
-            return reports.transfer_rows(engine, engine.serving_report())
-        return await asyncio.to_thread(reports.saved_transfer_rows, self.database)
+            return engine.sync.transfers.transfer_rows(engine.serving_report())
+        return await asyncio.to_thread(saved_transfer_rows, self.database)
 
     async def status(self) -> PeerStatus:
         if self.engine is None:
@@ -238,9 +239,11 @@ class LocalSession(AccountSession):
 
     async def synced_folders(self) -> list[SyncFolder]:
         if (engine := self.engine) is not None:
-            return [await reports.folder_report(engine, folder) for folder in engine.folders.all()]
+            return [
+                await engine.sync.reports.folder_report(folder) for folder in engine.sync.copies.all_folders()
+            ]
         user = record_owner_name(self._require_sign_in().user)
-        return await asyncio.to_thread(reports.saved_folder_reports, self.database, user)
+        return await asyncio.to_thread(saved_folder_reports, self.database, user)
 
     async def replica_reports(self) -> list[LocalReplica]:
         if self.engine is not None:
@@ -266,13 +269,13 @@ class LocalSession(AccountSession):
         return (
             any(
                 live.has_queued_share or (live.copy.is_source and not live.copy.is_removed)
-                for live in engine.copies
+                for live in engine.sync.copies
             )
             or any(
                 download.driver and download.driver.wait_reason is None
                 for download in engine.downloads.active
             )
             or any(True for _ in engine.public_links)
-            or bool(engine.copies.folders)
+            or bool(engine.sync.copies.folders)
             or bool(engine.replicas.by_group)
         )

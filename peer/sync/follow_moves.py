@@ -20,9 +20,9 @@ from peer.storage.atomic import PROCESS_UMASK, Tree, rename_new
 from peer.storage.index import Index, Row
 from peer.storage.plan import FOLDER_ROW, has_same_content
 from peer.storage.update import DiskInspector
-from peer.sync.changes import Change, LocalState
-from peer.sync.planning import merge
+from peer.sync.planning import next_version
 from peer.sync.planning.moves import Moves, destination_of, detect_moves
+from peer.sync.state.local_state import Change, LocalState
 
 _MOVED: Final = PathIssue("moved", "it was moved here, and the group's changes follow once that is published")
 
@@ -46,7 +46,9 @@ def _identity(entry: Change) -> Hashable | None:
     return None if entry is None or entry == FOLDER_ROW else entry.signature
 
 
-def awaiting_local_moves(moves: Moves, rows: Mapping[str, Row], wanted: merge.Tree) -> dict[str, PathIssue]:
+def awaiting_local_moves(
+    moves: Moves, rows: Mapping[str, Row], wanted: next_version.Tree
+) -> dict[str, PathIssue]:
     """Return the locally moved paths that a merge would bring back, because the version changes them."""
     changed = (path for path, entry in wanted.items() if not has_same_content(rows.get(path), entry))
     return dict.fromkeys(moves.keys() & with_ancestors(changed), _MOVED)
@@ -57,7 +59,7 @@ def follow_remote_moves(
     copy: WorkingCopy,
     local: LocalState,
     rows: dict[str, Row],
-    wanted: merge.Tree,
+    wanted: next_version.Tree,
     *,
     is_protected: Callable[[str], bool],
     conflict_label: str,
@@ -112,7 +114,7 @@ def follow_remote_moves(
 
 
 def drop_superseded_conflicts(
-    index: Index, copy: WorkingCopy, rows: dict[str, Row], wanted: merge.Tree, look: DiskInspector
+    index: Index, copy: WorkingCopy, rows: dict[str, Row], wanted: next_version.Tree, look: DiskInspector
 ) -> list[str]:
     """Mark as deleted the new conflict copies of files that the user has since replaced, and return their paths.
 

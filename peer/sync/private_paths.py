@@ -21,14 +21,21 @@ from msgspec.structs import replace
 
 from peer.home.records import FolderConfig, PathIssue, WorkingCopy
 from peer.paths import base_name, canonical_name, conflict_copy_path, fold_case, parent_of, path_in_share
-from peer.patterns import DEFAULT_IGNORES, SECRETS, Patterns
+from peer.patterns import DEFAULT_IGNORES, SECRETS, TOP_LEVEL_IGNORES, Patterns
 from peer.storage.plan import Plan, Selector, Step
 from peer.storage.scanner import ScanOptions
 from peer.storage.secret_files import has_key_suffix, secret_folder_markers, secret_reason
+from peer.storage.store import Store
+from peer.storage.unsafe_paths import first_unsafe_path
+from peer.sync import errors
+from peer.sync.state import folder_settings
+from trimaran.errors import DeniedError
+from trimaran.values import exact_pattern
 
 _IN_THE_WAY: Final = PathIssue(
     "name-clash", "a secret, ignored or excluded local entry is in its way; move that out of the folder"
 )
+_TOP_LEVEL_IGNORES: Final = Patterns([fold_case(pattern) for pattern in TOP_LEVEL_IGNORES])
 # Stands for a name that no pattern mentions. No file can have it.
 _UNRELATED_NAME: Final = "\0"
 
@@ -273,3 +280,53 @@ def _spellings(path: str) -> Iterator[str]:
 def _with_name(path: str, name: str) -> str:
     folder, slash, _ = path.rpartition("/")
     return f"{folder}{slash}{name}"
+
+
+def scan_options(store: Store, own: FolderConfig, folder: FolderConfig | None) -> ScanOptions:
+    """Combine a working copy's own settings with those of the group folder that it may be in. Blocks."""
+    exclude, allow_secrets, dereference = own.exclude, own.allow_secrets, own.dereference
+    if folder is not None and not folder.name:
+        # Patterns with a slash start at the group folder and not at the share. The selector applies them.
+        exclude += tuple(pattern for pattern in folder.exclude if "/" not in pattern.rstrip("/"))
+        allow_secrets += folder.allow_secrets
+    received_links = store.index.received_links() if dereference else ()
+    return ScanOptions(
+        exclude=exclude, allow_secrets=allow_secrets, dereference=dereference, received_links=received_links
+    )
+
+
+def private_paths_of(store: Store, copy: WorkingCopy, folder: FolderConfig) -> PrivatePaths:
+    """Return the checks for the entries that a synced working copy does not publish. Blocks."""
+    return PrivatePaths(
+        copy, folder, scan_options(store, folder_settings.for_copy(store.database, copy, folder), folder)
+    )
+
+
+def require_safe_name(copy: WorkingCopy, folder: FolderConfig) -> None:
+    """Reject a share's name, which a member chose, as the name of an entry in a synced group folder. Blocks."""
+    errors.require_file_name(copy.name)
+    is_new_path = copy.base is None or copy.top != copy.name
+    is_respelled = copy.top != copy.name and fold_case(copy.top) == fold_case(copy.name)
+    # The user's patterns and saved exclusions for an entry with another spelling would not apply to the share.
+    if folder.publishes and is_new_path and not is_respelled and has_other_spelling(copy.folder / copy.name):
+        raise DeniedError(
+            f"{copy.name!r}: this disk cannot tell the name from that of one of your own entries, "
+            "and syncing the share would publish your files there. Rename one of them.",
+            code="unsafe-path",
+        )
+    if Patterns(folder.allow_unsafe).match(copy.name, is_folder=True):
+        return
+    if first_unsafe_path(copy.name) is not None:
+        raise DeniedError(
+            f"{copy.name!r}: {errors.unsafe_path_message(exact_pattern(copy.name))}", code="unsafe-path"
+        )
+    # The user expects such a path to stay private, even if it appears later, unless they have shared or downloaded it.
+    is_ignored = any(
+        _TOP_LEVEL_IGNORES.match(fold_case(copy.name), is_folder=is_folder) for is_folder in (False, True)
+    )
+    if folder.publishes and is_new_path and is_ignored:
+        raise DeniedError(
+            f"{copy.name!r}: a two-way folder ignores this name, and syncing it would publish your files there. "
+            "Rename the share, or sync with --allow-unsafe.",
+            code="unsafe-path",
+        )

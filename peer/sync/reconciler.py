@@ -13,111 +13,73 @@ import asyncio
 import logging
 import math
 import time
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Mapping
+from dataclasses import dataclass
 from functools import lru_cache
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 from cluster.api import types as t
 from cluster.api.network.backoff import backoff_seconds
-from cluster.api.tasks import cancel_and_wait
-from peer.errors import is_transient, translate_system_error
-from peer.home.records import FolderConfig, GetRequest, ShareRequest
+from cluster.api.tasks import TaskSet, cancel_and_wait
+from peer.home.home import Home
+from peer.home.records import FolderConfig, GetRequest, GroupKey, ShareRequest
 from peer.patterns import Patterns
 from peer.sharing.fetcher import NO_PEER_ONLINE
+from peer.sharing.offers import Offers
 from peer.sync import errors
-from peer.sync.check import FINAL_CODES
-from peer.sync.context import SyncContext
-from peer.sync.copies import LiveCopy
-from peer.sync.manifest_search import ManifestSearch
+from peer.sync.failures import as_trimaran_error, status_after
 from peer.sync.planning import situation as s
-from peer.sync.planning.planner import (
-    PAUSED,
-    REMOVED,
-    STARTING,
-    compute_sync_status,
-    missing_versions,
-    next_step,
-)
-from peer.sync.steps import deletion, hook, identity, merge, publish, share, update
+from peer.sync.planning.planner import PAUSED, STARTING, compute_sync_status, missing_versions, next_step
+from peer.sync.receive.check import FINAL_CODES
+from peer.sync.receive.manifest_search import ManifestSearch
+from peer.sync.state.copies import LiveCopy, WorkingCopies
+from peer.tracker.agent import TrackerAgent
 from peer.tracker.group_view import GroupView, position_of
-from trimaran.errors import TrimaranError, UnfinishedError
 from trimaran.protocol import daemon_stopped_error
 from trimaran.reports import State, SyncState
 
 log = logging.getLogger("trimaran.peer.sync")
 
 HOOK_RETRY_SECONDS_MAX: Final = 600.0
-TIME_SLICE_SECONDS: Final = (
-    1.0  # How long a merging download runs before a publish or a new head interrupts it.
-)
+# How long a merging download runs before a publish or a new head interrupts it.
+TIME_SLICE_SECONDS: Final = 1.0
 COPIES_PER_TURN: Final = 200  # Other tasks get a turn after this many working copies were planned.
 # Limits the average rate at which swarm changes restart the downloads that are waiting for a peer.
 RETRIES_PER_SECOND: Final = 50
 
-# The function that executes each type of step. Every member of `Step` needs an entry.
-_STEP_FUNCTIONS: Final[dict[type, Callable[[SyncContext, LiveCopy, s.Situation, Any], Awaitable[None]]]] = {
-    s.Get: update.get,
-    s.Update: update.update,
-    s.Discard: update.discard,
-    s.Share: share.share,
-    s.Publish: publish.publish,
-    s.Resend: publish.resend,
-    s.Confirm: publish.confirm,
-    s.Record: identity.record,
-    s.Adopt: identity.adopt,
-    s.Merge: merge.merge,
-    s.Recreate: identity.recreate,
-    s.Rebind: identity.rebind,
-    s.Move: identity.move,
-    s.SetAside: identity.set_aside,
-    s.RenameShare: identity.rename_share,
-    s.DeleteShare: deletion.delete_share,
-    s.ApplyDeletion: deletion.apply_deletion,
-    s.RunHook: hook.run_hook,
-}
+# The function that executes each type of step. It may be cancelled at any `await`, and raises `TrimaranError` or
+# `OSError` if it fails.
+StepFunctions: TypeAlias = Mapping[type, Callable[[LiveCopy, s.Situation, Any], Awaitable[None]]]
 _compile_patterns: Final = lru_cache(maxsize=256)(Patterns)
 
 
+@dataclass(eq=False)
 class Reconciler:
     """Plans and runs the steps of all working copies, and retries failed steps with backoff.
 
-    Call `load`, `start` and `resume` in that order. All methods must be called on the event loop.
+    Call `start`, and then `resume`. All methods must be called on the event loop.
     """
 
-    def __init__(self, context: SyncContext) -> None:
-        self._context = context
-        self._copies = context.copies
+    _agent: TrackerAgent
+    _home: Home
+    _offers: Offers
+    _copies: WorkingCopies
+    _manifests: ManifestSearch
+    _steps: StepFunctions
+    _tasks: TaskSet
+
+    def __post_init__(self) -> None:
         self._is_resumed = False
         self._loop_task: asyncio.Task[None] | None = None
         self._groups_with_new_peers: set[str] = set()
         self._has_new_peers = asyncio.Event()
-        self._manifests = ManifestSearch(
-            context.agent,
-            context.downloads,
-            context.copies,
-            context.lock,
-            context.run_in_background,
-            lambda live, error: _status_after(self._as_trimaran_error(live, error)),
-        )
-
-        context.agent.views.subscribe(self._view_changed)
-
-    async def load(self) -> None:
-        """Load the user's working copies from the home."""
-        context = self._context
-        for copy in await asyncio.to_thread(context.database.copies):
-            if copy.user != context.records_owner:
-                continue
-            if isinstance(copy.request, ShareRequest) and not copy.request.is_queued:
-                copy.request = None  # Its command has ended with the previous daemon.
-            self._copies.add(LiveCopy(copy, is_saved=True))
-            if copy.staging and not copy.is_removed:
-                context.store.add_staging(update.staging_path(copy), copy.group)
+        self.on_planned: Callable[[GroupKey], None] = lambda group: None
+        self._agent.views.subscribe(self._view_changed)
 
     def start(self) -> None:
         """Start the loop. Until `resume`, it runs no hook, and only the downloads that a command asks for."""
-        self._loop_task = self._context.run_in_background(self._run())
-        self._context.run_in_background(self._retry_when_peers_appear())
+        self._loop_task = self._tasks.start(self._run())
+        self._tasks.start(self._retry_when_peers_appear())
 
     def resume(self) -> None:
         """Allow the downloads and hooks that no command is waiting for."""
@@ -146,7 +108,7 @@ class Reconciler:
         As a side effect, this records in `live.busy_head` when a busy head was first seen.
         """
         copy, folder = live.copy, self._copies.effective_folder(live)
-        view = self._context.agent.views.get(copy.group)
+        view = self._agent.views.get(copy.group)
         head = view.shares.get(copy.share_id)
         exclusion, is_elsewhere = "", False
         if folder is not None and not folder.name and head is not None:
@@ -161,8 +123,8 @@ class Reconciler:
             folder=folder,
             view=view,
             disk=live.local.disk,
-            user=self._context.signed_in_as,
-            held=set(map(position_of, self._context.offers.offered_versions(copy.group, copy.share_id))),
+            user=self._agent.user,
+            held=set(map(position_of, self._offers.offered_versions(copy.group, copy.share_id))),
             unavailable=live.unavailable,
             failures=live.failures,
             now=now,
@@ -264,7 +226,7 @@ class Reconciler:
             count = self.retry_waiting(
                 [live for live in self._copies.backing_off if live.copy.group.name in groups]
             )
-            await asyncio.sleep(2 * self._context.timings.debounce_seconds + count / RETRIES_PER_SECOND)
+            await asyncio.sleep(2 * self._agent.timings.debounce_seconds + count / RETRIES_PER_SECOND)
 
     # --- the loop -------------------------------------------------------------------------------
 
@@ -286,7 +248,7 @@ class Reconciler:
         """Plan one working copy, and start its next step, interrupt an obsolete one, or leave it idle."""
         if live.timer is not None:
             live.timer.cancel()
-        self._context.rollout.mark_dirty(live.copy.group)
+        self.on_planned(live.copy.group)
         self._copies.backing_off.discard(live)
         # `WorkingCopies.suspended` marks the working copy as dirty again when it releases its hold.
         if live not in self._copies or live.holds:
@@ -307,7 +269,7 @@ class Reconciler:
             or not isinstance(wanted, s.Get | s.Update | s.RunHook)
         ):
             live.step, live.started_at = wanted, situation.now
-            live.task = self._context.run_in_background(self._run_step(live, wanted))
+            live.task = self._tasks.start(self._run_step(live, wanted))
             live.task.add_done_callback(lambda _: self._step_ended(live))
             self._copies.running.add(live)
 
@@ -330,11 +292,11 @@ class Reconciler:
             self._track_history(live)
         # A download that waits for a peer stays open, because reopening it would hash its files again.
         if live.has_open_staging and not (retry_times and status.state is SyncState.WAITING):
-            self._context.run_in_background(self._copies.close_staging(live))
+            self._tasks.start(self._copies.close_staging(live))
 
     def _track_history(self, live: LiveCopy) -> None:
         """Load the history that the planner may be waiting for."""
-        copy, views = live.copy, self._context.agent.views
+        copy, views = live.copy, self._agent.views
         head = self._copies.current_version(live) or views.get(copy.group).by_name(copy.name)
         if head is not None and live.is_saved:
             views.track(copy.group, head.file_id)
@@ -349,7 +311,7 @@ class Reconciler:
         `wanted` is the planner's current choice. If that is only another version, a publish or a hook, an
         active download first gets some time to finish.
         """
-        step, download, timings = live.step, live.download, self._context.timings
+        step, download, timings = live.step, live.download, self._agent.timings
         if not isinstance(step, s.Get | s.Update) or live.task is None or live.task.cancelling():
             return
         if isinstance(step, s.Get) and live.copy.request is None:
@@ -393,7 +355,7 @@ class Reconciler:
         before = copy.path, copy.share_id, copy.has_own_name
         log.debug("%s: starting %s", copy.label, step)
         try:
-            await _STEP_FUNCTIONS[type(step)](self._context, live, situation, step)
+            await self._steps[type(step)](live, situation, step)
         except Exception as error:
             await self._step_failed(live, step, error)
         else:
@@ -420,9 +382,9 @@ class Reconciler:
     async def _step_failed(self, live: LiveCopy, step: s.Step, cause: Exception) -> None:
         """Record the failure of a step. If the error is final, pass it to the waiting commands."""
         copy = live.copy
-        error = self._as_trimaran_error(live, cause)
+        error = as_trimaran_error(copy, cause, self._home)
         log.debug("%s: the step failed: %s", copy.label, error.message)
-        status, previous = _status_after(error), live.failures.get(type(step))
+        status, previous = status_after(error), live.failures.get(type(step))
         is_new = previous is None or previous.status != status
         if status.state is SyncState.BLOCKED and is_new and not live.listeners:
             log.warning("%s: %s", copy.label, error.message)
@@ -437,16 +399,6 @@ class Reconciler:
             # Drop the traceback, because its frames can keep a large plan in memory.
             live.finish_request(error.with_traceback(None))
 
-    def _as_trimaran_error(self, live: LiveCopy, cause: Exception) -> TrimaranError:
-        if isinstance(cause, TrimaranError):
-            return cause
-        if isinstance(cause, OSError):
-            return translate_system_error(cause) or UnfinishedError(
-                f"disk error: {cause.strerror}", code="disk-trouble"
-            )
-        log.error("a step of %s failed unexpectedly", live.copy.path, exc_info=cause)
-        return errors.unexpected(live.copy, cause, self._context.home.folder / "peer.log")
-
     def _back_off(
         self, live: LiveCopy, step: s.Step, status: s.Status | None, previous: s.Failure | None
     ) -> None:
@@ -456,7 +408,7 @@ class Reconciler:
         of step. With an infinite delay, the step runs again only if the planner returns a different one, or
         the failure is cleared.
         """
-        timings = self._context.timings
+        timings = self._agent.timings
         count = previous.count + 1 if previous is not None and previous.step == step else 1
         is_waiting = status is None or status.state is SyncState.WAITING
         seconds = backoff_seconds(
@@ -496,17 +448,3 @@ def _exclusion(folder: FolderConfig, head: t.FileView) -> str:
     if folder.include and not is_folder and not _compile_patterns(folder.include).match(head.name):
         return "not-included"
     return ""
-
-
-def _status_after(error: TrimaranError) -> s.Status:
-    """Classify a step's error: WAITING if it should pass by itself, and BLOCKED if the user has to act.
-
-    A version in which the patterns select nothing is SKIPPED, and so is a deleted share.
-    """
-    if error.code == REMOVED.code:
-        return REMOVED
-    if error.code == "not-selected":
-        return s.Status(SyncState.SKIPPED, "not-included", "the patterns leave it out")
-    return s.Status(
-        SyncState.WAITING if is_transient(error) else SyncState.BLOCKED, error.code, error.message
-    )

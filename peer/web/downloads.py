@@ -185,7 +185,7 @@ class Downloads:
         to = job.synced_folder or await working_copies.existing_copy_path(self._host, group, name)
         if to is None:
             to = await asyncio.to_thread(group_folder, self._host.options.home_folder, group)
-        await check_share_path((await self._host.engine()).gets.target(group, name, to))
+        await check_share_path((await self._host.engine()).sync.gets.target(group, name, to))
         report = await files.get_with_consent(
             self._host, group, name, to, job.only, job.consent, publish_progress
         )

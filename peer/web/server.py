@@ -167,7 +167,7 @@ class WebUiServer:
         else:
             home = self._host.options.home_folder
             directory = await check_directory(await asyncio.to_thread(group_folder, home, group))
-            (await self._host.engine()).copies.reject_checked_mirror(str(directory / name))
+            (await self._host.engine()).sync.copies.reject_checked_mirror(str(directory / name))
             path = await save_copy(home, group, name, size_bytes, content)
             self._actions.copies.add(str(path))
         return json_response({"result": {"path": str(path)}})

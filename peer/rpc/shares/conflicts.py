@@ -19,7 +19,7 @@ from peer.paths import conflict_original_path
 from peer.rpc.host import Host
 from peer.storage.atomic import Tree, rename_new
 from peer.storage.trash import Trash
-from peer.sync.copies import LiveCopy
+from peer.sync.state.copies import LiveCopy
 from trimaran.errors import NotFoundError
 from trimaran.reports import Conflict, SkippedShare, SyncFolder
 
@@ -92,7 +92,9 @@ async def find_conflict(host: Host, group: str, name: str, path: str) -> LiveCop
     for report in await (await host.session()).synced_folders():
         choices = [(choice.name, choice.path) for choice in list_issues(report) if choice.remedy == "choose"]
         if report.group == group and (name, path) in choices:
-            for live in engine.copies.at(report.folder if report.name else str(Path(report.folder, name))):
+            for live in engine.sync.copies.at(
+                report.folder if report.name else str(Path(report.folder, name))
+            ):
                 return live
     raise NotFoundError("This conflict is already resolved. Nothing was changed.", code="no-conflict")
 
@@ -107,7 +109,7 @@ async def change_files(host: Host, live: LiveCopy, change: Callable[[Trash], Non
     engine = await host.engine()
     async with live.lock:
         await asyncio.to_thread(change, engine.trash)
-    await engine.scanner.scan(live)
+    await engine.sync.scanner.scan(live)
 
 
 def _keep_one(trash: Trash, copy: WorkingCopy, conflict_copy: str, keep: Literal["copy", "original"]) -> None:
@@ -125,6 +127,6 @@ def _keep_one(trash: Trash, copy: WorkingCopy, conflict_copy: str, keep: Literal
 
 async def retry_share(host: Host, group: str, name: str) -> None:
     """Retry the failed steps of a share now, because the user has removed what blocked them."""
-    copies = (await host.engine()).copies
+    copies = (await host.engine()).sync.copies
     for live in copies.by_name(group, name):
         copies.retry_soon(live, *live.failures)

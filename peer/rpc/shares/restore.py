@@ -146,11 +146,11 @@ async def _update_send_only_folders(host: Host, head: t.FileView) -> r.RestoredF
     if (engine := host.running_engine) is None:
         return restored
     warnings = []
-    for live in engine.copies.by_name(head.group, head.name):
-        copy, folder = live.copy, engine.copies.synced_folder(live.copy)
+    for live in engine.sync.copies.by_name(head.group, head.name):
+        copy, folder = live.copy, engine.sync.copies.synced_folder(live.copy)
         if folder is None or folder.receives or copy.share_id != head.file_id:
             continue
-        await engine.scanner.scan(live)
+        await engine.sync.scanner.scan(live)
         changes = sorted(repr(path_in_share(path) or path) for path in live.local.observation.modified)
         if not changes and live.local.disk.presence is Presence.PRESENT:
             with suppress(TrimaranError, TimeoutError):

@@ -29,8 +29,8 @@ from peer.sharing.file_rights import FilePermissions
 from peer.storage.atomic import Tree, rename_new
 from peer.storage.trash import Trash, make_trash
 from peer.storage.unsafe_paths import first_unsafe_path, git_markers_above, reject_group_folder, reject_homes
-from peer.sync import metadata
-from peer.sync.copies import LiveCopy
+from peer.sync.state import metadata
+from peer.sync.state.copies import LiveCopy
 from trimaran import reports as r
 from trimaran.client import Client
 from trimaran.errors import (
@@ -72,7 +72,7 @@ async def save_copy(
 
 async def publishing_copy(host: Host, group: str, name: str) -> LiveCopy:
     """Return the working copy whose synced folder publishes a shared folder. Raises `ConflictError` if there is none."""
-    copies = (await host.engine()).copies
+    copies = (await host.engine()).sync.copies
     for live in copies.by_name(group, name):
         folder, base = copies.synced_folder(live.copy), live.copy.base
         if folder is not None and folder.publishes and base is not None and base.kind == "folder":
@@ -96,7 +96,7 @@ async def save_into(
         require_valid_name(part, check_name)
     await asyncio.to_thread(reject_homes, host.home.folder, Path(copy.path, path))
     # The spool is in the metadata directory, so that a partial upload is never published.
-    folder = (await host.engine()).copies.synced_folder(copy)
+    folder = (await host.engine()).sync.copies.synced_folder(copy)
     async with live.lock:
         await asyncio.to_thread(metadata.prepare, copy, folder)
     await asyncio.to_thread(make_trash, copy.storage_root)
@@ -201,7 +201,7 @@ async def share_spooled(
     if is_group_new:
         await groups.create(host, group)
     request = ShareRequest(replace=replace, force=replace, message=message, is_spooled=True)
-    report = await engine.shares.share(path, group, name, request, on_progress, is_offline=is_offline)
+    report = await engine.sync.shares.share(path, group, name, request, on_progress, is_offline=is_offline)
     on_shared(report)
     done = await replication.wait_for_replicas(host, report, timeout_seconds, on_progress) if wait else report
     warnings = tuple(dict.fromkeys((*report.warnings, *done.warnings)))

@@ -16,8 +16,8 @@ from peer.home.records import GetRequest, WorkingCopy
 from peer.rpc.host import Host
 from peer.storage.index import FileStatus, Index
 from peer.storage.unsafe_paths import first_unsafe_path
-from peer.sync.copies import LiveCopy
 from peer.sync.planning.situation import Get, Presence
+from peer.sync.state.copies import LiveCopy
 from trimaran.reports import Entry, Transfer
 
 # The local state of an entry: absent, up to date, partly downloaded, outdated, or modified locally.
@@ -30,7 +30,7 @@ def partial_copies(host: Host) -> dict[str, dict[str, object]]:
     """Return `{"GROUP/NAME": {"is_part": True}}` for each working copy that has only part of its share."""
     found: dict[str, dict[str, object]] = {}
     engine = host.running_engine
-    for live in engine.copies if engine else ():
+    for live in engine.sync.copies if engine else ():
         copy = live.copy
         is_part = not copy.is_complete or (copy.selection.only and not copy.selection.has_name)
         if is_part and _is_current_share(live):
@@ -47,19 +47,19 @@ def _is_current_share(live: LiveCopy) -> bool:
 def without_replica_rows(host: Host, rows: Sequence[Transfer]) -> list[Transfer]:
     """Return the transfer rows without the downloads of replicas."""
     engine = host.running_engine
-    return [row for row in rows if engine is None or not engine.is_in_replica(Path(row.path))]
+    return [row for row in rows if engine is None or not engine.replicas.contains(Path(row.path))]
 
 
 async def name_for(host: Host, group: str, path: Path) -> str:
     """Return the name under which `share` would publish a path. For a working copy, it is the share's current name."""
-    _, name = await (await host.engine()).shares.name_for(group, path)
+    _, name = await (await host.engine()).sync.shares.name_for(group, path)
     return name
 
 
 async def local_states(host: Host, entries: Sequence[Entry]) -> list[Mark]:
     """Return the local state of each entry, according to the index. All entries must belong to one share."""
     engine = await host.engine()
-    found = engine.copies.by_name(entries[0].group, entries[0].name) if entries else []
+    found = engine.sync.copies.by_name(entries[0].group, entries[0].name) if entries else []
     copies = [
         live.copy
         for live in found
@@ -94,7 +94,7 @@ async def existing_copy_path(host: Host, group: str, name: str) -> Path | None:
 
     After a share is renamed, `get` renames a downloaded copy too. Such a copy is ignored if the new name is unsafe.
     """
-    registry = (await host.engine()).copies
+    registry = (await host.engine()).sync.copies
     copies = [
         live.copy
         for live in registry.by_name(group, name)
@@ -110,12 +110,12 @@ async def selects_other_files(host: Host, group: str, name: str, only: tuple[str
     """Return whether an unfinished `get` of the share, which has not failed, selects other files than `only`."""
     return any(
         isinstance(live.copy.request, GetRequest) and live.copy.request.selection.only != only
-        for live in (await host.engine()).gets.unfinished(group, name)
+        for live in (await host.engine()).sync.gets.unfinished(group, name)
         if Get not in live.failures
     )
 
 
 async def resume_paused(host: Host, group: str, name: str) -> None:
-    gets = (await host.engine()).gets
+    gets = (await host.engine()).sync.gets
     if any(live.copy.is_paused for live in gets.unfinished(group, name)):
         await gets.resume(group, name)

@@ -9,27 +9,31 @@ import asyncio
 import hashlib
 import threading
 import time
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
 from cluster.api import types as t
-from cluster.api.tasks import finish_in_thread
+from cluster.api.tasks import KeyedLocks, finish_in_thread
+from peer.home.home import Home
 from peer.home.records import FolderConfig, WorkingCopy
-from peer.sync.context import SyncContext
 from peer.sync.exec_hooks import hook_process
 
 _POLL_SECONDS_MIN: Final = 0.02
 _POLL_SECONDS_MAX: Final = 0.5
 
 
+@dataclass(eq=False)
 class Hooks:
     """Starts hooks and checks as supervised processes, and waits for them.
 
     It must be used on the event loop.
     """
 
-    def __init__(self, context: SyncContext) -> None:
-        self._context = context
+    _home: Home
+    _lock: KeyedLocks = field(default_factory=KeyedLocks)
+
+    def __post_init__(self) -> None:
         # The working copies whose hook is executing, as opposed to waiting for its turn.
         self.running: set[WorkingCopy] = set()
         # The run that each state file recorded when this daemon first used it, which is an earlier daemon's
@@ -43,7 +47,7 @@ class Hooks:
         """
         assert copy.base is not None
         file = self._state_file(folder)
-        async with self._context.lock(file):
+        async with self._lock(file):
             inherited = self._inherited.setdefault(file, await _wait_for_end(file))
             # The hook succeeded for this mark, but the earlier daemon stopped before saving that. Use the
             # result once.
@@ -85,7 +89,7 @@ class Hooks:
             "TRIMARAN_EVENT_VERSION": str(version.version),
             "TRIMARAN_EVENT_PATH": path,
             # With this, `trimaran` in the command finds this daemon.
-            "TRIMARAN_HOME": str(self._context.home.folder),
+            "TRIMARAN_HOME": str(self._home.folder),
         }
         try:
             process = await finish_in_thread(
@@ -103,7 +107,7 @@ class Hooks:
     def _state_file(self, folder: FolderConfig) -> Path:
         """Return the file in which the supervisor records the latest run of a folder's hook."""
         name = hashlib.sha256(f"{folder.group}/{folder.path}".encode()).hexdigest()[:32]
-        return self._context.home.folder / "commands" / name
+        return self._home.folder / "commands" / name
 
 
 async def _wait_for_end(file: Path) -> hook_process.Run:

@@ -1,9 +1,5 @@
 """The planner's input and output types. They are plain data, so that a simulation can construct them.
 
-A *working copy* is one share at one local path. Its *base* is the version that it was last merged with, and
-its *rows* in the index record what each path held then. The *head* is the share's newest version. A group's
-*era* changes when the trackers are restored from a snapshot, which may lose recent versions.
-
 Steps are compared by value. A step that has failed backs off only while the planner returns an equal one.
 """
 

@@ -38,7 +38,9 @@ from cluster.api.tasks import wait_for_event
 from cluster.client.errors import TrackerError, Unavailable
 from peer.errors import is_rejection
 from peer.home.saved_setting import SavedSetting
-from peer.sync.context import SyncContext
+from peer.home.state_db import StateDatabase
+from peer.settings import Timings
+from peer.tracker.trackers import Trackers
 from state_machine import limits
 from state_machine.schema.sync_reports import notes_bytes
 from trimaran.formatting import printable
@@ -234,15 +236,18 @@ class Reporter:
     Groups are identified by name. The class is not thread-safe, and must be used on the event loop.
     """
 
-    def __init__(self, context: SyncContext) -> None:
-        self._context = context
-        self._pause_seconds_max = context.timings.status_report_seconds
+    def __init__(
+        self, client: Trackers, database: StateDatabase, peer_id: str, user: str, timings: Timings
+    ) -> None:
+        self._client = client
+        self._peer_id = peer_id
+        self._pause_seconds_max = timings.status_report_seconds
         self._rows: dict[str, _Row] = {}
         # `_listed` holds the groups for which the trackers may have a report from this device. It is saved,
         # so that the report of a removed folder is deleted even if the daemon restarts first.
         self._setting = SavedSetting(
-            context.database,
-            _SETTING + context.records_owner,
+            database,
+            _SETTING + user,
             lambda: msgspec.msgpack.encode(list(self._listed)),
         )
         self._listed = self._setting.load(set[str]) or set()
@@ -367,8 +372,8 @@ class Reporter:
         # second attempt uses the revision from that response, and replaces that report.
         for _ in range(2):
             after_revision = max(row.revision, findings.seen_revision if findings else 0)
-            response = await self._context.client.put_sync_report(
-                group, self._context.peer_id, report, after_revision, is_repeated
+            response = await self._client.put_sync_report(
+                group, self._peer_id, report, after_revision, is_repeated
             )
             row.revision = response.revision
             if response.accepted:

@@ -5,17 +5,21 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Collection
+from dataclasses import dataclass
 from typing import Final
 
 from msgspec import Struct
 
 from cluster.api import types as t
-from cluster.api.tasks import wait_for_event
+from cluster.api.tasks import TaskSet, wait_for_event
 from peer.home.records import FolderConfig, GroupKey
-from peer.sync.context import SyncContext
+from peer.sync.exec_hooks.hooks import Hooks
 from peer.sync.planning.situation import Publish, RunHook
+from peer.sync.state.copies import WorkingCopies
+from peer.sync.status.folders import FolderReports, FolderShare
 from peer.sync.status.reporter import GroupSyncStatus, Reporter, ShareStatus
-from peer.sync.status.reports import FolderShare, folder_shares
+from peer.sync.top_level.discovery import TopLevel
+from peer.tracker.agent import TrackerAgent
 from peer.tracker.group_view import GroupView
 from trimaran.reports import SyncState
 
@@ -48,29 +52,36 @@ class DebouncedReason(Struct):
         return self.reported
 
 
+@dataclass(eq=False)
 class Rollout:
     """Recomputes the sync status of each group that has changed, and passes it to the `Reporter`.
 
     It must be used on the event loop.
     """
 
-    def __init__(self, context: SyncContext) -> None:
-        self._context = context
+    _agent: TrackerAgent
+    _copies: WorkingCopies
+    _hooks: Hooks
+    _top_level: TopLevel
+    _folder_reports: FolderReports
+    _reporter: Reporter
+    _tasks: TaskSet
 
-        self.reporter = Reporter(context)
+    def __post_init__(self) -> None:
+
         # The debouncers of the versions that are being fetched, by group name and version id. These groups
         # are also recomputed periodically, because a reason can become reportable without any event.
         self._waits: dict[str, dict[int, DebouncedReason]] = {}
         self._dirty: set[str] = set()  # The names of the groups to recompute.
         self._has_dirty = asyncio.Event()
 
-        context.agent.views.subscribe(self._view_changed)
+        self._agent.views.subscribe(self._view_changed)
 
     def _view_changed(self, view: GroupView, share_ids: Collection[int] | None) -> None:
         # None means that the whole view has changed, as after a reconnect, so the trackers may have lost the
         # report.
         if share_ids is None:
-            self.reporter.repeat(view.key.name)
+            self._reporter.repeat(view.key.name)
         self.mark_dirty(view.key)
 
     def mark_dirty(self, group: GroupKey) -> None:
@@ -81,13 +92,12 @@ class Rollout:
     async def flush(self, group: str) -> None:
         """Try to report a group now, so that the user's next command sees it."""
         self._update(group)
-        await self.reporter.flush(group)
+        await self._reporter.flush(group)
 
     async def run(self) -> None:
         """Keep the reports current until cancelled."""
-        context = self._context
-        groups = {folder.group.name for folder in context.folders.all() if folder.receives}
-        context.run_in_background(self.reporter.run_report_loop(groups))
+        groups = {folder.group.name for folder in self._copies.all_folders() if folder.receives}
+        self._tasks.start(self._reporter.run_report_loop(groups))
         self._dirty |= groups
         while True:
             self._has_dirty.clear()
@@ -95,18 +105,18 @@ class Rollout:
             for group in groups | self._waits.keys():
                 self._update(group)
             await asyncio.sleep(
-                max(context.timings.debounce_seconds / 4, PAUSE_FACTOR * (time.monotonic() - started_at))
+                max(self._agent.timings.debounce_seconds / 4, PAUSE_FACTOR * (time.monotonic() - started_at))
             )
             await wait_for_event(
-                self._has_dirty, context.timings.status_report_seconds / 2 if self._waits else None
+                self._has_dirty, self._agent.timings.status_report_seconds / 2 if self._waits else None
             )
 
     def _update(self, group: str) -> None:
         """Compute the status of every share of a group, and give it to the reporter."""
-        context, earlier_waits = self._context, self._waits.pop(group, {})
-        view = context.agent.views.by_name(group)
+        earlier_waits = self._waits.pop(group, {})
+        view = self._agent.views.by_name(group)
         folders = [
-            folder for folder in context.folders.all() if folder.receives and folder.group.name == group
+            folder for folder in self._copies.all_folders() if folder.receives and folder.group.name == group
         ]
         # Until the group's shares are known, the previous report stays in place.
         if folders and (view is None or not (view.is_listed or view.lost_reason)):
@@ -114,10 +124,10 @@ class Rollout:
         # Ignore the folders of a deleted group that had the same name.
         folders = [folder for folder in folders if view is not None and folder.group == view.key]
         if view is None or view.lost_reason or not folders:
-            self.reporter.set_report(group, None)
+            self._reporter.set_report(group, None)
             return
-        if reason := next(filter(None, map(context.folders.top_level.unavailable.get, folders)), ""):
-            self.reporter.set_report(
+        if reason := next(filter(None, map(self._top_level.unavailable.get, folders)), ""):
+            self._reporter.set_report(
                 group,
                 GroupSyncStatus(view.revision, {}, failure=f"the synced folder is unavailable ({reason})"),
             )
@@ -125,7 +135,7 @@ class Rollout:
 
         found: dict[int, tuple[t.SYNC_STATUS, str]] = {}
         for folder in folders:
-            for share in folder_shares(context, folder):
+            for share in self._folder_reports.folder_shares(folder):
                 if (head := share.head) is not None:
                     summary = self._summarize(folder, share)
                     known = found.get(head.file_id, summary)
@@ -137,7 +147,7 @@ class Rollout:
                 reason = self._lasting_reason(group, head, reason, earlier_waits)
             shares[head.name] = ShareStatus.from_file(head, sync_status, reason)
         has_patterns = any(folder.include or folder.exclude for folder in folders)
-        self.reporter.set_report(group, GroupSyncStatus(view.revision, shares, has_patterns))
+        self._reporter.set_report(group, GroupSyncStatus(view.revision, shares, has_patterns))
 
     def _summarize(self, folder: FolderConfig, share: FolderShare) -> tuple[t.SYNC_STATUS, str]:
         """Map the local status of a share to the status and the reason that are reported.
@@ -158,7 +168,7 @@ class Rollout:
         if status.state is SyncState.BLOCKED:
             return "failed", reason
         if live is not None and isinstance(live.step, RunHook):
-            is_running = live.copy in self._context.hooks.running
+            is_running = live.copy in self._hooks.running
             return (
                 "fetching",
                 "the command is still running" if is_running else "waiting for an earlier command",
@@ -178,7 +188,7 @@ class Rollout:
         kept.
         """
         wait = earlier.get(head.version_id) or DebouncedReason(
-            LASTING_REPORTS * self._context.timings.status_report_seconds
+            LASTING_REPORTS * self._agent.timings.status_report_seconds
         )
         self._waits.setdefault(group, {})[head.version_id] = wait
         # A retry briefly has no reason. Keep the previous reason until the download has a peer.
@@ -188,5 +198,5 @@ class Rollout:
 
     def _is_moving(self, head: t.FileView) -> bool:
         """Whether a version is arriving, as opposed to being between two attempts."""
-        downloads = (live.download for live in self._context.copies.by_name(head.group, head.name))
+        downloads = (live.download for live in self._copies.by_name(head.group, head.name))
         return any(download is not None and download.progress().peers for download in downloads)

@@ -116,7 +116,7 @@ async def test_a_get_continues_while_an_interrupted_get_is_still_stopping(
     second = asyncio.create_task(
         ben.get(f"boats/{source.name}", source.parent / "there", down_bytes_per_second=1 << 20)
     )
-    await until(lambda: any(len(live.listeners) == 2 for live in engine.copies))
+    await until(lambda: any(len(live.listeners) == 2 for live in engine.sync.copies))
     gate.open()
     await asyncio.wait({first})
     # The download would therefore also resume after a kill.

@@ -399,9 +399,9 @@ async def test_background_work_continues_on_a_full_disk(
     for number in range(200):  # This is more than fits into the existing pages.
         agent.cache.set_peers("boats", f"{number:064}", [peer])
     await until(lambda: "the setting known could not be saved: No space left" in caplog.text)
-    (live,) = engine.copies
+    (live,) = engine.sync.copies
     live.copy.hook_mark = "too long for the existing pages" * 5_000
-    await engine.copies.save_if_possible(live)
+    await engine.sync.copies.save_if_possible(live)
     assert "not saved: boats/hull.bin: No space left" in caplog.text
     assert f"{199:064}".encode() not in (database.setting("known") or b"")
     renewing = asyncio.Event()

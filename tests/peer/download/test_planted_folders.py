@@ -33,7 +33,7 @@ def private(tmp_path: Path) -> Path:
 async def test_selected_files_change_nothing_elsewhere(
     devices: Devices, tmp_path: Path, private: Path, monkeypatch: pytest.MonkeyPatch, planted: str
 ) -> None:
-    monkeypatch.setattr("peer.sync.steps.update.staging_name", lambda *_: ".part")
+    monkeypatch.setattr("peer.home.records.staging_name", lambda *_: ".part")
     (pics := tmp_path / "pics").mkdir()
     (pics / "a.jpg").touch()
     (pics / "b.txt").write_text("b")

@@ -15,7 +15,8 @@ import pytest
 
 from peer.home.home import Home
 from peer.home.identity import Identity, SignIn, load_sign_in
-from peer.sync.changes import Comparison, Observation
+from peer.sync.scan.comparison import Comparison
+from peer.sync.state.local_state import Observation
 from testkit.files import random_file
 from testkit.peers.devices import Device, Devices, fails, fast, running_devices
 from testkit.waiting import eventually, until
@@ -153,7 +154,7 @@ async def test_a_slow_scan_is_followed_by_a_longer_pause(
         return compare(comparison)
 
     monkeypatch.setattr(Comparison, "run", slowly)
-    monkeypatch.setattr("peer.sync.scanner.asyncio", Mock(wraps=asyncio, sleep=sleep))
+    monkeypatch.setattr("peer.sync.scan.scanner.asyncio", Mock(wraps=asyncio, sleep=sleep))
     ada = await devices.add("ada", timings=fast(rescan_seconds=0.02, rescan_pause_factor=150))
     (tmp_path / "hull.bin").write_bytes(b"hull")
     await ada.share(tmp_path / "hull.bin", "boats")

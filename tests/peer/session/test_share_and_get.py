@@ -14,7 +14,7 @@ import pytest
 from aiohttp import web
 
 from peer.sharing.listener import DESCRIPTORS
-from peer.sync.changes import Comparison
+from peer.sync.scan.comparison import Comparison
 from testkit.files import random_file
 from testkit.peers.devices import Devices, fails, fast
 from testkit.waiting import eventually, until

@@ -31,7 +31,7 @@ from peer.storage.threads import FileThreads
 from peer.swarm.authorization import Authorizer
 from peer.swarm.messages import NextBody
 from peer.swarm.swarm import Swarm, Swarms
-from peer.sync.planning.merge import apply_changes, manifest_from_tree
+from peer.sync.planning.next_version import apply_changes, manifest_from_tree
 from testkit.peers.piece_requester import WHOLE_PIECE
 
 PIECE = 256 << 10

@@ -13,7 +13,7 @@ from peer.manifest import FileEntry
 from peer.storage.index import FileStatus
 from peer.storage.plan import Policy
 from peer.storage.store import NEW_TREE
-from peer.sync.changes import Comparison
+from peer.sync.scan.comparison import Comparison
 from testkit.peers import receiver
 from testkit.peers.manifests import Shared, write_content
 from testkit.peers.receiver import CREW, Receiver

@@ -218,7 +218,7 @@ async def test_a_mount_point_in_the_mirror_is_not_moved(devices: Devices, tmp_pa
 async def test_the_copy_for_the_check_does_not_fill_the_disk(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("peer.sync.check.reflink", lambda *_: False)
+    monkeypatch.setattr("peer.sync.receive.check.reflink", lambda *_: False)
     ana, ben, model = await deploy_first(devices, tmp_path)
     with disk_space(total_bytes=20 << 20, free_bytes=5 << 20, below=model.parent):
         await publish(ana, tmp_path, FIRST | {"zeros": bytes(3 << 20)})

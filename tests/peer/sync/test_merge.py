@@ -13,7 +13,7 @@ from peer.manifest import BUSY_PATHS_MAX, BusyPath
 from peer.paths import covering_path, outermost_paths, with_ancestors
 from peer.storage.index import FOLDER, FileStatus, Row, Signature
 from peer.storage.plan import Selector, TargetEntry, target_entries
-from peer.sync.planning.merge import (
+from peer.sync.planning.next_version import (
     Tree,
     apply_changes,
     manifest_from_tree,

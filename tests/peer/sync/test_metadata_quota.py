@@ -423,7 +423,7 @@ async def test_the_skipped_paths_of_a_groups_shares_are_limited(
     devices: Devices, mal: FakeSeeder, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A skipped path takes no space in the folder, but stays in memory and in the home for each share that lists it."""
-    monkeypatch.setattr("peer.sync.steps.update.GROUP_ISSUES_BYTES_MAX", MIB)
+    monkeypatch.setattr("peer.sync.receive.guards.GROUP_ISSUES_BYTES_MAX", MIB)
     ana, ben = await devices.add("ana"), await devices.add("ben")
     files = [FileEntry(f"{number}.lnk", 0, blake3_digest(b"")) for number in range(1000)]
     await ben.sync.add("boats", tmp_path / "crew", mode="receive-only")
@@ -439,7 +439,7 @@ async def test_the_skipped_paths_of_a_groups_shares_are_limited(
 async def test_removing_a_share_frees_its_part_of_the_limit_on_skipped_paths(
     devices: Devices, mal: FakeSeeder, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("peer.sync.steps.update.GROUP_ISSUES_BYTES_MAX", MIB // 2)
+    monkeypatch.setattr("peer.sync.receive.guards.GROUP_ISSUES_BYTES_MAX", MIB // 2)
     ana, ben = await devices.add("ana"), await devices.add("ben", timings=fast(rescan_seconds=0.5))
     links = {f"{number}.lnk": "" for number in range(1000)}
     await ben.sync.add("boats", tmp_path / "crew", mode="receive-only")
@@ -465,7 +465,7 @@ async def test_paths_that_the_disk_rejects_count_towards_the_limit_on_skipped_pa
         mkdir(path, *arguments, **options)
 
     monkeypatch.setattr(os, "mkdir", strict_mkdir)
-    monkeypatch.setattr("peer.sync.steps.update.GROUP_ISSUES_BYTES_MAX", MIB // 2)
+    monkeypatch.setattr("peer.sync.receive.guards.GROUP_ISSUES_BYTES_MAX", MIB // 2)
     ben = await devices.add("ben")
     await ben.sync.add("boats", tmp_path / "crew", mode="receive-only")
     for number in range(5):

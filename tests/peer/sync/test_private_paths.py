@@ -12,7 +12,7 @@ from peer.chunks import blake3_digest
 from peer.manifest import FileEntry, LinkEntry, Manifest
 from peer.patterns import SECRETS, Patterns
 from peer.rpc.shares.conflicts import list_issues
-from peer.sync.steps.update import _Updating
+from peer.sync.receive.fetch import FileFetcher
 from testkit.case_insensitive import ignore_case
 from testkit.files import arrives, names, read, write
 from testkit.peers.devices import Device, Devices
@@ -75,14 +75,14 @@ async def test_a_private_entry_does_not_become_a_conflict_copy(
 async def test_an_entry_that_appears_during_the_download_is_not_moved(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    project, stage = write(tmp_path / "project", {"config/.DS_Store": "icons"}), _Updating._stage
+    project, stage = write(tmp_path / "project", {"config/.DS_Store": "icons"}), FileFetcher.fetch
     vic = await start_victim(devices, project)
 
     async def write_and_stage(*arguments: Any) -> set[bytes]:
         write(project, {"config/prod.yml": "private"})
         return await stage(*arguments)
 
-    monkeypatch.setattr(_Updating, "_stage", write_and_stage)
+    monkeypatch.setattr(FileFetcher, "fetch", write_and_stage)
     await receive(devices, project, ["config"])
     assert read(project)["config/prod.yml"] == b"private"
     assert await issues_of(vic, "name-clash") == {"config"}

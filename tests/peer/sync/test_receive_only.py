@@ -18,7 +18,7 @@ from peer.storage import trash
 from peer.sync import reconciler
 from peer.sync.planning import planner
 from peer.sync.planning.situation import Situation
-from peer.sync.steps import update
+from peer.sync.receive import place
 from testkit.files import arrives, disk_space, names, random_file, read, write
 from testkit.network.ports import free_ports
 from testkit.peers.devices import Device, Devices, fails, fast
@@ -272,7 +272,7 @@ async def test_the_trash_expires_only_by_both_clocks(
     left: list[str],
 ) -> None:
     ana, ben, days = await devices.add("ana"), await devices.add("ben"), days_when_trashed
-    for module in (trash, update):
+    for module in (trash, place):
         monkeypatch.setattr(module, "time", mock.Mock(wraps=time, time=lambda: time.time() + days * 86_400))
     await ben.sync.add("boats", crew, mode="receive-only")
     for text in ("first", "second"):

@@ -12,7 +12,7 @@ import pytest
 from peer.chunks import blake3_digest
 from peer.manifest import BusyPath, FileEntry, LinkEntry, Manifest
 from peer.storage.plan import FOLDER_ROW
-from peer.sync.changes import Change, LocalState, Observation
+from peer.sync.state.local_state import Change, LocalState, Observation
 from testkit.files import arrives, names, read, write
 from testkit.peers.devices import Devices, fails, fast
 from testkit.peers.fake_seeder import fake_seeder

@@ -314,7 +314,7 @@ async def test_a_pending_version_is_sent_under_the_new_name_of_its_share(
     with monkeypatch.context() as patched:
         patched.setattr(TrackerClient, "publish_file", time_out)
         write(pair.bens, {"brief.txt": "ben's"})
-        await until(lambda: any(live.copy.pending for live in pair.ben.internals.engine.copies))
+        await until(lambda: any(live.copy.pending for live in pair.ben.internals.engine.sync.copies))
         await pair.ana.mv("boats/campaign", "final")
     await arrives(pair.anas / "brief.txt", "ben's")
 
@@ -400,7 +400,9 @@ async def test_a_withdrawn_file_is_not_served_again_under_another_mode(
         await until(lambda: os.access(tmp_path / "vics/secret", os.X_OK))
         await vic.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
         engine = vic.internals.engine
-        assert not engine.store.index.locations(engine.folders.all()[0].group, [blake3_digest(b"password")])
+        assert not engine.store.index.locations(
+            engine.sync.copies.all_folders()[0].group, [blake3_digest(b"password")]
+        )
 
 
 async def test_a_new_directory_at_the_path_of_a_deleted_one_does_not_replace_the_share(pair: Pair) -> None:
@@ -442,7 +444,7 @@ async def test_the_group_can_remove_its_file_from_a_folder_that_seems_to_hold_ke
     write(pair.anas, {"keys/operator.pem": "certificate"})
     await arrives(pair.bens / "keys/operator.pem", "certificate")
     (pair.bens / "keys/operator.key").touch()
-    (live,) = pair.ben.internals.engine.copies
+    (live,) = pair.ben.internals.engine.sync.copies
     await until(lambda: "campaign/keys" in live.local.observation.issues, what="the folder is skipped")
     (pair.anas / "keys/operator.pem").unlink()
     await until(lambda: names(pair.bens / "keys") == {"operator.key"}, what="the certificate is removed")

@@ -1,0 +1,257 @@
+"""The steps that change which share or base a working copy has, without transferring files."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from msgspec.structs import replace
+
+from cluster.api import types as t
+from cluster.api.tasks import finish_in_thread
+from peer.download.downloads import Downloads
+from peer.errors import is_transient, translated_errors
+from peer.home.records import Selection
+from peer.sharing.offers import Offers
+from peer.storage.index import ContentScope
+from peer.storage.plan import FOLDER_ROW, Selector
+from peer.storage.scanner import scan
+from peer.storage.store import Store
+from peer.sync import errors
+from peer.sync.planning import next_version
+from peer.sync.planning.planner import has_version
+from peer.sync.planning.situation import (
+    Adopt,
+    ApplyDeletion,
+    Merge,
+    Publish,
+    Rebind,
+    Record,
+    Recreate,
+    Situation,
+    Update,
+)
+from peer.sync.private_paths import require_safe_name, scan_options
+from peer.sync.publish.divergent import DivergentVersions, reject_withdrawn_files
+from peer.sync.publish.hashing import Hashing, build_manifest
+from peer.sync.scan.scanner import Scanner
+from peer.sync.state import folder_settings
+from peer.sync.state.copies import LiveCopy, WorkingCopies
+from peer.tracker.agent import TrackerAgent
+from peer.tracker.group_view import position_of
+from trimaran.errors import TrimaranError, UnavailableError
+
+# How often adoption is retried after a transient error, before the files are merged without a base.
+ADOPTION_RETRIES: Final = 4
+
+
+@dataclass(eq=False)
+class Binder:
+    """Executes `Record`, `Adopt`, `Recreate` and `Rebind`."""
+
+    _agent: TrackerAgent
+    _store: Store
+    _offers: Offers
+    _downloads: Downloads
+    _copies: WorkingCopies
+    _scanner: Scanner
+    _hashing: Hashing
+    _divergent: DivergentVersions
+
+    async def record(self, live: LiveCopy, situation: Situation, step: Record) -> None:
+        """Copy the share's name, era and deletion flag from the group view into the working copy's record."""
+        copy, head, folder = live.copy, situation.head, situation.folder
+        if not live.is_saved and copy.request is None and not (folder is not None and folder.name):
+            await self._copies.forget(
+                live
+            )  # If the share still exists, its folder creates a new working copy.
+            return
+        if step.name != copy.name:
+            renamed = replace(copy, name=step.name)
+            await asyncio.to_thread(folder_settings.carry_over, self._store.database, copy, renamed, folder)
+            # The trackers reject lookups under the old name, so start them again.
+            live.failures.pop(Update, None)
+            live.unavailable.clear()
+            while live.searches:
+                live.searches.popitem()[1].cancel()
+        if step.is_removed and copy.staging:
+            self._store.stagings.pop(str(copy.staging_path), None)  # Withdrawn content must not be reused.
+        if step.is_removed and copy.issues:
+            # They must not use up the group's limit. If the share is restored, the next update finds them again.
+            copy.is_complete, copy.issues = False, {}
+        if head is not None and copy.base is not None and head.editors != copy.base.editors:
+            self._copies.retry_soon(live, Publish)
+        if head is not None and has_version(copy, head):
+            copy.base = head
+        elif head is not None and copy.base is not None:
+            copy.base = replace(copy.base, editors=head.editors)
+        copy.name, copy.era, copy.is_removed = step.name, step.era, step.is_removed
+        live.failures.pop(ApplyDeletion, None)
+        copy.is_renamed_locally &= copy.top != copy.name
+        self._copies.reindex(live)
+        if live.is_saved:
+            await self._copies.save(live)
+
+    async def adopt(self, live: LiveCopy, situation: Situation, step: Adopt) -> None:
+        """Recognize files that are a version of the share, so that their update causes no conflicts."""
+        copy, folder, views = live.copy, situation.folder, self._agent.views
+        assert folder is not None
+        if not folder.name:
+            await asyncio.to_thread(require_safe_name, copy, folder)
+        # In a group folder, a member has chosen the name, and must not take over the files of another share with it.
+        is_taken = not folder.name and bool(self._copies.others_within(live))
+        if not is_taken and await asyncio.to_thread(os.path.lexists, copy.path):
+            await self._scanner.scan(live)
+            views.track(copy.group, copy.share_id)
+            await views.wait_for_histories(copy.group, [copy.share_id])
+            try:
+                await self._adopt_matching_version(live, situation)
+            except TrimaranError as error:
+                # Without a match, the merge keeps both sides of every difference. That is safe, but makes
+                # conflict copies.
+                failure = live.failures.get(Adopt)
+                if is_transient(error) and (failure is None or failure.count < ADOPTION_RETRIES):
+                    raise
+        live.has_tried_adoption = True
+
+    async def _adopt_matching_version(self, live: LiveCopy, situation: Situation) -> None:
+        """Make the newest listed version whose content equals the local files the base, if there is one.
+
+        Raises `TrimaranError` if the history is not loaded, or if no version matched and the manifest of a
+        candidate was unavailable.
+        """
+        copy, folder = live.copy, situation.folder
+        assert folder is not None
+        if situation.history is None:
+            raise UnavailableError("waiting for the share's history", code="cluster-unavailable")
+        settings = await asyncio.to_thread(folder_settings.for_copy, self._store.database, copy, folder)
+        found = await asyncio.to_thread(
+            lambda: scan(Path(copy.path), scan_options(self._store, settings, folder))
+        )
+        size_bytes = sum(seen.signature.size_bytes for seen in found.files.values() if seen.target is None)
+        # A folder that only receives needs no base for files that equal the head, because the merge keeps them.
+        versions = list(situation.history or ())[: None if folder.publishes else -1]
+        candidates = [version for version in reversed(versions) if version.size_bytes == size_bytes]
+        if not candidates or not found.files or str(found.path) != copy.path:
+            return
+        # Adopted files are served, and a member can list a hash without having the content.
+        is_selected = all(map(Selector(folder.selection).selects, found.files))
+        if folder.publishes and (not is_selected or copy.top in live.local.observation.issues):
+            return
+        tree, updates = await self._hashing.hash_whole_copy(live, found)
+        # The files did not come from the group, so a folder that only receives must not serve them.
+        if not folder.publishes:
+            updates |= {
+                path: replace(row, scope=ContentScope.LOCAL)
+                for path, row in updates.items()
+                if row and row != FOLDER_ROW
+            }
+        own = await asyncio.to_thread(build_manifest, copy, tree)
+        unavailable = None
+        for version in candidates:
+            try:
+                manifest = await self._downloads.fetch_manifest(
+                    version, self._agent.timings.unavailable_seconds
+                )
+            except TrimaranError as error:
+                unavailable = error
+                continue
+            if await asyncio.to_thread(manifest.has_content_of, own):
+                await self._offers.offer(copy.group, version, manifest)
+                await self._set_base(live, copy.share_id, version, updates, is_complete=True)
+                return
+        if unavailable is not None:
+            raise unavailable
+
+    async def recreate(self, live: LiveCopy, situation: Situation, step: Recreate) -> None:
+        """Publish the base of a lost share again, or continue with the share that another device has recreated.
+
+        If an unrelated share has taken the name, all files become local changes.
+        """
+        other = situation.view.by_name(live.copy.name)
+        copy, base, index = live.copy, live.copy.base, self._store.index
+        # Ask whether the share was deleted, because then it must not be recreated.
+        with translated_errors():
+            removed = await self._agent.client.list_removed(copy.group.name)
+        if any(file.file_id == copy.share_id for file in removed.files):
+            copy.is_removed = True
+            await self._copies.save_or_forget(live)
+        elif base is not None and other is None:
+            # Whoever creates the share owns it, and servers may deploy it.
+            copy.is_restricted = base.editors != "all"
+            if copy.is_restricted and base.owner != self._agent.user:
+                raise errors.lost_share(copy)
+            await self._divergent.merge(live, situation, Merge(0, position_of(base), position_of(base)))
+        elif base is not None and other is not None and _continues(other, base):
+            await self._copies.recover_rows(live)
+            await self._set_base(live, other.file_id, base, {}, is_complete=copy.is_complete)
+        else:
+            await self._copies.recover_rows(live)
+            await asyncio.to_thread(reject_withdrawn_files, index, copy)
+            rows = await asyncio.to_thread(index.rows, copy)
+            live.has_tried_adoption = True
+            await self._set_base(live, 0, None, dict.fromkeys(rows), is_complete=False)
+
+    async def _set_base(
+        self,
+        live: LiveCopy,
+        share_id: int,
+        base: t.FileView | None,
+        rows: next_version.RowUpdates,
+        *,
+        is_complete: bool,
+    ) -> None:
+        """Save a new share id and base together with the row updates, and refresh the scan and the offers."""
+        copy = live.copy
+        async with live.lock:
+            with self._copies.changing_base(live):
+                copy.share_id, copy.base, copy.is_complete, live.is_saved = share_id, base, is_complete, True
+                await finish_in_thread(self._store.index.apply_row_changes, copy, rows, saves_copy=True)
+        await self._scanner.scan(live)
+        await self._offers.refresh(copy.group, copy.share_id)
+
+    async def rebind(self, live: LiveCopy, situation: Situation, step: Rebind) -> None:
+        """Bind a working copy to the share that the planner chose."""
+        await self.bind_to_share(live, situation.view.shares[step.share_id])
+
+    async def bind_to_share(self, live: LiveCopy, head: t.FileView) -> None:
+        """Make a working copy belong to another share.
+
+        Its files are served again only if their author republished them.
+        """
+        copy, base, previous_share_id = live.copy, live.copy.base, live.copy.share_id
+        if copy.staging:
+            await self._copies.discard_download(live, keeps_copy=True)
+        manifest = None
+        if base is not None and (base.manifest_id, base.shared_by) == (head.manifest_id, head.shared_by):
+            manifest = await self._downloads.saved_manifest(head)
+        if manifest is not None:
+            await self._offers.offer(copy.group, head, manifest)
+        async with live.lock:
+            with self._copies.changing_base(live):
+                copy.share_id, copy.name, copy.is_removed = head.file_id, head.name, False
+                copy.share_owner = head.owner
+                copy.era = self._agent.views.get(copy.group).era
+                copy.is_pinned = copy.is_dismissed = live.has_tried_adoption = False
+                copy.base = head if manifest is not None else None
+                if manifest is None:
+                    copy.is_complete, copy.is_source, copy.selection, copy.issues = (
+                        False,
+                        False,
+                        Selection(),
+                        {},
+                    )
+                if live.is_saved:
+                    scope = ContentScope.GROUP if manifest is not None else ContentScope.LOCAL
+                    await finish_in_thread(self._store.index.reassign, copy, scope)
+        await self._copies.release(copy.group, previous_share_id)
+        await self._offers.refresh(copy.group, head.file_id)
+
+
+def _continues(share: t.FileView, lost: t.FileView) -> bool:
+    """Whether a share has the history of a lost one, and an owner who was allowed to change that one."""
+    first_stamp = lost.lineage.ranges[0][0]
+    return first_stamp in share.lineage and (lost.editors == "all" or share.owner == lost.owner)

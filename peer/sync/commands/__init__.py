@@ -1,0 +1,1 @@
+"""Turns the user's commands into state for the planner."""

@@ -1,0 +1,470 @@
+"""Implements the commands that add, change, move and remove synced folders."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Collection
+from contextlib import AsyncExitStack, suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from cluster.api.durable_files import sync_folder
+from cluster.api.tasks import finish_even_if_cancelled
+from peer.home.records import FolderConfig, GroupKey, WorkingCopy
+from peer.paths import METADATA_FOLDER, is_housekeeping, may_overlap
+from peer.patterns import Patterns
+from peer.storage import sqlite_files
+from peer.storage.index import FOLDER
+from peer.storage.plan import Selector
+from peer.storage.store import Store
+from peer.storage.switch import cannot_switch
+from peer.storage.trash import Trash
+from peer.storage.unsafe_paths import reject_group_folder, reject_homes
+from peer.sync import errors
+from peer.sync.exec_hooks.hook_process import check_command
+from peer.sync.exec_hooks.hooks import Hooks
+from peer.sync.planning.situation import RunHook
+from peer.sync.scan.scanner import Scanner
+from peer.sync.state import folder_settings, metadata, relocation
+from peer.sync.state.copies import LiveCopy, WorkingCopies
+from peer.sync.state.local_state import LocalState
+from peer.sync.state.metadata import is_disk_unavailable
+from peer.sync.top_level.discovery import TopLevel
+from peer.tracker.agent import TrackerAgent
+from trimaran.reports import SyncMode
+
+
+@dataclass(eq=False)
+class Folders:
+    """Manages the synced folders.
+
+    Methods must be called on the event loop. They raise `TrimaranError`, and `OSError` if a disk fails.
+    """
+
+    _agent: TrackerAgent
+    _store: Store
+    _trash: Trash
+    _copies: WorkingCopies
+    _scanner: Scanner
+    _hooks: Hooks
+    _top_level: TopLevel
+
+    def __post_init__(self) -> None:
+        self._lock = asyncio.Lock()  # Held while the set of folders changes.
+
+    async def load(self) -> None:
+        """Load the user's synced folders. Call this after the working copies are loaded."""
+        for folder in await asyncio.to_thread(self._store.database.folders, self._agent.records_owner):
+            self._activate(folder)
+
+    # --- adding and removing --------------------------------------------------------------------
+
+    async def settings_for(
+        self, group: GroupKey, name: str, path: str, mode: SyncMode | None
+    ) -> FolderConfig:
+        """Return the settings from which `sync add` starts. Their path is another one if that folder has moved."""
+        for folder in self._copies.all_folders():
+            if (folder.group.name, folder.path, bool(folder.name)) == (group.name, path, bool(name)):
+                return folder
+        for folder in self.matching(group.name, name):
+            if await self._has_moved(folder, path):
+                return folder
+        return await asyncio.to_thread(
+            folder_settings.for_new_folder, self._store.database, group, name, path, mode
+        )
+
+    def matching(self, group: str, name: str) -> list[FolderConfig]:
+        """Return the group folder for the name "", and otherwise the folders of a share, by its old or new name."""
+
+        def has_name(folder: FolderConfig) -> bool:
+            if not (folder.name and name):
+                return folder.name == name
+            return name in (folder.name, *map(self._copies.current_name, self._copies.in_folder(folder)))
+
+        return [
+            folder for folder in self._copies.all_folders() if folder.group.name == group and has_name(folder)
+        ]
+
+    async def check(self, folder: FolderConfig, moved_from: FolderConfig | None = None) -> None:
+        """Reject a folder that cannot be synced. Nothing is changed."""
+        path = Path(folder.path)
+        Selector(folder.selection)  # These raise for an invalid pattern.
+        Patterns((*folder.allow_secrets, *folder.allow_unsafe))
+        self._copies.reject_replica(path)
+        if folder.receives:
+            if not folder.name:
+                reject_group_folder(folder.group.name, path)
+            await asyncio.to_thread(reject_homes, self._store.home.folder, path / METADATA_FOLDER)
+        if (
+            folder.check
+            and folder.name
+            and await asyncio.to_thread(metadata.choose_place, path, None) == "inside"
+        ):
+            raise cannot_switch(
+                f"{path} is a mount point, or its parent is read-only; choose a directory inside it"
+            )
+        for command in (folder.command, folder.check):
+            await asyncio.to_thread(check_command, command, path)
+        for other in self._copies.all_folders():
+            if other == moved_from:
+                continue
+            is_same = (other.group.name, other.path) == (folder.group.name, folder.path)
+            has_two_way = "two-way" in (folder.mode, other.mode)
+            if is_same and self._would_mix_shares(folder, other):
+                raise errors.already_synced(path, other)
+            overlaps = path.is_relative_to(other.path) or Path(other.path).is_relative_to(path)
+            # A two-way folder would publish the files of the other one, perhaps to another group.
+            if overlaps and has_two_way and not _replaces(folder, other):
+                raise errors.already_synced(path, other)
+            # The other folder would put unchecked files into a mirror with a check.
+            if (
+                (folder.check or other.check)
+                and may_overlap(folder.path, other.path)
+                and not _replaces(folder, other)
+            ):
+                raise errors.already_synced(path, other)
+            # A share must not be synced two-way at two paths of one device.
+            is_both_ways = folder.mode == other.mode == "two-way" and other.group.name == folder.group.name
+            if is_both_ways and folder.name and not _replaces(folder, other):
+                members = [
+                    live
+                    for live in self._copies.in_folder(other)
+                    if live.is_saved and not live.copy.is_removed
+                ]
+                if folder.name in map(self._copies.current_name, members):
+                    raise errors.synced_elsewhere(folder, other)
+
+    def _would_mix_shares(self, folder: FolderConfig, previous: FolderConfig) -> bool:
+        """Whether a two-way folder would publish the files of another share that is synced at its path."""
+        if folder.mode != "two-way" or folder.name == previous.name:
+            return False
+        heads = map(self._copies.current_version, self._copies.in_folder(previous))
+        return any(head is not None and head.name != folder.name for head in heads)
+
+    def _as_stopped(self, folder: FolderConfig) -> FolderConfig:
+        members = self._copies.in_folder(folder)
+        names = {*map(self._copies.current_name, members), *(live.copy.top for live in members)}
+        return replace(folder, state="stopped", share_names=frozenset(names))
+
+    def _save(self, folder: FolderConfig, previous: FolderConfig | None) -> FolderConfig:
+        """Save a synced folder in place of `previous`, and return it as saved. Blocks."""
+        database, user = self._store.database, self._agent.records_owner
+        folder = replace(folder, state="synced", share_names=frozenset())
+        with database.transaction():
+            if previous is not None:
+                database.delete_folder(user, previous)
+            database.put_folder(user, folder)
+        return folder
+
+    async def add(self, folder: FolderConfig) -> FolderConfig:
+        """Start syncing a checked folder, and return it as saved.
+
+        It replaces the earlier one for its path or group.
+        """
+        copies = self._copies
+        async with self._lock:
+            await asyncio.to_thread(_prepare_directory, folder, self._own_copy_paths(folder))
+            # `previous` is the same folder with its old options. A change between a group folder and a single
+            # share counts as a new folder instead.
+            previous = copies.folders.get((folder.group, folder.path))
+            if previous is not None and bool(previous.name) != bool(folder.name):
+                previous = None
+            if previous is not None and previous.selection != folder.selection:
+                for live in copies.in_folder(previous):
+                    await self._copies.forget_excluded_deletions(live, previous)
+            for other in self._copies.all_folders():
+                if other is not previous and _replaces(folder, other):
+                    await self._remove(other)
+            folder = await asyncio.to_thread(self._save, folder, previous)
+            self._top_level.unavailable.pop(previous or folder, None)
+            await self._review_records(folder, is_new=previous is None)
+            self._activate(folder)
+            if previous is not None and previous.command not in ("", folder.command):
+                await self._hooks.end(previous)
+            for live in copies.in_folder(folder):
+                await self._apply_new_options(live, folder, previous)
+        await self.scan(folder)
+        return folder
+
+    async def scan(self, folder: FolderConfig) -> None:
+        """Scan a folder completely."""
+        await self._top_level.scan(folder)
+        if members := self._copies.in_folder(folder):
+            await self._scanner.scan_all(members)
+
+    def _own_copy_paths(self, folder: FolderConfig) -> set[str]:
+        """Return the paths of the existing working copies that a new folder may take over."""
+        copies = self._copies
+
+        def is_wanted(live: LiveCopy) -> bool:
+            # Adding a folder again is how the user accepts the share that took a renamed share's name.
+            return folder.name in (copies.current_name(live), live.copy.synced_as)
+
+        if folder.name:
+            own = [live.copy for live in copies.at(folder.path) if is_wanted(live)]
+        else:
+            own = [live.copy for live in copies.within(folder.path) if str(live.copy.folder) == folder.path]
+        return {copy.path for copy in own if copy.base and copy.group.name == folder.group.name}
+
+    async def _review_records(self, folder: FolderConfig, *, is_new: bool) -> None:
+        """Decide which existing working copies a folder takes over.
+
+        It must not inherit an unrelated merge base.
+        """
+        copies = self._copies
+        # A single-share folder reviews the working copies at its path. A group folder reviews its direct
+        # children, but only when it is new.
+        for live in copies.at(folder.path) if folder.name else copies.within(folder.path) if is_new else ():
+            copy = live.copy
+            if copy.group != folder.group or not (folder.name or str(copy.folder) == folder.path):
+                continue
+            is_wanted = not folder.name or copies.current_name(live) == folder.name
+            # A folder that only receives keeps its renamed share, whose owner decides which share may follow.
+            is_wanted |= not is_new and not folder.publishes and copy.synced_as == folder.name
+            copy.synced_as = folder.name if is_wanted else ""
+            # A record is obsolete in three cases: its share was deleted and this folder would publish it
+            # anew, it is a download of another share, or none of its files is left and this folder can
+            # download them again.
+            is_obsolete = copy.is_removed and folder.publishes and bool(folder.name)
+            is_obsolete |= not is_wanted and not copy.is_source
+            if not is_obsolete and is_wanted and folder.receives and copy.base is not None:
+                is_obsolete = not await asyncio.to_thread(self._has_any_path, copy)
+            if is_obsolete and not (live.has_unfinished_download or copy.request or copy.pending):
+                async with copies.suspended(live):
+                    await copies.forget(live)
+            elif live.is_saved and folder.name:
+                await copies.save(live)
+
+    async def _apply_new_options(
+        self, live: LiveCopy, folder: FolderConfig, previous: FolderConfig | None
+    ) -> None:
+        """Make a working copy start afresh under a folder's new options.
+
+        This cancels its step, clears its failures, unpins it, and retries its skipped paths. Nothing is done
+        while it runs a hook whose command is unchanged.
+        """
+        if previous is not None and previous.command == folder.command and isinstance(live.step, RunHook):
+            return
+        async with self._copies.suspended(live):
+            live.failures.clear()
+            if live.is_saved:
+                live.local = LocalState()  # What counts as a change depends on the options.
+            if folder.check and live.copy.staging and live.copy.metadata_place == "inside":
+                await self._copies.discard_download(live)
+            if live.copy.is_pinned or live.copy.issues:
+                live.copy.is_pinned = False
+                live.copy.is_complete &= not live.copy.issues
+                await self._copies.save(live)
+
+    async def remove(self, folder: FolderConfig) -> None:
+        """Stop syncing a folder.
+
+        Complete files stay and are still served, and unfinished downloads are deleted.
+        """
+        async with self._lock:
+            if (current := self._copies.folders.get((folder.group, folder.path))) is not None:
+                await self._remove(current)
+
+    async def _remove(self, folder: FolderConfig) -> None:
+        """Remove a folder, leaving alone its working copies that have a request.
+
+        The caller must hold `_lock`.
+        """
+        for live in self._copies.in_folder(folder):
+            with suppress(FileNotFoundError):  # A folder whose disk is gone can still be removed.
+                await self._copies.forget_excluded_deletions(live, folder)
+        await asyncio.to_thread(
+            self._store.database.put_folder, self._agent.records_owner, self._as_stopped(folder)
+        )
+        await self._deactivate(folder)
+
+    async def _deactivate(self, folder: FolderConfig) -> None:
+        """Unregister a folder, and end its downloads and its hook."""
+        copies = self._copies
+        members = copies.in_folder(folder)
+        del copies.folders[folder.group, folder.path]
+        self._top_level.unavailable.pop(folder, None)
+        copies.folders_changed.set()
+        for live in members:
+            if live.copy.request is not None:
+                continue
+            async with copies.suspended(live):
+                live.failures.clear()
+                if live.copy.staging:
+                    with suppress(OSError):
+                        await self._copies.discard_download(live)
+                elif not live.is_saved or live.copy.base is None:
+                    await copies.save_or_forget(live)
+                elif (
+                    folder.receives
+                    and not live.copy.pending
+                    and await asyncio.to_thread(_is_gone, live.copy, folder)
+                ):
+                    await copies.forget(live)  # Otherwise `status` would report it as missing forever.
+        if folder.command:
+            await self._hooks.end(folder)
+        with suppress(OSError):  # The directory is checked again before it can become a mirror once more.
+            await asyncio.to_thread(metadata.mirror_marker(folder).unlink)
+
+    def _activate(self, folder: FolderConfig) -> None:
+        """Register a saved folder in memory, and create its missing working copies."""
+        self._copies.put_folder(folder)
+        self._agent.join_group(folder.group.name)
+        view = self._agent.views.get(folder.group)
+        self._top_level.populate(folder, view, view.shares.values())
+
+    # --- moving ---------------------------------------------------------------------------------
+
+    async def _has_moved(self, folder: FolderConfig, path: str) -> bool:
+        """Whether a synced folder is gone, and its files are at `path`."""
+        if await asyncio.to_thread(os.path.lexists, folder.path):
+            return False
+        members = [live.copy for live in self._copies.in_folder(folder)]
+        return await asyncio.to_thread(relocation.is_same_folder, self._store.index, members, folder, path)
+
+    async def move(self, folder: FolderConfig, moved: FolderConfig) -> FolderConfig:
+        """Continue a synced folder as `moved`, which has another path, and return that as saved.
+
+        The directory is renamed, unless the user has already moved or copied it, or its link leads elsewhere now.
+        """
+        copies = self._copies
+        async with (
+            self._lock,
+            self._top_level.lock(folder.path),
+            AsyncExitStack() as stack,
+        ):
+            if folder not in self._copies.all_folders():
+                raise errors.cannot_move(folder, moved.path, "another command has changed the folder")
+            await self.check(moved, moved_from=folder)
+            if (folder.group, moved.path) in copies.folders or await copies.vacate(copies.within(moved.path)):
+                raise errors.move_target_exists(folder, moved.path)
+            moved = await asyncio.to_thread(folder_settings.for_moved_folder, self._store.database, moved)
+            members = copies.in_folder(folder)
+            for live in members:
+                await stack.enter_async_context(copies.suspended(live))
+                await stack.enter_async_context(live.lock)
+            moved = await finish_even_if_cancelled(self._relocate(folder, moved, members))
+        if moved.selection != folder.selection:
+            for live in members:
+                await self._copies.forget_excluded_deletions(live, folder)
+        await self.scan(moved)
+        return moved
+
+    async def _relocate(
+        self, folder: FolderConfig, moved: FolderConfig, members: list[LiveCopy]
+    ) -> FolderConfig:
+        """Move a folder whose working copies are suspended and locked."""
+        copies = self._copies
+        if not moved.link:
+            await self._move_directory(folder, moved.path)
+        records = {live: relocation.at_new_path(live.copy, folder, moved.path) for live in members}
+
+        def save() -> FolderConfig:
+            _prepare_directory(moved, {copy.path for copy in records.values() if copy.base})
+            with self._trash.changing(Path(folder.path).parent), self._store.database.transaction():
+                if not moved.link:
+                    self._store.index.move_trash(
+                        folder.path, str(Path(moved.path).parent) if folder.name else moved.path
+                    )
+                for live, copy in records.items():
+                    if live.is_saved:
+                        relocation.move_records(self._store, live.copy, copy)
+                folder_settings.copy_nested(
+                    self._store.database, self._agent.records_owner, folder, moved.path
+                )
+                return self._save(moved, folder)
+
+        try:
+            saved = await asyncio.to_thread(save)
+        except OSError as error:
+            raise errors.move_not_saved(moved, error) from error
+        for live, copy in records.items():
+            live.copy = copy
+            live.failures.clear()
+            if live.is_saved or not copy.share_id:
+                live.local = LocalState()
+            copies.add(live)
+        self._activate(saved)
+        await self._deactivate(folder)
+        return saved
+
+    async def _move_directory(self, folder: FolderConfig, path: str) -> None:
+        """Rename a folder, unless its files are at `path` already."""
+        exists = await asyncio.to_thread(os.path.lexists, folder.path)
+        if not await asyncio.to_thread(folder_settings.has_content, path):
+            # A share that has not arrived yet has nothing to rename.
+            if exists or any(live.copy.base for live in self._copies.in_folder(folder)):
+                await asyncio.to_thread(_rename_directory, folder, path)
+        elif exists:
+            # The user is about to delete the original, so the copy must lack nothing.
+            await asyncio.to_thread(sqlite_files.require_closed, folder.path)
+            if not await asyncio.to_thread(relocation.is_exact_copy, Path(folder.path), Path(path)):
+                raise errors.move_target_exists(folder, path)
+        elif not await self._has_moved(folder, path):
+            raise errors.move_target_exists(folder, path)
+
+    def _has_any_path(self, copy: WorkingCopy) -> bool:
+        """Whether a working copy exists, and still has one of its files unless it never had any. Blocks."""
+        paths = [path for path, row in self._store.index.iter_rows(copy) if row.content != FOLDER]
+        return any(os.path.lexists(copy.folder / path) for path in paths or [copy.top])
+
+
+def _replaces(new: FolderConfig, old: FolderConfig) -> bool:
+    """Whether adding one folder ends another.
+
+    A group has one group folder, and a path syncs one thing per group.
+    """
+    return new.group.name == old.group.name and (new.path == old.path or not (new.name or old.name))
+
+
+def _prepare_directory(folder: FolderConfig, copy_paths: Collection[str]) -> None:
+    """Create a folder's directory and metadata, and create or delete its mirror marker. Blocks.
+
+    A mirror moves unknown files to the trash, so a new mirror is rejected if its directory contains the
+    user's files. Existing working copies (`copy_paths`) are allowed.
+    """
+    path, marker = Path(folder.path), metadata.mirror_marker(folder)
+    if folder.mode != "mirror":
+        with suppress(OSError):
+            marker.unlink()
+    elif not os.path.lexists(marker) and folder.path not in copy_paths and os.path.lexists(path):
+        entries = list(path.iterdir()) if path.is_dir() else [path]
+        others = [entry for entry in entries if str(entry) not in copy_paths]
+        if foreign := [entry.name for entry in others if _may_hold_user_data(entry)]:
+            raise errors.mirror_not_empty(folder, foreign)
+    marker.parent.parent.mkdir(parents=True, exist_ok=True)
+    if not folder.name or folder.mode == "mirror":
+        metadata.create(marker.parent.parent)
+    elif folder.receives and path.is_dir():
+        metadata.create(path)
+    if folder.mode == "mirror":
+        marker.touch()
+
+
+def _rename_directory(folder: FolderConfig, path: str) -> None:
+    """Rename a synced directory or file durably. Blocks. Raises `TrimaranError`."""
+    sqlite_files.require_closed(folder.path)
+    try:
+        Path(path).parent.mkdir(parents=True, exist_ok=True)
+        Path(folder.path).rename(path)
+    except OSError as error:
+        raise errors.cannot_move(folder, path, error.strerror) from error
+    sync_folder(Path(path).parent)
+
+
+def _may_hold_user_data(path: Path) -> bool:
+    """Whether an entry is anything but metadata or an empty directory. Blocks."""
+    if is_housekeeping(path.name):
+        return False
+    try:
+        return path.is_symlink() or any(path.iterdir())
+    except OSError:  # It is a file, or cannot be read.
+        return True
+
+
+def _is_gone(copy: WorkingCopy, folder: FolderConfig) -> bool:
+    """Whether a working copy was deleted or moved, as opposed to being on an unmounted disk. Blocks."""
+    return not os.path.lexists(copy.path) and not is_disk_unavailable(copy, folder)

@@ -1,0 +1,186 @@
+"""Connects the components of the sync engine, and starts and stops them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+
+from cluster.api.tasks import KeyedLocks, TaskSet
+from peer.download.downloads import Downloads
+from peer.download.space import DiskSpace
+from peer.home.records import WorkingCopy
+from peer.sharing.fetcher import Fetcher
+from peer.sharing.offers import Offers
+from peer.storage.store import Store
+from peer.storage.threads import FileThreads
+from peer.storage.trash import Trash
+from peer.swarm.swarm import Swarms
+from peer.sync.binding import Binder
+from peer.sync.commands.folders import Folders
+from peer.sync.commands.gets import Gets
+from peer.sync.commands.links import follow_links
+from peer.sync.commands.shares import Shares
+from peer.sync.exec_hooks.hooks import Hooks
+from peer.sync.planning import situation as s
+from peer.sync.publish.changes import ChangePublisher
+from peer.sync.publish.divergent import DivergentVersions
+from peer.sync.publish.hashing import Hashing
+from peer.sync.publish.replace_guard import ReplaceGuard
+from peer.sync.publish.sender import VersionSender
+from peer.sync.publish.share import SharePublisher
+from peer.sync.publish.snapshots import Snapshots
+from peer.sync.publish.spooled import SpooledFiles
+from peer.sync.receive.check import Checker
+from peer.sync.receive.fetch import FileFetcher
+from peer.sync.receive.guards import Guards
+from peer.sync.receive.hook import HookRunner
+from peer.sync.receive.manifest_search import ManifestSearch
+from peer.sync.receive.merge import Merger
+from peer.sync.receive.place import Placer
+from peer.sync.receive.quota import FolderQuota
+from peer.sync.receive.update import Receiver
+from peer.sync.reconciler import Reconciler, StepFunctions
+from peer.sync.scan.scanner import Scanner
+from peer.sync.scan.watcher import Watcher
+from peer.sync.state.copies import WorkingCopies
+from peer.sync.status.folders import FolderReports
+from peer.sync.status.reporter import Reporter
+from peer.sync.status.rollout import Rollout
+from peer.sync.status.transfers import TransferReports
+from peer.sync.top_level.deletion import Deletions
+from peer.sync.top_level.discovery import TopLevel
+from peer.sync.top_level.renames import Renames
+from peer.tracker.agent import TrackerAgent
+
+
+class SyncEngine:
+    """The composition root of this package. Its attributes are the components that RPC handlers use.
+
+    `records` is shared with the store. Call `copies.load`, `watch`, `reconciler.start` and `resume` in that order.
+    """
+
+    def __init__(
+        self,
+        agent: TrackerAgent,
+        store: Store,
+        trash: Trash,
+        space: DiskSpace,
+        offers: Offers,
+        swarms: Swarms,
+        fetcher: Fetcher,
+        downloads: Downloads,
+        *,
+        records: dict[int, WorkingCopy],
+        is_in_replica: Callable[[Path], bool],
+        file_threads: FileThreads,
+        scan_threads: FileThreads,
+        tasks: TaskSet,
+    ) -> None:
+        self._tasks, self._forgetting = tasks, KeyedLocks()
+        self.copies = copies = WorkingCopies(agent, store, offers, downloads, tasks, records, is_in_replica)
+        self.scanner = scanner = Scanner(store, offers, copies, scan_threads, tasks, agent.timings)
+        hooks = Hooks(store.home)
+
+        renames = Renames(agent, store, trash, copies, scanner)
+        self._top_level = top_level = TopLevel(agent, store, copies, scanner, renames, tasks)
+        deletions = Deletions(agent, store, trash, offers, copies, scanner, top_level)
+
+        guards, quota = Guards(store, copies), FolderQuota(space, copies)
+        receiver = Receiver(
+            store,
+            downloads,
+            copies,
+            scanner,
+            quota,
+            Merger(store, trash, copies, guards),
+            FileFetcher(agent, store, copies),
+            Checker(space, hooks),
+            Placer(agent, store, trash, space, offers, copies, scanner, guards, quota, file_threads),
+        )
+
+        snapshots = Snapshots(store, trash)
+        hashing = Hashing(store, snapshots, file_threads)
+        sender = VersionSender(agent, store, offers, copies, scanner)
+        publisher = ChangePublisher(store, downloads, copies, scanner, top_level, snapshots, hashing, sender)
+        divergent = DivergentVersions(store, downloads, copies, sender)
+        guard, spool = (
+            ReplaceGuard(agent, store, offers, fetcher, copies),
+            SpooledFiles(store, trash, copies, renames),
+        )
+        share_publisher = SharePublisher(
+            agent, store, offers, downloads, copies, scanner, hashing, sender, guard, spool, file_threads
+        )
+        binder = Binder(agent, store, offers, downloads, copies, scanner, hashing, divergent)
+
+        steps: StepFunctions = {
+            s.Get: receiver.get,
+            s.Update: receiver.update,
+            s.Discard: receiver.discard,
+            s.RunHook: HookRunner(copies, scanner, hooks).run_hook,
+            s.Publish: publisher.publish,
+            s.Merge: divergent.merge,
+            s.Share: share_publisher.share,
+            s.Resend: sender.resend,
+            s.Confirm: sender.confirm,
+            s.Record: binder.record,
+            s.Adopt: binder.adopt,
+            s.Recreate: binder.recreate,
+            s.Rebind: binder.rebind,
+            s.Move: renames.move,
+            s.SetAside: renames.set_aside,
+            s.RenameShare: renames.rename_share,
+            s.DeleteShare: deletions.delete_share,
+            s.ApplyDeletion: deletions.apply_deletion,
+        }
+        manifests = ManifestSearch(agent, store.home, downloads, copies, tasks)
+        self.reconciler = Reconciler(agent, store.home, offers, copies, manifests, steps, tasks)
+
+        self.folders = Folders(agent, store, trash, copies, scanner, hooks, top_level)
+        self.gets = Gets(agent, downloads, copies, renames, binder, tasks)
+        self.shares = Shares(agent, offers, copies, renames, share_publisher, self.folders)
+        self._watcher = Watcher(copies, scanner, self.folders.scan, top_level.scan, tasks, agent.timings)
+
+        reporter = Reporter(agent.client, store.database, agent.peer_id, agent.records_owner, agent.timings)
+        self.transfers = TransferReports(agent, offers, swarms, downloads, copies, self.reconciler)
+        self.reports = FolderReports(agent, trash, copies, hooks, top_level, self.reconciler, reporter)
+        self.rollout = Rollout(agent, copies, hooks, top_level, self.reports, reporter, tasks)
+        self.reconciler.on_planned = self.rollout.mark_dirty
+        agent.announcer.on_forgotten = reporter.repeat
+
+    async def watch(self) -> None:
+        """Load the synced folders, scan everything once, and keep watching for local changes."""
+        await self.folders.load()
+        await self.scanner.scan_all()
+        self._tasks.start(self.scanner.run(self._top_level.scan_all))
+        self._tasks.start(follow_links(self.folders, self.copies))
+        self._tasks.start(self._watcher.run())
+
+    def resume(self) -> None:
+        """Start the downloads, hooks and reports that no command is waiting for."""
+        self.reconciler.resume()
+        self._tasks.start(self.rollout.run())
+
+    async def forget(self, group: str, is_lost: Callable[[int | None], bool]) -> int:
+        """Delete the records of the groups with this name whose id satisfies `is_lost`, and return how many.
+
+        This covers shares, downloads and synced folders. Complete files and replicas stay on disk. Raises `OSError`
+        or `TrimaranError` if the disk is full.
+        """
+        # The command that deletes a group and the resulting event both call this.
+        async with self._forgetting(group):
+            folders = [
+                folder
+                for folder in self.copies.all_folders()
+                if folder.group.name == group and is_lost(folder.group.id)
+            ]
+            copies = [
+                live for live in self.copies if live.copy.group.name == group and is_lost(live.copy.group.id)
+            ]
+            count = len(folders) + sum(live.is_saved for live in copies)
+            for folder in folders:
+                await self.folders.remove(folder)
+            for live in copies:
+                await self.gets.stop_download(live, discards=True)
+                async with self.copies.suspended(live):
+                    await self.copies.forget(live)
+        return count

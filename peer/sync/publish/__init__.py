@@ -1,0 +1,1 @@
+"""Turns local files into versions. `changes`, `divergent` and `share` build a manifest, and `sender` sends it."""

@@ -1,0 +1,177 @@
+"""Publishes the settled changes of a synced folder as a new version."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+
+from msgspec.structs import replace
+
+from cluster.api.device import device_name
+from peer.download.downloads import Downloads
+from peer.home.records import FolderConfig, PendingPublish, WorkingCopy
+from peer.manifest import BusyPath, FileEntry, LinkEntry, Manifest
+from peer.paths import conflict_label, outermost_paths, path_in_share
+from peer.storage.index import Index, Row
+from peer.storage.plan import Selector, TargetEntry, target_entries
+from peer.storage.store import Store
+from peer.sync import errors
+from peer.sync.follow_moves import local_moves
+from peer.sync.planning import next_version
+from peer.sync.planning.situation import Publish, Situation
+from peer.sync.publish.hashing import Hashing, build_manifest, shareable
+from peer.sync.publish.sender import VersionSender
+from peer.sync.publish.snapshots import Snapshots
+from peer.sync.scan.scanner import Scanner
+from peer.sync.state.copies import LiveCopy, WorkingCopies
+from peer.sync.top_level.discovery import TopLevel
+from peer.tracker.group_view import position_of
+from state_machine.schema.lineage import next_lineage
+
+log = logging.getLogger("trimaran.peer.sync")
+
+
+@dataclass(eq=False)
+class ChangePublisher:
+    """Executes `Publish`."""
+
+    _store: Store
+    _downloads: Downloads
+    _copies: WorkingCopies
+    _scanner: Scanner
+    _top_level: TopLevel
+    _snapshots: Snapshots
+    _hashing: Hashing
+    _sender: VersionSender
+
+    async def publish(self, live: LiveCopy, situation: Situation, step: Publish) -> None:
+        """Publish the base plus the settled local changes.
+
+        Nothing is published if they leave the base as it is.
+        """
+        copy, folder, head = live.copy, situation.folder, situation.head
+        assert folder is not None
+        if head is None and not folder.name and self._copies.others_within(live):
+            await self._copies.forget(live)  # The user has shared the same path by hand.
+            return
+        await self._copies.recover_rows(live)
+        await self._scanner.scan(live, ())  # The files may have changed again since the last scan.
+        changes = await self._hashing.hash_changes(live)
+        base = parent = lineage = None
+        if head is not None and (base := copy.base) is not None:
+            parent = await self._downloads.manifest_of(base)
+            lineage = next_lineage(situation.view.era, head.lineage, [base.lineage])
+        busy = _busy_paths(live, folder, parent)
+        # Files may have moved to another share, so the deletions in a group folder are measured against all of it.
+        deletes_in_group_folder = None in changes.values() and self._copies.is_plain_entry(live)
+        if deletes_in_group_folder and not await self._top_level.mass_deletion(folder):
+            folder = replace(folder, allow_mass_deletion=True)
+
+        carried: set[str] = set()
+
+        def build() -> tuple[Manifest | None, next_version.RowUpdates]:
+            """Return the manifest to publish, or None if no version is needed, and the row updates. Blocks."""
+            index = self._store.index
+            moves = local_moves(index, copy, changes) if folder.receives else {}
+            subtrees = outermost_paths({*changes, *filter(None, moves.values())})
+            before = target_entries(parent, copy.top, subtrees=subtrees) if parent is not None else {}
+            other_sizes = _sizes_outside(index, copy, parent, before) if parent is not None else ()
+            rows = index.rows_around(copy, subtrees)
+            after, updates = _apply_guarded(copy, folder, before, rows, changes, other_sizes)
+            if moves:
+                label = conflict_label(device_name(), time.time())
+                carried.update(
+                    next_version.carry_along(after, updates, rows, moves, Selector(folder.selection), label)
+                )
+            # The files of a base that has left the history are served again only after an update has checked them.
+            is_unlisted = folder.receives and base is not None and position_of(base) not in situation.held
+            if carried or is_unlisted or next_version.leaves_gaps(after, updates):
+                copy.is_complete = False
+            # A busy head needs a successor without busy paths, even if the content is the same, so that hooks can
+            # run.
+            has_settled = base is not None and base.is_busy and not busy
+            if after == before and not has_settled:
+                return None, updates
+            if parent is None or parent.kind == "file" or copy.top in subtrees:
+                manifest = build_manifest(copy, after, busy)
+            else:
+                manifest = shareable(copy, lambda: next_version.next_manifest(parent, before, after, busy))
+            return manifest.stamped(parent, lineage.stamp) if lineage else manifest, updates
+
+        manifest, updates = await asyncio.to_thread(build)
+        if manifest is None:
+            # The content is unchanged, but the rows may have new signatures.
+            if updates:
+                async with live.lock:
+                    await asyncio.to_thread(
+                        self._store.index.apply_row_changes, copy, updates, saves_copy=True
+                    )
+        else:
+            pending = PendingPublish(
+                parent_id=step.parent_id,
+                manifest_id=manifest.id,
+                parent_manifest_id=parent.id if parent is not None else "",
+                carried=frozenset(carried),
+                is_automatic=True,
+                lineage=lineage,
+            )
+            copy.is_source |= head is None
+            if (version := await self._sender.try_send_version(live, manifest, pending)) is None:
+                return
+            await self._sender.record_version(live, version, manifest, updates, is_whole=head is None)
+            if head is None:  # Snapshots belong to a share, which did not exist until now.
+                files = {path: row for path, row in updates.items() if row is not None}
+                await asyncio.to_thread(self._snapshots.take_snapshots, copy, files, ())
+            log.info("published %s@%d", copy.label, version.version)
+        live.local.restart_timeouts(updates.keys(), time.monotonic())
+        await self._scanner.scan(live, updates.keys())
+
+
+def _apply_guarded(
+    copy: WorkingCopy,
+    folder: FolderConfig,
+    head: next_version.Tree,
+    rows: dict[str, Row],
+    changes: dict[str, Row | None],
+    other_sizes: Iterable[int],
+) -> tuple[dict[str, TargetEntry], next_version.RowUpdates]:
+    """Apply the changes to the head, and block a mass deletion unless the folder allows it.
+
+    The other changes are still applied. Raises `TrimaranError` if there are none. `head` and `rows` are limited to
+    the changed subtrees, and `other_sizes` comes from `_sizes_outside`.
+    """
+    tree, updates = next_version.apply_changes(head, rows, changes)
+    # The entries that this device does not have must not dilute a loss of those that it has.
+    local_paths = rows.keys() | updates.keys()
+    before, after = ({path: whole[path] for path in whole.keys() & local_paths} for whole in (head, tree))
+    if not folder.allow_mass_deletion and (loss := next_version.mass_deletion(before, after, other_sizes)):
+        tree, updates = next_version.apply_changes(head, rows, next_version.without_losses(rows, changes))
+        # After a link has changed, the remaining changes would mix two builds.
+        if tree == head or folder.link:
+            raise errors.mass_deletion(copy, loss, folder)
+    return tree, updates
+
+
+def _sizes_outside(index: Index, copy: WorkingCopy, head: Manifest, part: next_version.Tree) -> Iterator[int]:
+    """Yield the size of each file and link of the head that this device has, except those in `part`. Blocks."""
+    for path, _ in index.iter_rows(copy):
+        entry = head.entry_at(path_in_share(path))[0]
+        if path not in part and isinstance(entry, FileEntry | LinkEntry):
+            yield entry.size_bytes if isinstance(entry, FileEntry) else 0
+
+
+def _busy_paths(live: LiveCopy, folder: FolderConfig, parent: Manifest | None) -> tuple[BusyPath, ...]:
+    """Return the next manifest's busy paths: this device's own, and those of other devices in `parent`."""
+    now_ms = int(time.time() * 1000)
+    own = {
+        inner: now_ms - int(seconds * 1000)
+        for path, seconds in live.local.busy_seconds(time.monotonic()).items()
+        if (inner := path_in_share(path))
+    }
+    timeout_ms = int(folder.busy_timeout_seconds * 1000)
+    return next_version.next_busy(
+        parent.busy if parent is not None else (), own, device_name(), now_ms, timeout_ms
+    )

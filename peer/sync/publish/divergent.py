@@ -1,0 +1,91 @@
+"""Publishes the changes of versions that were skipped, or that the trackers have lost in a restore.
+
+These steps read only manifests. The next update brings the files to the merged version, like to any other.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass
+from datetime import datetime
+
+from cluster.api import types as t
+from peer.download.downloads import Downloads
+from peer.home.records import PendingPublish, WorkingCopy
+from peer.manifest import Manifest
+from peer.paths import conflict_label, covering_path
+from peer.storage.index import ContentScope, Index
+from peer.storage.plan import Selector
+from peer.storage.store import Store
+from peer.sync import errors
+from peer.sync.planning.divergence import Side, merge_folders, surviving_entries
+from peer.sync.planning.planner import has_version
+from peer.sync.planning.situation import Merge, Situation
+from peer.sync.publish.hashing import shareable
+from peer.sync.publish.sender import VersionSender
+from peer.sync.state.copies import LiveCopy, WorkingCopies
+from state_machine.schema.lineage import next_lineage
+from trimaran.errors import UnfinishedError
+
+
+@dataclass(eq=False)
+class DivergentVersions:
+    """Executes `Merge`."""
+
+    _store: Store
+    _downloads: Downloads
+    _copies: WorkingCopies
+    _sender: VersionSender
+
+    async def merge(self, live: LiveCopy, situation: Situation, step: Merge) -> None:
+        """Publish a version that includes two others, and make it the base."""
+        copy, head = live.copy, situation.head
+        versions = situation.version(step.ours), situation.version(step.theirs)
+        await self._copies.recover_rows(live)
+        is_lost = not situation.is_listed(versions[0]) and versions[0].era != situation.view.era
+        # Pruning marks files like a withdrawal does, so the marks count only if there may have been a withdrawal.
+        if is_lost and (step.ours not in situation.held or (head is not None and head.withdrawn_revision)):
+            await asyncio.to_thread(reject_withdrawn_files, self._store.index, copy)
+        ours, theirs = [_side(version, await self._downloads.manifest_of(version)) for version in versions]
+        lineage = next_lineage(
+            situation.view.era, head.lineage if head else None, [ours.lineage, theirs.lineage]
+        )
+        has_conflict = False
+        if head is not None and ours.manifest.kind != theirs.manifest.kind:
+            manifest = ours.manifest if ours.manifest.kind == head.kind else theirs.manifest
+        elif ours.manifest.kind == "folder":
+            manifest = await asyncio.to_thread(
+                shareable, copy, lambda: merge_folders(ours, theirs, lineage.stamp)
+            )
+        else:
+            # The manifest of a single file has no room for a conflict copy, so this device makes one of its own file.
+            (_, winner), *losers = surviving_entries("", ours, theirs)
+            has_conflict = bool(losers)
+            if has_conflict and not (copy.is_whole and has_version(copy, versions[0])):
+                raise UnfinishedError(
+                    "two versions conflict, and neither has arrived yet", code="missing-pieces"
+                )
+            manifest = theirs.manifest if has_conflict else winner.manifest
+        pending = PendingPublish(
+            parent_id=step.parent_id,
+            manifest_id=manifest.id,
+            lineage=lineage,
+            is_automatic=True,
+            is_merge=True,
+            has_conflict=has_conflict,
+        )
+        if version := await self._sender.try_send_version(live, manifest, pending):
+            await self._sender.record_merge(live, version, manifest, pending)
+
+
+def _side(version: t.FileView, manifest: Manifest) -> Side:
+    published_at = datetime.fromisoformat(version.shared_at).timestamp()
+    return Side(manifest, version.lineage, conflict_label(version.shared_by, published_at))
+
+
+def reject_withdrawn_files(index: Index, copy: WorkingCopy) -> None:
+    """Raise `TrimaranError` if a lost base has files that were withdrawn before the restore. Blocks."""
+    selector = Selector(copy.selection)
+    unlisted = (path for path, row in index.iter_rows(copy) if row.scope is ContentScope.WITHDRAWN)
+    if any(selector.selects(path) and not covering_path(path, copy.issues) for path in unlisted):
+        raise errors.withdrawn_before_restore(copy)

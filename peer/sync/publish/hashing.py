@@ -1,0 +1,132 @@
+"""Hashes local files, and builds manifests from the results."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import time
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from cluster.api.tasks import cancel_and_wait
+from peer.home.records import WorkingCopy
+from peer.manifest import BusyPath, Kind, Manifest, ManifestError
+from peer.storage.hasher import Hasher
+from peer.storage.index import Row
+from peer.storage.plan import FOLDER_ROW
+from peer.storage.scanner import Scan, ScannedFile, raise_for_issues
+from peer.storage.store import Store
+from peer.storage.threads import FileThreads
+from peer.sync import errors
+from peer.sync.planning import next_version
+from peer.sync.publish.snapshots import Snapshots
+from peer.sync.state.copies import LiveCopy
+from trimaran.errors import DeniedError
+from trimaran.reports import Progress, State
+
+_CORES: Final = os.cpu_count() or 1
+PROGRESS_SECONDS: Final = 0.25
+
+
+@dataclass(eq=False)
+class Hashing:
+    """Hashes a whole working copy, or only its changes."""
+
+    _store: Store
+    _snapshots: Snapshots
+    _file_threads: FileThreads
+
+    async def hash_whole_copy(
+        self, live: LiveCopy, found: Scan
+    ) -> tuple[next_version.Tree, next_version.RowUpdates]:
+        """Hash every file of a scan, reporting progress, and return the tree and the rows of all its entries.
+
+        Raises `TrimaranError` if a file cannot be read, or changes meanwhile.
+        """
+        copy, loop = live.copy, asyncio.get_running_loop()
+        hasher, started_at = Hasher(found, found.files, copy.group, self._store.index), loop.time()
+        hashing = asyncio.create_task(hasher.run(self._file_threads, _CORES))
+        try:
+            while not hashing.done():
+                await asyncio.wait({hashing}, timeout=PROGRESS_SECONDS)
+                done_bytes = min(hasher.done_bytes, hasher.size_bytes)
+                rate = done_bytes / max(loop.time() - started_at, 1e-6)
+                progress = Progress(
+                    group=copy.group.name,
+                    name=copy.name,
+                    state=State.HASHING,
+                    done_bytes=done_bytes,
+                    size_bytes=hasher.size_bytes,
+                    rate_bytes_per_second=rate,
+                    seconds_left=(hasher.size_bytes - done_bytes) / rate if rate else None,
+                )
+                for listener in live.listeners:
+                    listener(progress)
+            hashing.result()
+        finally:
+            await cancel_and_wait(hashing)
+        found.issues = hasher.issues
+        raise_for_issues(found)
+        if hasher.changed:
+            raise errors.source_changed(copy.folder / hasher.changed[0])
+        found.files.clear()  # A large share needs this memory for its manifest.
+        hasher.rows |= dict.fromkeys(found.folders, FOLDER_ROW)
+        return await asyncio.to_thread(next_version.apply_changes, {}, {}, hasher.rows)
+
+    async def hash_changes(self, live: LiveCopy) -> dict[str, Row | None]:
+        """Return the new rows of the settled changes. Files that change while they are read are left out."""
+        copy, local = live.copy, live.local
+        settled = {path: local.observation.changes[path] for path in local.disk.changes}
+        files = {path: change for path, change in settled.items() if isinstance(change, ScannedFile)}
+        # A ctime of -1 means that the file was too young for its timestamps to prove that it is unchanged.
+        hashes = {
+            path: (seen, row)
+            for path, (seen, row) in local.hashes.items()
+            if files.get(path) == seen and row.ctime_ns > 0
+        }
+        hasher = Hasher(
+            Scan(Path(copy.path), "folder", files),
+            files.keys() - hashes.keys(),
+            copy.group,
+            self._store.index,
+        )
+        await hasher.run(self._file_threads, _CORES)
+
+        # A file that never settles is overwritten before any peer can fetch it, so it is published only from a
+        # snapshot.
+        unsettled = local.unsettled & hasher.rows.keys()
+        deleted = [path for path, change in settled.items() if change is None]
+        preserved = await asyncio.to_thread(
+            self._snapshots.take_snapshots, copy, hasher.rows, unsettled, deleted
+        )
+        local.restart_timeouts((unsettled - preserved).union(hasher.changed), time.monotonic())
+        hashes |= {
+            path: (files[path], row)
+            for path, row in hasher.rows.items()
+            if path in preserved or path not in unsettled
+        }
+        local.hashes = hashes
+
+        changes = {path: change for path, change in settled.items() if not isinstance(change, ScannedFile)}
+        if hasher.issues and not hashes and not changes:
+            path, issue = min(hasher.issues.items())
+            raise DeniedError(f"{path}: {issue.message}", code=issue.code)
+        return changes | {path: row for path, (_, row) in hashes.items()}
+
+
+def build_manifest(copy: WorkingCopy, tree: next_version.Tree, busy: Iterable[BusyPath] = ()) -> Manifest:
+    """Build the manifest of a tree. Raises `UsageError` if receivers would reject it."""
+    kind: Kind = "folder" if tree[copy.top].is_folder else "file"
+    return shareable(copy, lambda: next_version.manifest_from_tree(kind, tree, busy))
+
+
+def shareable(copy: WorkingCopy, build: Callable[[], Manifest]) -> Manifest:
+    """Return the result of `build`. Raises `UsageError` if receivers would reject it."""
+    try:
+        manifest = build()
+        manifest.expanded_bytes(copy.name)
+    except ManifestError as error:
+        raise errors.not_shareable(copy, error) from error
+    return manifest

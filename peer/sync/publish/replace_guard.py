@@ -1,0 +1,177 @@
+"""Keeps `share` from replacing the head with files that would undo somebody's work."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass
+from typing import Final
+
+from cluster.api import types as t
+from peer.download.errors import share_label
+from peer.errors import translated_errors
+from peer.home.records import ShareRequest, WorkingCopy
+from peer.manifest import Manifest, ManifestError
+from peer.sharing.fetcher import Fetcher, FetchRequest
+from peer.sharing.file_rights import FilePermissions
+from peer.sharing.offers import Offers
+from peer.storage.plan import Selector, target_entries
+from peer.storage.store import Store
+from peer.sync import errors
+from peer.sync.planning import next_version
+from peer.sync.state import folder_settings
+from peer.sync.state.copies import LiveCopy, WorkingCopies
+from peer.tracker.agent import TrackerAgent
+from peer.tracker.group_view import position_of
+from state_machine.schema.names import is_key_user
+from trimaran.errors import TrimaranError
+from trimaran.formatting import format_names
+from trimaran.hints import command_line
+
+COMPARE_SECONDS_MAX: Final = 5.0  # The timeout for fetching the head's manifest.
+
+
+@dataclass(eq=False)
+class ReplaceGuard:
+    """Compares what `share` would publish with the share's history."""
+
+    _agent: TrackerAgent
+    _store: Store
+    _offers: Offers
+    _fetcher: Fetcher
+    _copies: WorkingCopies
+
+    async def check_against_head(
+        self,
+        live: LiveCopy,
+        request: ShareRequest,
+        head: t.FileView,
+        unseen: list[t.FileView],
+        manifest: Manifest,
+        tree: next_version.Tree,
+    ) -> Manifest:
+        """Return the manifest to publish, or raise `TrimaranError` if replacing the head would lose something.
+
+        If the head differs only in modification times, its own manifest is returned, so that this device joins
+        its swarm.
+        """
+        copy = live.copy
+        if head.manifest_id == manifest.id:
+            return manifest
+        is_same_size = head.size_bytes == manifest.size_bytes
+        checks_loss = request.replace and not request.allow_mass_deletion and head.kind == "folder"
+        theirs = None
+        if is_same_size or (checks_loss and 2 * manifest.size_bytes < head.size_bytes):
+            theirs = await self._fetch_manifest(copy, head, is_required=not request.replace)
+        elif checks_loss:
+            theirs = await asyncio.to_thread(self._store.manifest, head.manifest_id)
+
+        if theirs is not None and is_same_size:
+            # Many disks cannot store the executable bit, so it alone does not make a single file a different one.
+            if not request.replace and theirs.kind == manifest.kind == "file":
+                return theirs if theirs.files[0].file_hash == manifest.files[0].file_hash else manifest
+            if await asyncio.to_thread(theirs.has_content_of, manifest):
+                return theirs
+        if request.replace and not request.force:
+            is_stale = self._would_undo(live, head) or (unseen and not self._is_build_job(copy, head, unseen))
+            # For a user who may not replace the share at all, the trackers' rejection is the better explanation.
+            if is_stale and await self.may_replace(head):
+                raise errors.stale_copy(copy, head, is_own_work=not unseen)
+            if left_out := await asyncio.to_thread(self._excluded_group_files, copy):
+                raise errors.would_delete_excluded(copy, left_out)
+        if checks_loss and theirs is not None:
+            before = await asyncio.to_thread(target_entries, theirs, copy.top)
+            if loss := next_version.mass_deletion(before, tree):
+                raise errors.mass_deletion(copy, loss)
+        return manifest
+
+    async def unseen_versions(self, copy: WorkingCopy, head: t.FileView) -> list[t.FileView]:
+        """Return the versions by other users or two-way folders that are newer than a working copy's base.
+
+        Without a base, the files may be of any age, so every such version counts. Raises `TrimaranError`.
+        """
+        base = copy.base if copy.share_id == head.file_id else None
+        if base is not None and base.manifest_id == head.manifest_id:
+            return []
+        with translated_errors():
+            history = await self._agent.client.list_versions(head.group, head.name)
+        return [
+            version
+            for version in history.versions
+            if base is None or position_of(version) > position_of(base)
+            if version.shared_by != self._agent.user or (version.is_automatic and head.editors == "all")
+        ]
+
+    async def may_replace(self, head: t.FileView) -> bool:
+        """Ask the trackers whether the user may publish a new version of this share."""
+        return (await FilePermissions.fetch(self._agent.client, head.group, self._agent.user)).may_replace(
+            head
+        )
+
+    async def _fetch_manifest(
+        self, copy: WorkingCopy, head: t.FileView, *, is_required: bool
+    ) -> Manifest | None:
+        """Fetch the head's manifest without retrying.
+
+        Return None if it is invalid, or unavailable and not required.
+        """
+        try:
+            async with asyncio.timeout(COMPARE_SECONDS_MAX):
+                return await self._fetcher.manifest(
+                    FetchRequest(copy.group, head.name, head.manifest_id, patience_seconds=0)
+                )
+        except ManifestError:
+            return None
+        except (TrimaranError, TimeoutError) as error:
+            if not is_required:
+                return None
+            raise errors.cannot_compare(copy, may_replace=await self.may_replace(head)) from error
+
+    def _is_build_job(self, copy: WorkingCopy, head: t.FileView, unseen: list[t.FileView]) -> bool:
+        """Whether files are a fresh build that is meant to replace the head, as opposed to an outdated copy.
+
+        A job either has an access key, or replaces its own last build on a device that has nobody else's versions.
+        """
+        if is_key_user(self._agent.user):
+            return True
+        known = (head, *self._offers.offered_versions(copy.group, head.file_id))
+        return {version.version_id for version in unseen}.isdisjoint(version.version_id for version in known)
+
+    def _would_undo(self, live: LiveCopy, head: t.FileView) -> bool:
+        """Whether a working copy lacks a part of the head that the user did not share from this device."""
+        copy, base = live.copy, live.copy.base
+        siblings = [other.copy for other in self._copies.for_share(copy.group, head.file_id)]
+        if base is None or copy.share_id != head.file_id:
+            # The files have no known base. They are stale if the share has changed since this device last had it.
+            has_head = any(
+                other.base is not None and other.base.manifest_id == head.manifest_id for other in siblings
+            )
+            return any(other.is_source for other in siblings) and not has_head
+        if not copy.is_whole:
+            return True
+        if base.manifest_id == head.manifest_id:
+            return False
+        # The head has moved on. Replacing it is safe only if the user shared it by hand from another path here.
+        return not any(
+            other.is_source and other.base is not None and other.base.version_id == head.version_id
+            for other in siblings
+            if head.shared_by == self._agent.user and self._copies.synced_folder(other) is None
+        )
+
+    def _excluded_group_files(self, copy: WorkingCopy) -> list[str]:
+        """Return the files of the base that a synced folder's patterns leave out, so that `share` would drop them. Blocks."""
+        folder = self._copies.synced_folder(copy)
+        if folder is None or not folder.publishes:
+            folder = folder_settings.for_copy(self._store.database, copy, folder)
+        if not folder.receives or not folder.selection.has_patterns:
+            return []
+        selector, rows = Selector(folder.selection), self._store.index.iter_rows(copy)
+        files = (path for path, row in rows if not row.is_folder and path != copy.top)
+        return [path for path in files if not selector.selects(path)]
+
+
+def overwrite_warning(head: t.FileView, unseen: list[t.FileView]) -> str:
+    authors = format_names(sorted({version.shared_by for version in unseen}))
+    undo = command_line("restore", f"{share_label(head)}@{head.version}")
+    return (
+        f"This replaces all of version {head.version}, including any work by {authors}. To undo that: {undo}"
+    )

@@ -1,0 +1,234 @@
+"""Sends a version to the trackers, and records it as the base.
+
+`WorkingCopy.pending` is saved before the request, and the rows advance only after the trackers have accepted it. If
+the response is lost, the `Resend` and `Confirm` steps find out what happened.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final, Literal
+
+from msgspec.structs import replace
+
+from cluster.api import types as t
+from cluster.api.tasks import finish_even_if_cancelled
+from cluster.client.errors import TrackerError
+from peer.errors import is_transient
+from peer.home.records import PendingPublish, Selection, WorkingCopy
+from peer.manifest import Manifest
+from peer.sharing.offers import Offers
+from peer.sharing.publish import publish_manifest
+from peer.storage.index import Row
+from peer.storage.plan import target_entries
+from peer.storage.staging import sync_new_files
+from peer.storage.store import Store
+from peer.sync.planning import next_version
+from peer.sync.planning.situation import Confirm, Resend, Situation
+from peer.sync.scan.comparison import is_behind_link
+from peer.sync.scan.scanner import Scanner
+from peer.sync.state.copies import LiveCopy, WorkingCopies
+from peer.tracker.agent import TrackerAgent
+from trimaran.errors import TrimaranError
+
+# Operating systems write changed files to the disk within about half a minute. Younger files need an fsync.
+UNSYNCED_SECONDS: Final = 120.0
+
+
+@dataclass(eq=False)
+class VersionSender:
+    """Sends the versions that other steps have built, and executes `Resend` and `Confirm`."""
+
+    _agent: TrackerAgent
+    _store: Store
+    _offers: Offers
+    _copies: WorkingCopies
+    _scanner: Scanner
+
+    async def send_version(self, live: LiveCopy, manifest: Manifest, pending: PendingPublish) -> t.FileView:
+        """Save `pending`, and publish it.
+
+        On a `TrimaranError`, it stays saved unless the trackers have rejected it.
+        """
+        copy = live.copy
+        await asyncio.to_thread(self._store.save_manifest, manifest)
+        copy.pending = pending
+        try:
+            await self._copies.save(live)
+        except OSError:
+            copy.pending = None
+            raise
+        try:
+            return await self._send(copy, manifest, pending)
+        except TrimaranError as error:
+            if error.outcome == "definite":
+                copy.pending = None
+                await self._copies.save_if_possible(live)
+            raise
+
+    async def try_send_version(
+        self, live: LiveCopy, manifest: Manifest, pending: PendingPublish
+    ) -> t.FileView | None:
+        """Call `send_version`, but return None if another device was faster. The planner then starts over."""
+        try:
+            return await self.send_version(live, manifest, pending)
+        except TrimaranError as error:
+            if error.code in ("conflict", "not-found") and await self._has_head_moved(live, pending):
+                return None
+            raise
+
+    async def record_version(
+        self,
+        live: LiveCopy,
+        version: t.FileView,
+        manifest: Manifest,
+        updates: next_version.RowUpdates,
+        *,
+        is_whole: bool,
+    ) -> None:
+        """Make a version that was published here the base, and offer it.
+
+        `is_whole` means that all of it is on disk.
+        """
+        copy, previous_share_id = live.copy, live.copy.share_id
+
+        def save() -> None:
+            # The trackers count this device as a copy, so its files must survive a power failure.
+            sync_new_files(
+                copy.folder, (path for path, row in updates.items() if row and _may_be_unsynced(row))
+            )
+            self._store.index.apply_row_changes(copy, updates, saves_copy=True)
+
+        async def record() -> None:
+            await self._offers.offer(copy.group, version, manifest)
+            async with live.lock:
+                with self._copies.changing_base(live):
+                    copy.base, copy.pending = version, None
+                    copy.share_id, copy.name = version.file_id, version.name
+                    copy.era, copy.is_removed, copy.is_pinned = version.era, False, False
+                    if is_whole:
+                        copy.is_complete, copy.is_dismissed = True, False
+                        copy.selection, copy.issues = Selection(), {}
+                    await asyncio.to_thread(save)
+            if previous_share_id != version.file_id:
+                await self._copies.release(copy.group, previous_share_id)
+            await self._offers.refresh(copy.group, version.file_id)
+
+        await finish_even_if_cancelled(record())
+
+    async def record_merge(
+        self, live: LiveCopy, version: t.FileView, manifest: Manifest, pending: PendingPublish
+    ) -> None:
+        """Make a merge that was published here the base. The rows lag behind it until the next update."""
+        copy = live.copy
+        if copy.base is None or copy.base.manifest_id != manifest.id:
+            copy.is_complete = False
+        # Without its row, the file is a local change, which the update keeps as a conflict copy.
+        updates: next_version.RowUpdates = {copy.top: None} if pending.has_conflict else {}
+        await self.record_version(live, version, manifest, updates, is_whole=False)
+
+    async def resend(self, live: LiveCopy, situation: Situation, step: Resend) -> None:
+        """Send the pending version again. The planner finds the result in the group view, and confirms it."""
+        copy, pending = live.copy, live.copy.pending
+        assert pending is not None
+        manifest = await asyncio.to_thread(self._store.manifest, pending.manifest_id)
+        try:
+            if manifest is not None:
+                await self._send(copy, manifest, pending)
+                return
+        except TrimaranError as error:
+            # A rejection of this request says nothing about the first one, which may have moved the head.
+            if not _is_rejection(error):
+                raise
+            if await self._has_head_moved(live, pending):
+                return
+        copy.pending = None
+        await self._copies.save_or_forget(live)
+
+    async def confirm(self, live: LiveCopy, situation: Situation, step: Confirm) -> None:
+        """Advance the rows to a version that this device published without learning of it."""
+        copy, pending, store = live.copy, live.copy.pending, self._store
+        assert pending is not None
+        manifest = await asyncio.to_thread(store.manifest, pending.manifest_id)
+        head = situation.head
+        if step.version is None and manifest and head and head.withdrawn_revision > pending.parent_id:
+            # The version may have been accepted and then withdrawn. Only a retry with its idempotency key shows that.
+            try:
+                step = Confirm(await self._send(copy, manifest, pending))
+            except TrimaranError as error:
+                if not _is_rejection(error):
+                    raise
+        parent = None
+        if pending.parent_manifest_id:
+            parent = await asyncio.to_thread(store.manifest, pending.parent_manifest_id)
+        # Only the parent shows which entries this device wrote. The others may name excluded files, which must not get
+        # rows. Without the parent, the version is therefore handled like one from another device.
+        if step.version is None or manifest is None or (pending.parent_manifest_id and parent is None):
+            if step.version is not None and manifest is not None:
+                await self._offers.offer(copy.group, step.version, manifest)  # No other peer may have it.
+            copy.pending = None
+            await self._copies.save_or_forget(live)
+            return
+
+        if pending.is_merge:
+            await self.record_merge(live, step.version, manifest, pending)
+            return
+
+        def rebased_rows() -> next_version.RowUpdates:
+            old = target_entries(parent, copy.top) if parent is not None else None
+            rows = next_version.rebase(store.index.rows(copy), old, target_entries(manifest, copy.top))
+            # No update has run since this device published these files, so a link in their path is the user's own.
+            for path, row in rows.items():
+                if row is not None and row.is_file and is_behind_link(copy, path):
+                    rows[path] = replace(row, is_dereferenced=True)
+            return rows | dict.fromkeys(pending.carried)
+
+        updates = await asyncio.to_thread(rebased_rows)
+        await self.record_version(live, step.version, manifest, updates, is_whole=parent is None)
+        await self._scanner.scan(live)
+
+    async def _send(self, copy: WorkingCopy, manifest: Manifest, pending: PendingPublish) -> t.FileView:
+        """Send a pending version to the trackers, as a compare-and-set on its parent. This saves nothing."""
+        head = self._agent.views.get(copy.group).shares.get(copy.share_id)
+        folder = self._copies.synced_folder(copy)
+        is_two_way = pending.is_automatic and folder is not None and folder.mode == "two-way"
+        editors: Literal["owner", "all"] = "all" if is_two_way and not copy.is_restricted else "owner"
+        return await publish_manifest(
+            self._agent,
+            self._store,
+            self._offers,
+            copy.group,
+            (head or copy).name,  # The share may have been renamed since `pending` was saved.
+            manifest,
+            parent_id=pending.parent_id,
+            message=pending.message,
+            is_automatic=pending.is_automatic,
+            editors=editors,
+            lineage=pending.lineage,
+        )
+
+    async def _has_head_moved(self, live: LiveCopy, pending: PendingPublish) -> bool:
+        """Read the share from the trackers.
+
+        Return False only if its head is known to be the pending version's parent.
+        """
+        with suppress(TrackerError):
+            head = await self._agent.views.refresh(live.copy.group, self._copies.current_name(live))
+            if head is None and self._copies.current_version(live) is not None:
+                return True  # It was renamed, and the next attempt uses the new name.
+            return (head.version_id if head is not None else 0) != pending.parent_id
+        return True
+
+
+def _is_rejection(error: TrimaranError) -> bool:
+    """Return whether the trackers definitely did not apply a request, and would reject a retry too."""
+    return error.outcome == "definite" and not is_transient(error)
+
+
+def _may_be_unsynced(row: Row) -> bool:
+    """Return whether a row is a file that changed so recently that it may not have reached the disk yet."""
+    is_young = row.ctime_ns < 0 or time.time_ns() - row.ctime_ns < UNSYNCED_SECONDS * 1e9
+    return row.is_file and is_young

@@ -1,0 +1,246 @@
+"""Carries out `share`: publishes everything in a working copy as it is on disk, or nothing.
+
+Unlike an automatic publish, it reads every file, because some change without a trace in their timestamps. It
+does not merge, so it refuses a working copy that lacks a part of the head.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from msgspec.structs import replace
+
+from cluster.api.tasks import finish_even_if_cancelled
+from peer.download.downloads import Downloads
+from peer.errors import is_transient, translated_errors
+from peer.home.records import FolderConfig, PendingPublish, Selection, ShareRequest, WorkingCopy
+from peer.paths import conflict_original_path, path_in_share
+from peer.sharing.offers import Offers
+from peer.storage.plan import Selector
+from peer.storage.scanner import Scan, raise_for_issues, scan
+from peer.storage.store import Store
+from peer.storage.threads import FileThreads
+from peer.sync import errors
+from peer.sync.planning import next_version
+from peer.sync.planning.situation import Share, Situation
+from peer.sync.private_paths import scan_options
+from peer.sync.publish.hashing import Hashing, build_manifest
+from peer.sync.publish.replace_guard import ReplaceGuard, overwrite_warning
+from peer.sync.publish.sender import VersionSender
+from peer.sync.publish.spooled import SpooledFiles
+from peer.sync.scan.scanner import Scanner
+from peer.sync.state import folder_settings
+from peer.sync.state.copies import LiveCopy, WorkingCopies
+from peer.tracker.agent import TrackerAgent
+from state_machine.schema.lineage import next_lineage
+from trimaran.errors import ErrorDocument, TrimaranError, UnavailableError
+from trimaran.reports import ShareResult
+
+IGNORED_NAMED_MAX: Final = 100
+
+
+@dataclass(eq=False)
+class SharePublisher:
+    """Executes `Share`."""
+
+    _agent: TrackerAgent
+    _store: Store
+    _offers: Offers
+    _downloads: Downloads
+    _copies: WorkingCopies
+    _scanner: Scanner
+    _hashing: Hashing
+    _sender: VersionSender
+    _replace_guard: ReplaceGuard
+    _spool: SpooledFiles
+    _file_threads: FileThreads
+
+    async def share(self, live: LiveCopy, situation: Situation, step: Share) -> None:
+        """Run a `ShareRequest`, and hand its result or its error to the commands that wait for it."""
+        copy, request = live.copy, step.request
+        try:
+            result = await self._share(live, request)
+            if self._copies.synced_folder(copy) is not None or live.local.observation.modified:
+                await self._scanner.scan(live)
+            await self._forget_moved_sources(live)
+            await self._offers.flush()
+        except TrimaranError as error:
+            if not request.is_queued:
+                raise
+            if is_transient(error):
+                raise UnavailableError(error.message, code=error.code) from error
+            copy.request = replace(request, error=ErrorDocument.from_error(error))
+            await self._copies.save_if_possible(live)
+            raise
+        live.finish_request(result)
+
+    async def scan_source(
+        self, copy: WorkingCopy, request: ShareRequest
+    ) -> tuple[Scan, FolderConfig, ShareResult]:
+        """Scan what a request would publish. Raises `TrimaranError` if any of it cannot be shared.
+
+        Also returns the settings to save, and the part of the result that is known before the files are hashed.
+        """
+        folder = self._copies.synced_folder(copy)
+        group_folder = folder if folder is not None and folder.publishes and not folder.name else None
+        given = {option: getattr(request, option) for option in folder_settings.SHARE_OPTIONS}
+
+        def run() -> tuple[Scan, FolderConfig, ShareResult]:
+            saved = folder_settings.for_copy(self._store.database, copy, folder)
+            settings = folder_settings.with_options(saved, given, request.reset)
+            repeated = folder_settings.with_options(saved, given, folder_settings.SHARE_SETTINGS).flags()
+            found = scan(Path(copy.path), scan_options(self._store, settings, group_folder))
+            raise_for_issues(found)
+            selection = group_folder.selection if group_folder else Selection(settings.include)
+            if selection.has_patterns and found.kind == "folder":
+                selector = Selector(selection)
+                found.files = {path: seen for path, seen in found.files.items() if selector.selects(path)}
+                found.folders = [
+                    path
+                    for path in found.folders
+                    if path == copy.top or selector.selects(path, is_folder=True)
+                ]
+            result = ShareResult(
+                group=copy.group.name,
+                name=copy.name,
+                manifest_id="",
+                size_bytes=sum(seen.signature.size_bytes for seen in found.files.values()),
+                pieces=0,
+                files=len(found.files),
+                left_out=len(found.ignored),
+                inherited_options=tuple(flag for flag in settings.flags() if flag not in repeated),
+                changes=folder_settings.describe_changes(saved, settings),
+                ignored=tuple(sorted(map(path_in_share, found.ignored))[:IGNORED_NAMED_MAX]),
+            )
+            return found, settings, result
+
+        return await self._file_threads.run(lambda _: run(), author=None)
+
+    async def _share(self, live: LiveCopy, request: ShareRequest) -> ShareResult:
+        """Scan, hash and publish a working copy, and record the new version as its base."""
+        copy = live.copy
+        with translated_errors():
+            await self._agent.ensure_token(copy.group.name)
+            if self._agent.credentials.is_former_group(*copy.group):
+                raise errors.group_replaced(copy)
+            head = await self._agent.views.refresh(copy.group, copy.name)
+        if request.is_queued and head is not None and head.version_id != request.seen_version_id:
+            request = replace(request, replace=False, force=False)  # The user has not seen this version.
+
+        found, settings, result = await self.scan_source(copy, request)
+        tree, updates = await self._hashing.hash_whole_copy(live, found)
+        manifest = await asyncio.to_thread(build_manifest, copy, tree)
+        lineage = None
+        if head is not None:
+            await self._offers.wait_for_withdrawals(copy.group)  # This loads the era.
+            sources = [head.lineage]
+            if request.replace and copy.base is not None and copy.share_id == head.file_id:
+                sources.append(copy.base.lineage)
+            lineage = next_lineage(self._agent.views.get(copy.group).era, head.lineage, sources)
+            unseen = await self._replace_guard.unseen_versions(copy, head) if request.replace else []
+            manifest = await self._replace_guard.check_against_head(
+                live, request, head, unseen, manifest, tree
+            )
+            if manifest.id != head.manifest_id:
+                parent = await self._downloads.saved_manifest(head)
+                manifest = await asyncio.to_thread(manifest.stamped, parent, lineage.stamp)
+            if unseen and manifest.id != head.manifest_id:
+                result = replace(result, warnings=(overwrite_warning(head, unseen),))
+        await self._reject_conflict_copies(copy, tree)
+
+        # Parent 0 asks to create the share, so the trackers report a conflict if the name has other content.
+        pending = PendingPublish(
+            parent_id=head.version_id
+            if head is not None and (request.replace or head.manifest_id == manifest.id)
+            else 0,
+            manifest_id=manifest.id,
+            message=request.message,
+            lineage=lineage,
+        )
+        # Set the flag first, so that it is saved with the pending version. It is undone if the version is
+        # rejected.
+        was_source, copy.is_source = copy.is_source, True
+        try:
+            version = await self._sender.send_version(live, manifest, pending)
+        except TrimaranError as error:
+            copy.is_source = was_source or copy.pending is not None
+            is_name_taken = error.code == "conflict" and not pending.parent_id
+            if (
+                is_name_taken
+                and head is not None
+                and head.shared_by == self._agent.user
+                and await self._replace_guard.may_replace(head)
+            ):
+                raise errors.own_name_taken(copy) from error
+            raise
+
+        async def record() -> ShareResult:
+            if not request.is_spooled:  # The path of a spooled file does not last.
+                await self._save_settings(copy, settings)
+            changed = await asyncio.to_thread(self._changed_rows, copy, updates)
+            copy.has_own_name = copy.top != version.name
+            # A queued request stays until its file is in place, so that a restart repeats what is left.
+            copy.request = copy.request if request.is_queued else None
+            await self._sender.record_version(live, version, manifest, changed, is_whole=True)
+            saved_at, warnings = await self._spool.move_into_place(live) if request.is_spooled else ("", [])
+            if request.is_queued:
+                copy.request = None
+                await self._copies.save(live)
+            return replace(
+                result,
+                manifest_id=manifest.id,
+                size_bytes=manifest.size_bytes,
+                pieces=manifest.pieces,
+                files=len(manifest.files),
+                version=version.version,
+                warnings=(*result.warnings, *warnings),
+                saved_at=saved_at,
+            )
+
+        return await finish_even_if_cancelled(record())
+
+    async def _reject_conflict_copies(self, copy: WorkingCopy, tree: next_version.Tree) -> None:
+        """Refuse to publish a conflict copy that the group does not have. The user has yet to resolve it."""
+        if copy.base is None:
+            return
+        for path in [path for path in tree if path != copy.top and conflict_original_path(path) in tree]:
+            if await asyncio.to_thread(self._store.index.content_at, copy, path) is None:
+                raise errors.unresolved_conflict(copy.folder / path)
+
+    def _changed_rows(self, copy: WorkingCopy, rows: next_version.RowUpdates) -> next_version.RowUpdates:
+        """Reduce `rows`, in place, to the updates that turn the saved rows into it, and return it. Blocks."""
+        for path, old in self._store.index.iter_rows(copy):
+            row = rows.setdefault(path, None)
+            # A received link stays marked as such, so that `--dereference` never follows it.
+            if row and not old.is_published and old.link_target and old.signature == row.signature:
+                row = rows[path] = replace(row, is_published=False)
+            if row == old:
+                del rows[path]
+        return rows
+
+    async def _forget_moved_sources(self, live: LiveCopy) -> None:
+        """Forget the paths from which the share was published before the user moved it."""
+        for other in self._copies.by_name(live.copy.group.name, live.copy.name):
+            copy = other.copy
+            is_idle = not (other.task or copy.request or copy.pending or self._copies.synced_folder(copy))
+            is_source = copy.group == live.copy.group and copy.is_source
+            if is_source and is_idle and not await asyncio.to_thread(os.path.lexists, copy.path):
+                await self._copies.forget(other)
+
+    async def _save_settings(self, copy: WorkingCopy, settings: FolderConfig) -> None:
+        """Save the settings with which `share` has published a working copy. They may be those of its folder."""
+        folder = self._copies.synced_folder(copy)
+        if folder is None or not folder.name:
+            # The folder may have been removed while the files were hashed.
+            settings = replace(settings, state="stopped") if settings.state == "synced" else settings
+            await asyncio.to_thread(folder_settings.save_for_copy, self._store.database, copy, settings)
+            return
+        # This runs within a step, for which a holder of the lock in `Folders` may be waiting.
+        options = {option: getattr(settings, option) for option in folder_settings.SHARE_SETTINGS}
+        if (changed := replace(folder, **options)) != folder:
+            self._copies.put_folder(changed)
+            await asyncio.to_thread(self._store.database.put_folder, copy.user, changed)

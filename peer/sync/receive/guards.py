@@ -1,0 +1,230 @@
+"""Decides which paths an update must leave alone.
+
+A guard returns a `PathIssue` for each such path, and the other paths are updated as usual. All functions block.
+"""
+
+from __future__ import annotations
+
+import os
+import posixpath
+import sys
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from functools import cache
+from itertools import chain
+from pathlib import Path
+from typing import Final
+
+from peer.home.records import PathIssue
+from peer.paths import canonical_name, covering_path, parent_of, path_in_share, with_ancestors
+from peer.patterns import Patterns
+from peer.storage import sqlite_files
+from peer.storage.index import Row
+from peer.storage.plan import Plan, Policy, Selector, TargetEntry, has_same_content
+from peer.storage.secret_files import secret_folder_markers
+from peer.storage.store import Store
+from peer.storage.unsafe_paths import git_markers_above, iter_unsafe_paths
+from peer.storage.update import clashing_paths, displaces_open_database
+from peer.sync import errors
+from peer.sync.private_paths import private_paths_of
+from peer.sync.receive.job import UpdateJob
+from peer.sync.state.copies import WorkingCopies
+from trimaran.errors import DeniedError
+from trimaran.values import exact_pattern
+
+# Skipped paths take no space in the folder, so no quota covers them, but they stay in memory and in the home.
+GROUP_ISSUES_BYTES_MAX: Final = 64 << 20
+# A share may always have this much, so that one member cannot block the shares that skip only a few paths.
+SHARE_ISSUES_BYTES_MIN: Final = 4 << 10
+_ISSUE_OVERHEAD_BYTES: Final = 100  # The `PathIssue` object and its dictionary entry.
+_NAME_CLASH: Final = PathIssue("name-clash", "this disk cannot tell its name from another one")
+_READ_ONLY: Final = PathIssue("unwritable", "its directory is read-only")
+_MOVE_WAITS: Final = PathIssue("unwritable", "it was moved to a directory that is read-only here")
+_SIDE_FILE: Final = PathIssue("side-file", "SQLite would take it for a part of a local database; rename it")
+_EXPOSING_LINK: Final = PathIssue(
+    "unsafe-link",
+    "it links to a path that is unsafe or not synced; skip it with --exclude, or accept it with --allow-unsafe",
+)
+_CAPTURING_LINK: Final = PathIssue(
+    "unsafe-link",
+    "it is a link that could publish what you write to a secret, ignored or excluded path; "
+    "skip it with --exclude, or accept it with --allow-unsafe",
+)
+
+
+@dataclass(eq=False)
+class Guards:
+    """The guards that depend on saved settings or on other working copies."""
+
+    _store: Store
+    _copies: WorkingCopies
+
+    def exposing_paths(self, job: UpdateJob, plan: Plan) -> dict[str, PathIssue]:
+        """Return the paths at which a plan could cause private files to be published."""
+        return self.blocked_private_paths(job, plan) | self._capturing_links(job, plan)
+
+    def blocked_private_paths(self, job: UpdateJob, plan: Plan) -> dict[str, PathIssue]:
+        """Return the paths at which a merge would make a secret, ignored or excluded entry publishable. Blocks."""
+        if job.folder is None or job.policy is not Policy.MERGE:
+            return {}
+        return private_paths_of(self._store, job.copy, job.folder).blocked_paths(plan)
+
+    def _capturing_links(self, job: UpdateJob, plan: Plan) -> dict[str, PathIssue]:
+        """Return the links that a plan creates, and through which the folder could publish private paths. Blocks.
+
+        The check also applies to `get`, so that the web UI cannot bypass it.
+        """
+        folder = job.folder or self._copies.synced_folder(job.copy)
+        if folder is None or not folder.publishes:
+            return {}
+        private_paths, allowed = (
+            private_paths_of(self._store, job.copy, folder),
+            Patterns(folder.allow_unsafe),
+        )
+        links = (step.path for step in plan.puts if step.new and step.new.link_target)
+        return {
+            path: _CAPTURING_LINK
+            for path in links
+            if private_paths.may_capture(path) and not allowed.match(path_in_share(path))
+        }
+
+    def fits_issue_limit(self, job: UpdateJob, issues: Mapping[str, PathIssue]) -> bool:
+        """Return whether these skipped paths fit into the group's limit, which applies to automatic updates. Blocks."""
+        if job.folder is None or (needed_bytes := _issues_bytes(issues)) <= SHARE_ISSUES_BYTES_MIN:
+            return True
+        used_bytes = sum(
+            _issues_bytes(other.issues)
+            for other in list(self._copies.records.values())
+            if other.issues and other.group == job.copy.group and other is not job.copy
+        )
+        return used_bytes + needed_bytes <= GROUP_ISSUES_BYTES_MAX
+
+
+def skipped_paths(
+    job: UpdateJob, wanted: Mapping[str, TargetEntry], rows: Mapping[str, Row]
+) -> dict[str, PathIssue]:
+    """Return the paths that are known to be off limits before a plan is made."""
+    clashes = dict.fromkeys(clashing_paths(wanted, job.copy.storage_root, rows), _NAME_CLASH)
+    return clashes | _unsafe_paths(job, wanted, rows) | _unscanned(job, rows) | job.too_large
+
+
+def unwritable_paths(job: UpdateJob, plan: Plan) -> dict[str, PathIssue]:
+    """Return the paths of a plan that cannot be written now, so that their files are not downloaded in vain."""
+    return _database_issues(job, plan) | _read_only_paths(job, plan) | job.too_large
+
+
+def _unsafe_paths(
+    job: UpdateJob, wanted: Mapping[str, TargetEntry], rows: Mapping[str, Row]
+) -> dict[str, PathIssue]:
+    """Return the unsafe paths that an automatic update would change, and the links that could expose local files."""
+    if job.folder is None:
+        return {}
+    copy, allowed = job.copy, Patterns(job.folder.allow_unsafe)
+    changed = {path for path in chain(wanted, rows) if not has_same_content(wanted.get(path), rows.get(path))}
+    # Parts of a Git repository may be on disk without a row, because an earlier version has left them behind.
+    markers = git_markers_above(Path(copy.path), map(path_in_share, changed))
+    paths = map(path_in_share, chain(wanted, rows))
+    unsafe: dict[str, PathIssue] = {}
+    for relative in iter_unsafe_paths("", chain(paths, markers)):
+        if not allowed.match(relative, is_folder=True):
+            parent, _, name = f"{copy.top}/{relative}".rpartition("/")
+            # HEAD makes its whole parent a bare Git repository.
+            path = parent if canonical_name(name) == "head" else f"{parent}/{name}"
+            message = errors.unsafe_path_message(exact_pattern(relative))
+            unsafe.setdefault(path, PathIssue("unsafe-path", message))  # `.git` comes before `.git/HEAD`.
+    if unsafe:
+        # A deletion that the user has already made by hand changes nothing on disk.
+        changed = {path for path in changed if path in wanted or os.path.lexists(copy.folder / path)}
+        unsafe = {path: unsafe[path] for path in with_ancestors(changed) if path in unsafe}
+    if issue := unsafe.get(copy.top):
+        raise DeniedError(f"{copy.name!r}: {issue.message}", code=issue.code)
+    links = _exposing_links(wanted, rows, Selector(job.selection), allowed)
+    return dict.fromkeys(links, _EXPOSING_LINK) | unsafe
+
+
+def _exposing_links(
+    wanted: Mapping[str, TargetEntry], rows: Mapping[str, Row], selector: Selector, allowed: Patterns
+) -> Iterator[str]:
+    """Yield the new or changed links whose targets are unsafe or not selected, unless they are `allowed`.
+
+    A file at such a path is this device's own, and a web server that follows the link would serve it.
+    """
+    targets = {
+        path: posixpath.normpath(f"{path}/../{target}")
+        for path, item in wanted.items()
+        if (target := item.link_target) and not has_same_content(item, rows.get(path))
+    }
+    unsafe = {
+        relative
+        for relative in iter_unsafe_paths("", map(path_in_share, targets.values()))
+        if not allowed.match(relative, is_folder=True)
+    }
+    for path, target in targets.items():
+        is_selected = target in wanted or (
+            selector.selects(target) and selector.selects(target, is_folder=True)
+        )
+        is_exposing = not is_selected or covering_path(path_in_share(target), unsafe) is not None
+        if is_exposing and not allowed.match(path_in_share(path)):
+            yield path
+
+
+def _unscanned(job: UpdateJob, rows: Mapping[str, Row]) -> dict[str, PathIssue]:
+    """Return the paths that a two-way folder cannot scan, such as a link in place of a directory.
+
+    A merge would replace them with a directory that has only the changed files, and the rest would look
+    deleted. A directory that a file from the group makes look like a folder with keys is not included, so that a
+    later version can remove that file.
+    """
+
+    def has_received_marker(path: str) -> bool:
+        folder = job.copy.folder / path
+        markers = () if os.path.islink(folder) else secret_folder_markers(folder)  # noqa: PTH114 - raises no PermissionError
+        return any(f"{path}/{name}" in rows for name in markers)
+
+    issues = job.live.local.observation.issues if job.policy is Policy.MERGE else {}
+    return {
+        path: issue
+        for path, issue in issues.items()
+        if issue.code in ("not-shareable", "unreadable") and not has_received_marker(path)
+    }
+
+
+def _database_issues(job: UpdateJob, plan: Plan) -> dict[str, PathIssue]:
+    """Return the paths at which a plan would move a database that is in use, or change a side file. Blocks."""
+    parent, issues = str(job.copy.folder), {}
+    for step in chain(plan.drops, plan.puts):
+        if displaces_open_database(parent, step, counts_idle=job.is_two_way):
+            issues[step.path] = sqlite_files.IN_USE
+        elif step.new and sqlite_files.is_side_file(f"{parent}/{step.path}"):
+            issues[step.path] = _SIDE_FILE
+    return issues
+
+
+def _read_only_paths(job: UpdateJob, plan: Plan) -> dict[str, PathIssue]:
+    """Return the paths that a merge cannot create, so that their files are not downloaded in vain. Blocks.
+
+    The result includes the sources of moves to those paths, which would otherwise go to the trash.
+    """
+
+    @cache
+    def is_read_only(directory: str) -> bool:
+        path = job.copy.folder / directory
+        return not os.access(path, os.W_OK) and os.path.isdir(path)  # noqa: PTH112 - raises no PermissionError
+
+    puts = plan.puts if job.policy is Policy.MERGE else ()
+    issues = {step.path: _READ_ONLY for step in puts if is_read_only(parent_of(step.path))}
+    if not issues:
+        return {}
+    waiting = {item.content for path, item in plan.new_files.items() if covering_path(path, issues)}
+    sources = set(
+        with_ancestors(step.path for step in plan.drops if step.old and step.old.content in waiting)
+    )
+    return issues | {step.path: _MOVE_WAITS for step in plan.drops if step.path in sources}
+
+
+def _issues_bytes(issues: Mapping[str, PathIssue]) -> int:
+    """Estimate the memory that the skipped paths of a working copy take."""
+    return sum(
+        sys.getsizeof(path) + sys.getsizeof(issue.message) + _ISSUE_OVERHEAD_BYTES
+        for path, issue in issues.items()
+    )

@@ -1,0 +1,120 @@
+"""The data that the stages of an update pass on to each other."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from itertools import chain, islice
+from typing import Final
+
+from cluster.api import types as t
+from peer.download.download import Download
+from peer.home.records import FolderConfig, GetRequest, PathIssue, Selection
+from peer.storage.index import Row, TrashRow
+from peer.storage.plan import Plan, Policy, TargetEntry
+from peer.sync.state.copies import LiveCopy
+
+# More outstanding paths are not recorded, so the next plan covers the whole share.
+OUTSTANDING_MAX: Final = 1_000
+
+
+@dataclass
+class UpdateResult:
+    """What an update did, for the result of `get`."""
+
+    download: Download
+    trashed: list[TrashRow] = field(default_factory=list)
+    unsafe_paths: list[str] = field(default_factory=list)
+    outdated_files: int = 0  # Outside the selection.
+    is_own_copy: bool = False  # A file had the right content without having come from the group.
+
+
+class OutdatedPlanError(Exception):
+    """Local files have changed since planning, so the update must plan again."""
+
+
+@dataclass
+class Work:
+    """A plan, with everything that is needed to download and apply it."""
+
+    plan: Plan  # The steps that have not been applied yet.
+    rows: dict[str, Row]  # The index rows from which the plan was made.
+    needed: set[int]  # The indexes in the manifest of the files to stage.
+    trusted: set[bytes]  # Content that is in place already, and may be served.
+    takes_all: bool  # Whether the selection leaves nothing out.
+    wanted: dict[str, TargetEntry]  # The selected entries of the version, by path.
+    checked_by: FolderConfig | None  # The folder whose check must pass before the plan is applied.
+    issues: dict[str, PathIssue]  # Those of the plan, and those of the batches so far.
+    has_unlisted_issues: bool = False  # There were too many issues to record them all.
+
+
+@dataclass
+class UpdateJob:
+    """One run of an update. It has a `folder` if it is automatic, and a `request` if it is a `get`."""
+
+    live: LiveCopy
+    version: t.FileView
+    head: t.FileView | None
+    policy: Policy
+    selection: Selection
+    folder: FolderConfig | None = None
+    request: GetRequest | None = None
+
+    def __post_init__(self) -> None:
+        self.copy = copy = self.live.copy
+        self.is_two_way = self.folder is not None and self.folder.publishes
+        self.was_resumed = bool(copy.staging)
+        self.download: Download | None = None
+        self.is_partial_get = self.request is not None and self.request.selection.has_patterns
+        self.changed_before = set(self.live.local.disk.changes) if self.policy is Policy.MIRROR else set()
+        base, head = copy.base, self.head or self.version
+        self.was_whole = base is not None and base.manifest_id == self.version.manifest_id and copy.is_whole
+        self.outdated_plans = 0
+        self.followed: list[str] = []  # The new paths of the local changes that have followed a move.
+        self.too_large: dict[str, PathIssue] = {}  # The files that do not fit on the disk or into the quota.
+        # Files whose version has left the history may have been withdrawn. They are reused only for their own
+        # author, who has them anyway, or if the share has never had a withdrawal, so that the version was
+        # pruned.
+        self.trusts_unlisted = base is not None and (
+            (copy.is_complete and base.shared_by == self.version.shared_by)
+            or (self.is_two_way and not head.withdrawn_revision)
+        )
+
+    @property
+    def has_begun(self) -> bool:
+        """Whether pieces have been requested, now or earlier."""
+        return self.was_resumed or (self.download is not None and self.download.has_begun)
+
+    def on_queued(self, download: Download) -> None:
+        """Attach the new download to the working copy, and create `result`."""
+        self.download = self.live.download = download
+        self.result = UpdateResult(download)
+        download.done_bytes = self.copy.done_bytes
+        download.is_eager = self.policy is Policy.MERGE
+        download.set_limit(self.copy.bytes_per_second_max)
+
+    def accept(self, work: Work) -> None:
+        """Make the version the base, and note which paths still differ from it. The caller saves the record."""
+        copy, plan = self.copy, work.plan
+        steps = chain(plan.drops, plan.puts, plan.keeps)
+        paths = chain((step.path for step in steps), plan.deleted_rows, work.issues)
+        outstanding = frozenset(islice(paths, OUTSTANDING_MAX))
+        # Only `Placer` may mark the working copy as complete, or record another selection.
+        is_known = (
+            self.policy is Policy.MERGE
+            and not work.has_unlisted_issues
+            and (work.takes_all or copy.selection == self.selection)
+        )
+        copy.outstanding = outstanding if is_known and outstanding and not any(paths) else None
+        copy.base, copy.issues = self.version, work.issues
+
+
+def unplaced_content(work: Work) -> set[bytes]:
+    """Return the hashes of the files that cannot be placed now, and that should stay staged if they are."""
+    paths = (path for path, issue in work.issues.items() if issue.code in ("unwritable", "in-use"))
+    return {item.content for item in map(work.wanted.get, paths) if item and item.is_file}
+
+
+def kept_files(plan: Plan) -> Iterator[TargetEntry]:
+    """Yield the wanted files that are in place already, except empty ones."""
+    return (step.new for step in plan.keeps if step.new and step.new.size_bytes)

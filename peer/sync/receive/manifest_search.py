@@ -1,0 +1,103 @@
+"""Fetches the manifests that two-way folders lack, in the background, so that no step waits for an absent device."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import ExitStack
+from dataclasses import dataclass, field
+from itertools import count
+from typing import Final
+
+from cluster.api import types as t
+from cluster.api.network.backoff import backoff_seconds
+from cluster.api.tasks import KeyedLocks, TaskSet, wait_for_event
+from peer.download.downloads import Downloads
+from peer.home.home import Home
+from peer.sharing.fetcher import HEDGE_SECONDS, RETRY_SECONDS_MIN, FetchRequest
+from peer.sync.failures import as_trimaran_error, status_after
+from peer.sync.planning.situation import Status
+from peer.sync.state.copies import LiveCopy, WorkingCopies
+from peer.tracker.agent import TrackerAgent
+from peer.tracker.group_view import position_of
+from trimaran.errors import TrimaranError
+from trimaran.reports import SyncState
+
+SEARCHES_PER_COPY_MAX: Final = 64
+REQUESTS_PER_AUTHOR_MAX: Final = 13  # A prime, so that evenly spaced version ids use all the locks.
+
+
+@dataclass(eq=False)
+class ManifestSearch:
+    """Runs the tasks in `LiveCopy.searches`, and maintains `LiveCopy.unavailable`. Use only from the event loop."""
+
+    _agent: TrackerAgent
+    _home: Home
+    _downloads: Downloads
+    _copies: WorkingCopies
+    _tasks: TaskSet
+    _lock: KeyedLocks = field(default_factory=KeyedLocks)
+
+    def update(self, live: LiveCopy, missing: Sequence[t.FileView]) -> None:
+        """Search for the `missing` versions, which are sorted newest first, and for no others.
+
+        A newer version normally includes the older ones, so those are tried only once it has proved unavailable.
+        """
+        wanted = {position_of(version): version for version in missing[:SEARCHES_PER_COPY_MAX]}
+        for position in live.searches.keys() - wanted.keys():
+            live.searches.pop(position).cancel()
+            live.unavailable.pop(position, None)
+        for position, version in wanted.items():
+            if position not in live.searches:
+                live.searches[position] = self._tasks.start(self._search(live, version))
+            if position not in live.unavailable:
+                return
+            self._agent.views.track(live.copy.group, version.file_id)
+
+    async def _search(self, live: LiveCopy, version: t.FileView) -> None:
+        """Retry until cancelled. Report the manifest as unavailable after a short wait, unless it is arriving."""
+        group, timings, loop = live.copy.group, self._agent.timings, asyncio.get_running_loop()
+        request = FetchRequest(group, version.name, version.manifest_id, patience_seconds=0)
+        message = (
+            f"version {version.version} by {version.shared_by} is only on offline or unreachable devices"
+        )
+        status = offline = Status(SyncState.WAITING, "no-peers", message)
+
+        def report() -> None:
+            if not request.answered.peer_ids:
+                live.unavailable[position_of(version)] = status
+                self._copies.mark_dirty(live)
+
+        # The newest version gets more time, because its publisher may not have announced it yet.
+        is_newest = not live.unavailable or position_of(version) > max(live.unavailable)
+        timer = loop.call_later(timings.unavailable_seconds if is_newest else HEDGE_SECONDS, report)
+        with ExitStack() as stack:
+            stack.callback(timer.cancel)
+            swarm = stack.enter_context(
+                self._agent.swarm_listeners.listen(group.name, version.name, version.manifest_id)
+            )
+            for attempt in count(1):
+                swarm.has_updates.clear()
+                try:
+                    await self._fetch(live, version, request)
+                except (TrimaranError, OSError) as error:
+                    status = status_after(as_trimaran_error(live.copy, error, self._home))
+                    status = offline if status.code == offline.code else status
+                    request.answered.peer_ids.clear()
+                    if loop.time() >= timer.when() or status.state is SyncState.BLOCKED:
+                        report()
+                    if status.code == "bad-manifest":
+                        return
+                self._copies.mark_dirty(live)
+                await asyncio.sleep(
+                    RETRY_SECONDS_MIN if status.state is SyncState.WAITING else timings.rescan_seconds
+                )
+                seconds = backoff_seconds(attempt, timings.peer_retry_seconds, timings.rescan_seconds)
+                await wait_for_event(swarm.has_updates, seconds)
+
+    async def _fetch(self, live: LiveCopy, version: t.FileView, request: FetchRequest) -> None:
+        """Ask each known peer once. Raises `TrimaranError` and `OSError`."""
+        async with self._lock((version.shared_by, version.version_id % REQUESTS_PER_AUTHOR_MAX)):
+            folder = self._copies.synced_folder(live.copy)
+            request.name = self._copies.current_name(live)
+            await self._downloads.hold_manifest(request, version, folder.quota_bytes if folder else 0)

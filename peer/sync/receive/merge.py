@@ -1,0 +1,291 @@
+"""The merge stage: compares a version, the rows and the disk, and decides what to download and to change.
+
+`make_plan` has the rule for a single path. This module gathers its inputs and applies the guards. It changes the disk
+only to finish an interrupted update, and to let local changes follow a move.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+from collections import Counter
+from collections.abc import Mapping
+from dataclasses import dataclass
+from functools import cache, partial
+from itertools import chain
+from pathlib import Path
+
+from cluster.api.device import device_name
+from peer.download.errors import bad_manifest
+from peer.home.records import FolderConfig, PathIssue
+from peer.manifest import Manifest, ManifestError
+from peer.paths import (
+    conflict_label,
+    covering_path,
+    outermost_paths,
+    parent_of,
+    path_in_share,
+    with_ancestors,
+)
+from peer.storage import sqlite_files
+from peer.storage.atomic import Tree
+from peer.storage.index import ContentScope, FileStatus, Row, TrashReason
+from peer.storage.plan import (
+    LocalChanges,
+    Plan,
+    Policy,
+    Selector,
+    TargetEntry,
+    has_same_content,
+    make_plan,
+    pair_moves,
+    target_entries,
+)
+from peer.storage.store import Store
+from peer.storage.switch import cannot_switch
+from peer.storage.threads import OnRead
+from peer.storage.trash import Trash
+from peer.storage.unsafe_paths import first_unsafe_path, reject_homes
+from peer.storage.untracked import untracked
+from peer.storage.update import DiskInspector, recover
+from peer.sync import errors
+from peer.sync.follow_moves import (
+    awaiting_local_moves,
+    drop_superseded_conflicts,
+    follow_remote_moves,
+    local_moves,
+)
+from peer.sync.private_paths import private_paths_of
+from peer.sync.receive.consent import check_permission
+from peer.sync.receive.guards import Guards, skipped_paths, unwritable_paths
+from peer.sync.receive.job import UpdateJob, Work, kept_files
+from peer.sync.state.copies import WorkingCopies
+
+
+@dataclass(eq=False)
+class Merger:
+    """Plans updates. Its methods block."""
+
+    _store: Store
+    _trash: Trash
+    _copies: WorkingCopies
+    _guards: Guards
+
+    def plan(self, job: UpdateJob, manifest: Manifest, on_read: OnRead) -> Work:
+        """Compare the version, the rows and the disk, and decide what to download and change. Blocks.
+
+        The first plan of a `get` reads every local file instead of trusting its metadata.
+        The caller must hold `live.lock`.
+        """
+        copy, store, selector = job.copy, self._store, Selector(job.selection)
+        subtrees = self._subtrees_to_plan(job, manifest)
+        follows_links = job.is_partial_get and self._copies.synced_folder(copy) is None
+        wanted = target_entries(manifest, copy.top, selector, subtrees, follows_links=follows_links)
+        if not wanted and job.request is not None and not job.is_partial_get:
+            raise errors.nothing_included(copy)
+        if not wanted:
+            raise errors.nothing_selected(copy.label)
+        if subtrees is None:
+            job.result.download.size_bytes = sum(item.size_bytes for item in wanted.values())
+        folders = [path_in_share(path) for path, item in wanted.items() if item.is_folder]
+        reject_homes(self._store.home.folder, Path(copy.path), folders)
+        if job.request is not None:
+            copy.folder.mkdir(parents=True, exist_ok=True)
+        recover(copy, store)
+        rows = store.index.rows_around(copy, subtrees)
+        if rows and job.policy is Policy.MERGE and not os.path.lexists(copy.path):
+            raise errors.folder_missing(copy)  # A merge must not bring back what the user has deleted.
+        if any(_has_false_size(item, rows.get(path)) for path, item in wanted.items()):
+            raise bad_manifest(job.version, ManifestError("it lists a known file with the wrong size"))
+        with Tree(copy.folder) as tree:
+            look = DiskInspector(
+                tree,
+                copy,
+                rows,
+                store,
+                on_read,
+                reads_all=bool(job.request) and not job.outdated_plans,
+            )
+            if job.is_two_way:
+                job.followed += drop_superseded_conflicts(store.index, copy, rows, wanted, look)
+            plan_with = partial(
+                make_plan,
+                wanted,
+                rows,
+                look,
+                job.policy,
+                selector,
+                local=self._local_changes(job, tree, wanted)
+                if job.policy is Policy.MIRROR
+                else LocalChanges(),
+                conflict_label=conflict_label(device_name(), time.time()),
+            )
+            blocked = skipped_paths(job, wanted, rows)
+            blocked |= self._follow_moves(job, rows, wanted, blocked)
+            plan = plan_with(blocked=blocked)
+            obstacles = unwritable_paths(job, plan)
+            if protected := self._guards.exposing_paths(job, plan) | obstacles:
+                plan = plan_with(blocked=blocked | protected)
+                # The plan does not report a local change that it cannot revert.
+                plan.issues |= obstacles
+        check_permission(job, manifest, plan, wanted, rows)
+        if not self._guards.fits_issue_limit(job, plan.issues):
+            raise errors.too_many_skipped_paths(len(plan.issues))
+
+        outside = [path for path in rows.keys() - wanted.keys() if not selector.selects(path)]
+        if job.is_partial_get:
+            job.result.outdated_files = sum(_is_outdated(manifest, path, rows[path]) for path in outside)
+        takes_all = not outside and (subtrees is None or not copy.selection.has_patterns)
+        if takes_all and job.selection.has_patterns:
+            takes_all = len(wanted) == len(target_entries(manifest, copy.top, subtrees=subtrees))
+        trusted = self._trusted_content(job, plan, rows)
+        if (checked_by := self._checking_folder(job, plan, rows)) is None:
+            pair_moves(plan, rows)  # A check reads the new files from the staging folder.
+        needed = {item.number for item in plan.new_files.values()}
+        # Any member can guess a hash, so a file that merely has the right one is served only after a
+        # download.
+        adopts_as_is = job.policy is Policy.ADD or (job.folder is not None and bool(job.folder.name))
+        if not adopts_as_is:
+            needed |= {item.number for item in kept_files(plan) if item.content not in trusted}
+        return Work(plan, rows, needed, trusted, takes_all, wanted, checked_by, plan.issues)
+
+    def _subtrees_to_plan(self, job: UpdateJob, manifest: Manifest) -> set[str] | None:
+        """Return the subtrees outside which a merge has nothing to do or to check, or None to plan everything."""
+        copy, store, base = job.copy, self._store, job.copy.base
+        # With `only`, the update must fail if nothing in the whole version is selected.
+        if (
+            job.policy is not Policy.MERGE
+            or job.selection.only
+            or base is None
+            or copy.outstanding is None
+            or (base.manifest_id == manifest.id and copy.is_complete)
+        ):
+            return None
+        if copy.selection.has_patterns and copy.selection != job.selection:
+            return None
+        previous = store.manifest(base.manifest_id)
+        if previous is None or "file" in (previous.kind, manifest.kind):
+            return None
+        changed = {f"{copy.top}/{path}" for path in manifest.changed_paths(previous)} | copy.outstanding
+        for path in with_ancestors(changed):
+            # A new path that exists on disk may be another spelling of an entry anywhere in the version.
+            if store.index.content_at(copy, path) is None and os.path.lexists(copy.folder / path):
+                return None
+        # Unchanged entries can make the directory around a change a Git repository.
+        paths = changed | {f"{copy.top}/{path}" for path in manifest.git_markers()}
+        paths.update(copy.issues, job.live.local.observation.issues, store.index.unserved_paths(copy))
+        return outermost_paths(paths)
+
+    def _follow_moves(
+        self,
+        job: UpdateJob,
+        rows: dict[str, Row],
+        wanted: Mapping[str, TargetEntry],
+        blocked: Mapping[str, PathIssue],
+    ) -> dict[str, PathIssue]:
+        """Apply the version's moves to the local changes, and return the paths that must wait for a local move."""
+        copy, local, index = job.copy, job.live.local, self._store.index
+        if job.folder is None or not job.is_two_way or not local.observation.changes:
+            return {}
+        private_paths = private_paths_of(self._store, job.copy, job.folder)
+
+        def is_protected(path: str) -> bool:
+            is_unsafe = first_unsafe_path("", [path_in_share(path)]) is not None
+            return is_unsafe or bool(covering_path(path, blocked)) or private_paths.is_private_file(path)
+
+        label = conflict_label(device_name(), time.time())
+        job.followed += follow_remote_moves(
+            index, copy, local, rows, wanted, is_protected=is_protected, conflict_label=label
+        )
+        return awaiting_local_moves(local_moves(index, copy, local.observation.changes), rows, wanted)
+
+    def _local_changes(self, job: UpdateJob, tree: Tree, wanted: Mapping[str, TargetEntry]) -> LocalChanges:
+        """Return what a mirror needs to revert local changes: the untracked paths and the hook's output.
+
+        If the version is unchanged, the result also tells how often each path has been trashed, so that the
+        plan can give up on a path that keeps changing.
+        """
+        copy = job.copy
+        spared = _Subtrees(copy.hook_output)
+        added = [
+            path
+            for path in untracked(tree, Path(copy.path), wanted, Selector(job.selection))
+            if path not in spared
+        ]
+        parents = {path_in_share(parent_of(path)) for path in added}
+        reject_homes(self._store.home.folder, Path(copy.path), parents)
+        if copy.base is None or copy.base.manifest_id != job.version.manifest_id:
+            # A new version is applied even at paths that keep changing.
+            return LocalChanges(added, spared=spared)
+
+        @cache  # The trash may be large, so it is read only if something has changed.
+        def count_trashed() -> Counter[str]:
+            return Counter(
+                row.path for row in self._trash.rows(copy.folder) if row.reason is TrashReason.CHANGED
+            )
+
+        return LocalChanges(added, lambda path: count_trashed()[path], spared)
+
+    def _checking_folder(self, job: UpdateJob, plan: Plan, rows: Mapping[str, Row]) -> FolderConfig | None:
+        """Return the synced folder if it has a check, and the plan does more than revert local changes.
+
+        The check also applies to `get`, so that the web UI cannot bypass it.
+        """
+        folder = self._copies.synced_folder(job.copy)
+        if folder is None or not folder.check:
+            return None
+        if job.is_partial_get:
+            raise cannot_switch(
+                "a mirror with --check takes only whole versions; download the part elsewhere"
+            )
+        sqlite_files.raise_if_waiting(plan.issues)
+        for path, issue in plan.issues.items():
+            if issue.code != "keeps-changing":
+                raise cannot_switch(f"{path}: {issue.message}")
+        steps = chain(plan.drops, plan.puts, plan.keeps)
+        return None if all(has_same_content(rows.get(step.path), step.new) for step in steps) else folder
+
+    def _trusted_content(self, job: UpdateJob, plan: Plan, rows: Mapping[str, Row]) -> set[bytes]:
+        """Return the content that is in place already, and is known to belong to the group."""
+        kept = {item.content for item in kept_files(plan)}
+        scopes = (
+            (ContentScope.GROUP, ContentScope.WITHDRAWN) if job.trusts_unlisted else (ContentScope.GROUP,)
+        )
+        trusted = {row.content for row in rows.values() if row.scope in scopes and row.content in kept}
+        if job.is_two_way:
+            # The folder would publish a new file anyway, unless it is ignored or looks secret.
+            observation = job.live.local.observation
+            private = observation.issues.keys() | observation.ignored.keys()
+            unlisted = {row.content for row in rows.values() if row.scope is ContentScope.WITHDRAWN}
+            trusted |= {
+                step.new.content
+                for step in plan.keeps
+                if step.new
+                and step.new.content not in unlisted
+                and not has_same_content(rows.get(step.path), step.new)
+                and not covering_path(step.path, private)
+            }
+        return trusted | self._store.index.statuses(job.copy.group, kept - trusted).keys()
+
+
+@dataclass(frozen=True)
+class _Subtrees:
+    """Contains some paths and everything below them."""
+
+    roots: frozenset[str]
+
+    def __contains__(self, path: object) -> bool:
+        return bool(self.roots) and covering_path(str(path), self.roots) is not None
+
+
+def _has_false_size(item: TargetEntry, row: Row | None) -> bool:
+    """Whether an entry has a row's hash but another size. It would pass for present, but nobody could download it."""
+    if row is None or not item.is_file or row.content != item.content:
+        return False
+    return row.status is FileStatus.UNCHANGED and row.signature.size_bytes != item.size_bytes
+
+
+def _is_outdated(manifest: Manifest, path: str, row: Row) -> bool:
+    """Return whether a row is a file that the manifest lacks, or has with other content."""
+    entry = manifest.find(path_in_share(path))
+    return row.is_file and (entry is None or entry.file_hash != row.content)

@@ -1,0 +1,185 @@
+"""The place stage: moves staged files into the working copy, in batches that share a flush.
+
+Each batch saves its rows together with the base and the outstanding paths, so an update can stop after any batch.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from dataclasses import dataclass
+from itertools import islice
+from typing import Final
+
+from cluster.api.tasks import finish_even_if_cancelled
+from peer.download.errors import stalled
+from peer.download.space import DiskSpace
+from peer.home.records import PendingSwitch, Selection
+from peer.sharing.offers import Offers
+from peer.storage import sqlite_files
+from peer.storage.plan import Plan, Step
+from peer.storage.staging import allocated_bytes
+from peer.storage.store import Store
+from peer.storage.threads import FileThreads, OnRead
+from peer.storage.trash import Trash
+from peer.storage.update import Outcome, Updater
+from peer.sync import errors
+from peer.sync.receive.guards import Guards
+from peer.sync.receive.job import OutdatedPlanError, UpdateJob, Work, kept_files, unplaced_content
+from peer.sync.receive.quota import FolderQuota
+from peer.sync.scan.scanner import Scanner
+from peer.sync.state.copies import WorkingCopies
+from peer.tracker.agent import TrackerAgent
+from trimaran.errors import ConflictError
+from trimaran.formatting import format_names
+
+log = logging.getLogger("trimaran.peer.sync")
+
+PLANS_MAX: Final = 4  # The most plans that one step applies, if the local files keep changing.
+# These paths are skipped on purpose. Any other issue leaves the update incomplete, so that it is retried.
+_PERSISTENT_ISSUES: Final = frozenset({"unsafe-path", "unsafe-link", "keeps-changing", "side-file"})
+
+
+@dataclass(eq=False)
+class Placer:
+    """Applies plans, and records the results."""
+
+    _agent: TrackerAgent
+    _store: Store
+    _trash: Trash
+    _space: DiskSpace
+    _offers: Offers
+    _copies: WorkingCopies
+    _scanner: Scanner
+    _guards: Guards
+    _quota: FolderQuota
+    _file_threads: FileThreads
+
+    async def place(self, job: UpdateJob, work: Work, staged: set[bytes], *, is_last: bool = False) -> None:
+        """Apply the steps that need no content besides the `staged` files. Raises `OutdatedPlanError`."""
+        if work.checked_by is not None and not is_last:
+            raise stalled("missing-pieces", "no online peer has the rest of this version")
+
+        def waits(step: Step) -> bool:
+            if step.new is None or step.source:
+                return job.request is not None  # A `get` removes nothing until it has every file.
+            return step.new.number in work.needed and step.new.content not in staged
+
+        batch, rest = (work.plan, Plan()) if is_last else await asyncio.to_thread(work.plan.split, waits)
+        if not (is_last or batch.drops or batch.puts or batch.keeps or batch.deleted_rows):
+            return
+        # The download has checked the space for its files, but not for links and directories.
+        copy, is_automatic = job.copy, job.folder is not None
+        await asyncio.to_thread(
+            self._space.require, copy.group, copy.storage_root, batch.structure_bytes, is_automatic
+        )
+        # A member decides how long the download takes, and the user may have added files meanwhile.
+        if any(step.is_conflict for step in batch.puts):
+            private_paths = await asyncio.to_thread(self._guards.blocked_private_paths, job, batch)
+            if private_paths:
+                raise OutdatedPlanError
+        work.plan = rest
+        work.trusted |= staged
+        await finish_even_if_cancelled(self._apply(job, work, batch, is_last=is_last))
+
+    async def _apply(self, job: UpdateJob, work: Work, batch: Plan, *, is_last: bool) -> None:
+        """Execute one batch, save its rows, and offer its files."""
+        live, copy, staging = job.live, job.copy, job.result.download.staging
+        now = max(time.time(), self._agent.clock.tracker_time_seconds() or 0)  # Either clock may be wrong.
+
+        is_trusted = work.trusted.__contains__
+
+        def record_switch(inode: int) -> None:
+            copy.switch = PendingSwitch(job.version, Selection() if work.takes_all else job.selection, inode)
+            self._store.database.put_copy(copy)
+
+        def apply_plan(_: OnRead) -> Outcome:
+            umask = job.request.umask if job.request else None
+            updater = Updater(
+                copy,
+                work.rows,
+                self._store,
+                staging,
+                now,
+                job.policy,
+                umask,
+                protects_idle_databases=job.is_two_way,
+            )
+            outcome = updater.apply_plan(
+                batch, is_trusted, is_atomic=work.checked_by is not None, before_switch=record_switch
+            )
+            issues = work.issues | outcome.issues
+            if not self._guards.fits_issue_limit(job, issues):
+                # One path that the disk has rejected is enough to keep the update incomplete, so that it is retried.
+                rejected = (item for item in outcome.issues.items() if item[0] not in work.issues)
+                issues = work.issues | dict(islice(rejected, 1))
+                work.has_unlisted_issues = True
+            work.issues = issues
+            job.accept(work)
+            self._store.index.apply_row_changes(copy, outcome.rows, saves_copy=True)
+            return outcome
+
+        async with live.lock:
+            copy.is_complete = False
+            with self._trash.changing(copy.folder):
+                outcome = await self._file_threads.run(apply_plan, author=job.result.download.author)
+        job.result.trashed += outcome.trashed
+        job.result.is_own_copy |= not all(is_trusted(item.content) for item in kept_files(batch))
+        assert job.result.download.manifest is not None
+        await self._offers.offer(copy.group, job.version, job.result.download.manifest)
+        if outcome.is_outdated and job.outdated_plans + 1 < PLANS_MAX:
+            raise OutdatedPlanError
+        if is_last:
+            await self._finish(job, work, outcome)
+        else:
+            await self._quota.claim(job, work.plan)
+            if outcome.conflict_copies or live.local.observation.changes:
+                self._scanner.schedule(live, outcome.conflict_copies)
+
+    async def _finish(self, job: UpdateJob, work: Work, outcome: Outcome) -> None:
+        """Record how complete the working copy is, delete the staging folder, and wake the waiting commands.
+
+        The changed paths are scanned again. Raises `TrimaranError` if some paths could not be written.
+        """
+        live, copy, request = job.live, job.copy, job.request
+        changed_paths = [
+            *outcome.rows,
+            *outcome.conflict_copies,
+            *job.followed,
+            *live.local.observation.modified,
+        ]
+        outcome.rows.clear()  # The rows have been saved, and the scan of a large share needs this memory.
+        has_failed = any(issue.code not in _PERSISTENT_ISSUES for issue in copy.issues.values())
+        is_whole = work.takes_all or job.was_whole
+        # In a synced folder, a partial `get` leaves the rest to the next automatic update.
+        is_partial = job.is_partial_get and not is_whole and self._copies.synced_folder(copy) is not None
+        await self._quota.claim(job, Plan())
+        if live.local.observation.modified or self._copies.synced_folder(copy) is not None:
+            await self._scanner.scan(live, changed_paths, may_hash=False)
+        copy.selection = Selection() if is_whole else job.selection
+        if not has_failed:
+            copy.is_complete = not (is_partial or job.result.outdated_files)
+        copy.is_pinned = request is not None and request.is_pinned
+        if copy.request is request:
+            copy.request = None
+        staged = (allocated_bytes(copy.staging_path, content) for content in unplaced_content(work))
+        if request is None and has_failed and await asyncio.to_thread(any, staged):
+            await self._copies.save(live)  # The next attempt places these files without a download.
+        else:
+            await self._copies.discard_download(live)
+        if has_failed:
+            sqlite_files.raise_if_waiting(copy.issues)
+            count = len(copy.issues | outcome.issues)  # The record may lack some of the outcome's paths.
+            if request is not None:
+                raise errors.not_all_written(copy, count)
+            path, issue = next(item for item in copy.issues.items() if item[1].code not in _PERSISTENT_ISSUES)
+            total = f" ({count} paths are not synced)" if count > 1 else ""
+            raise ConflictError(f"{path}: {issue.message}{total}", code=issue.code)
+        if request is not None:
+            live.finish_request(job.result)
+        else:
+            log.info("synced %s@%d", copy.label, job.version.version)
+        if undone := job.changed_before.difference(live.local.disk.changes):
+            paths = format_names([repr(path) for path in sorted(undone)])
+            log.warning("%s: undid the local changes to %s", copy.label, paths)

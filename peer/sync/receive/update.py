@@ -1,0 +1,215 @@
+"""The steps that bring a working copy to a version, by running the merge, fetch and place stages.
+
+An update can be cancelled at any point without losing progress: placed files have their rows, and the others stay
+staged. The reconciler relies on that to publish, or to take a newer version, in the middle of a large download.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import os
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from cluster.api.tasks import finish_in_thread
+from peer.download.download import Download
+from peer.download.downloads import Downloads
+from peer.download.errors import ShortageError
+from peer.home.records import FolderConfig, PendingSwitch
+from peer.storage.index import (
+    Signature,
+)
+from peer.storage.plan import (
+    Policy,
+)
+from peer.storage.staging import file_system_id
+from peer.storage.store import Store
+from peer.storage.update import (
+    recover,
+)
+from peer.sync import errors
+from peer.sync.planning.situation import Discard, Get, Situation, Update
+from peer.sync.private_paths import require_safe_name
+from peer.sync.receive.check import FINAL_CODES, Checker
+from peer.sync.receive.fetch import FileFetcher, files_to_leave_out
+from peer.sync.receive.job import OutdatedPlanError, UpdateJob, Work
+from peer.sync.receive.merge import Merger
+from peer.sync.receive.place import Placer
+from peer.sync.receive.quota import FolderQuota
+from peer.sync.scan.scanner import Scanner
+from peer.sync.state import metadata
+from peer.sync.state.copies import LiveCopy, WorkingCopies
+from peer.sync.state.metadata import is_disk_unavailable
+from trimaran.errors import TrimaranError
+
+# The errors which suggest that a disk was unmounted or disconnected.
+_DISK_AWAY: Final = (errno.ENOENT, errno.ENOTDIR, errno.EIO, errno.ESTALE, errno.ENOTCONN, errno.ENODEV)
+
+
+@dataclass(eq=False)
+class Receiver:
+    """Executes `Update`, `Get` and `Discard`."""
+
+    _store: Store
+    _downloads: Downloads
+    _copies: WorkingCopies
+    _scanner: Scanner
+    _quota: FolderQuota
+    _merger: Merger
+    _file_fetcher: FileFetcher
+    _checker: Checker
+    _placer: Placer
+
+    async def update(self, live: LiveCopy, situation: Situation, step: Update) -> None:
+        """Update a working copy in a synced folder to the version that the planner chose."""
+        copy, folder, version = live.copy, situation.folder, situation.version((step.era, step.version_id))
+        assert folder is not None
+        if not folder.name:
+            await asyncio.to_thread(require_safe_name, copy, folder)
+            # An automatic download must be alone at its path. Otherwise one share could change another.
+            if not live.is_saved and await self._copies.vacate(self._copies.others_within(live)):
+                raise errors.target_exists(copy, [])
+        try:
+            await self._run(
+                UpdateJob(live, version, situation.head, step.policy, folder.selection, folder=folder)
+            )
+        except TrimaranError as error:
+            if error.code != "directory-missing" or not live.is_saved:
+                raise
+            await self._scanner.scan(live)  # This tells a deleted working copy from an unmounted disk.
+
+    async def get(self, live: LiveCopy, situation: Situation, step: Get) -> None:
+        """Run a `get` request. If it fails and cannot be resumed, drop the request and its staged files."""
+        request, head = step.request, situation.head
+        version = head if head is not None and head.version_id == step.version_id else request.version
+        policy = Policy.REPLACE if request.replace else Policy.ADD
+        # A synced folder's patterns protect its own files, unless the user asks for paths or a share that they leave out.
+        # A send-only folder needs the whole version, or it could not publish the next one.
+        folder, selection = self._copies.synced_folder(live.copy), request.selection
+        if folder is not None and folder.receives and not selection.has_patterns and not situation.exclusion:
+            selection = folder.selection
+        job = UpdateJob(live, version, head, policy, selection, request=request)
+        try:
+            await self._run(job)
+        except TrimaranError as error:
+            can_resume = job.has_begun and error.code not in FINAL_CODES
+            if live.copy.request is request and not can_resume:
+                live.copy.request = None
+                with suppress(OSError):
+                    await self._copies.discard_download(live)
+            raise
+
+    async def discard(self, live: LiveCopy, situation: Situation, step: Discard) -> None:
+        """Delete a download that the planner no longer wants."""
+        await self._copies.discard_download(live)
+
+    async def _run(self, job: UpdateJob) -> None:
+        """Wait for a download slot, and perform the update. Disk errors are translated to `TrimaranError`."""
+        live, copy = job.live, job.copy
+        try:
+            if (folder := self._copies.synced_folder(copy)) is None or not folder.check:
+                self._copies.reject_checked_mirror(copy.path)
+            await self._require_folder(job)
+            async with live.lock:
+                await finish_in_thread(self._prepare_metadata, job, folder)
+            # An update to the same version completes an interrupted switch by itjob.
+            if copy.switch is not None and copy.switch.version.version_id != job.version.version_id:
+                async with live.lock:
+                    await finish_in_thread(self._recover_switch, job, copy.switch)
+            async with self._downloads.open(
+                copy.group,
+                job.version,
+                copy.staging_path,
+                account="sync" if job.folder else "",
+                quota_bytes=job.folder.quota_bytes if job.folder else 0,
+                has_failed=Update in live.failures,
+                on_queued=job.on_queued,
+                keeps_staging_open=True,
+            ) as download:
+                await self._bring_up_to_date(job, download)
+        except OSError as error:
+            await self._require_folder(job)
+            needed_bytes = job.download.size_bytes - job.download.done_bytes if job.download else 0
+            raise errors.translate_disk_error(copy, error, needed_bytes, has_begun=job.has_begun) from error
+        finally:
+            if job.download is not None and copy.staging:
+                copy.done_bytes = job.download.done_bytes
+            live.download, live.claimed_bytes = None, 0
+
+    def _prepare_metadata(self, job: UpdateJob, folder: FolderConfig | None) -> None:
+        """Create the metadata directory, and first the synced directory itself if it is new. Blocks."""
+        copy, is_directory = job.copy, job.version.kind == "folder"
+        if is_directory and metadata.prefers_inside(job.folder) and not self._store.index.has_rows(copy):
+            with suppress(FileExistsError):
+                Path(copy.path).mkdir()
+        metadata.prepare(copy, folder)
+        if not is_directory and copy.metadata_place == "inside":
+            raise errors.share_is_file(copy)
+
+    def _recover_switch(self, job: UpdateJob, switch: PendingSwitch) -> None:
+        """Make the version of an interrupted switch the base, if it is in place. Blocks.
+
+        Its hook then runs, even if the check rejects the newer version.
+        """
+        copy = job.copy
+        recover(copy, self._store)
+        with suppress(FileNotFoundError):
+            if not copy.is_complete and Signature.from_stat(os.lstat(copy.path)).inode == switch.inode:
+                copy.base, copy.selection = switch.version, switch.selection
+                copy.is_complete, copy.issues = True, {}
+        copy.switch = None
+        self._store.database.put_copy(copy)
+
+    async def _require_folder(self, job: UpdateJob) -> None:
+        """Raise `TrimaranError` if the target belongs to a replica, or its disk is unavailable."""
+        self._copies.reject_replica(Path(job.copy.path))
+        if await asyncio.to_thread(self._is_folder_away, job):
+            raise errors.folder_missing(job.copy)
+
+    def _is_folder_away(self, job: UpdateJob) -> bool:
+        """Return whether the target's disk seems to be unmounted. Blocks.
+
+        For a `get`, the sign is that its staging folder is gone and the parent is on another file system.
+        """
+        copy = job.copy
+        folder = job.folder or self._copies.synced_folder(copy)
+        # A `get` may fill the empty directory of a single share, because that affects no other share.
+        if folder is not None and not (job.request and folder.name):
+            return is_disk_unavailable(copy, folder)
+        try:
+            is_resumable = not job.has_begun or copy.staging_path.exists()
+            return not is_resumable and file_system_id(copy.storage_root) != copy.file_system
+        except OSError as error:
+            return error.errno in _DISK_AWAY
+
+    async def _bring_up_to_date(self, job: UpdateJob, download: Download) -> None:
+        """Fetch the manifest, and then plan, download and apply until the update has finished.
+
+        Another plan is needed if some files do not fit, or if local files change meanwhile.
+        """
+        async with download.manifest_in_turn(job.copy.top) as manifest:
+            while True:
+                async with job.live.lock:
+                    work = await download.check_files(partial(self._merger.plan, job, manifest))
+                try:
+                    return await self._execute(job, download, work)
+                except ShortageError as error:
+                    job.too_large |= await asyncio.to_thread(files_to_leave_out, job, work, error)
+                except OutdatedPlanError:
+                    job.outdated_plans += 1
+
+    async def _execute(self, job: UpdateJob, download: Download, work: Work) -> None:
+        """Download the files of a plan, and apply it in batches."""
+        if job.is_two_way and work.rows:
+            job.accept(work)  # From here on, local changes to other paths can be published.
+        await self._quota.claim(job, work.plan)
+        last_batch = await self._file_fetcher.fetch(
+            job, download, work, partial(self._placer.place, job, work)
+        )
+        if work.checked_by is not None:
+            await self._checker.check_version(work.checked_by, job.copy, download, work.wanted)
+        await self._placer.place(job, work, last_batch, is_last=True)

@@ -1,0 +1,298 @@
+"""Compares a working copy on disk with its rows.
+
+Size, times and inode only decide whether a file is hashed again. Nothing relies on the result for integrity,
+because the store verifies every byte that it reads.
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+import time
+from collections.abc import Callable, Collection, Container, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from msgspec.structs import replace
+
+from peer.chunks import HASH_BYTES
+from peer.home.records import FolderConfig, PathIssue, WorkingCopy
+from peer.home.state_db import StateDatabase
+from peer.paths import conflict_original_path, covering_path, parent_of, with_ancestors
+from peer.patterns import Patterns
+from peer.storage import sqlite_files
+from peer.storage.atomic import Tree, stores_executable_bit
+from peer.storage.hasher import ctime_to_record
+from peer.storage.index import ContentScope, FileStatus, Row, Signature
+from peer.storage.plan import FOLDER_ROW, Selector
+from peer.storage.scanner import UNCHANGED_FILE, Scan, ScanOptions, scan
+from peer.storage.secret_files import has_key_suffix, secret_reason
+from peer.storage.store import NO_RESOURCES, Store, open_in_copy
+from peer.storage.threads import OnRead
+from peer.storage.untracked import untracked
+from peer.sync.planning.situation import Presence
+from peer.sync.private_paths import PrivatePaths, scan_options
+from peer.sync.state import folder_settings
+from peer.sync.state.local_state import Change, Observation
+from peer.sync.state.metadata import is_disk_unavailable
+from trimaran.errors import TrimaranError
+
+_OTHER_SPELLING: Final = PathIssue(
+    "secrets", "this disk cannot tell its name from a secret, ignored or excluded one; rename or exclude it"
+)
+# Stands for the row of every file that is exactly as recorded, so that a full scan needs little memory.
+_UNCHANGED_ROW: Final = Row(bytes(HASH_BYTES), UNCHANGED_FILE.signature)
+
+
+class _AllPaths:
+    def __contains__(self, path: object) -> bool:
+        return True
+
+
+ALL_PATHS: Final = _AllPaths()
+
+
+@dataclass(frozen=True)
+class _PathsWhere:
+    """A view of the paths whose rows satisfy a condition. Unlike a set, it takes no memory for each path."""
+
+    rows: Mapping[str, Row]
+    condition: Callable[[Row], bool]
+
+    def __contains__(self, path: object) -> bool:
+        row = self.rows.get(str(path))
+        return row is not None and self.condition(row)
+
+
+@dataclass
+class Comparison:
+    """One scan of a working copy.
+
+    `run` blocks, changes nothing, and raises `OSError` if no file can be opened.
+    """
+
+    copy: WorkingCopy
+    folder: FolderConfig | None
+    store: Store
+    database: StateDatabase
+    hashed: Mapping[str, tuple[Signature, int]]  # From the previous observation.
+    only: Collection[str] | None = None  # The subtrees to scan, or None for everything.
+    suspect: Container[str] = ()  # Files to hash even if they look unchanged.
+    on_read: OnRead | None = None  # Without it, nothing is hashed.
+
+    def run(self) -> Observation:
+        """Compare the disk with the rows. The caller saves the result's `row_updates`."""
+        copy, folder, index = self.copy, self.folder, self.store.index
+        saved = index.iter_rows(copy) if self.only is None else index.rows_around(copy, self.only).items()
+        found = Observation()
+        rows = {path: self._check_file(path, row, found) if row.is_file else row for path, row in saved}
+        if folder is not None and is_disk_unavailable(copy, folder):
+            found.presence = Presence.AWAY
+        elif not os.path.lexists(copy.path):
+            found.presence = Presence.DELETED if rows or index.has_rows(copy) else Presence.PRESENT
+        elif folder is not None:
+            if folder.publishes:
+                self._find_publishable(folder, rows, found)
+            else:
+                self._find_deviations(folder, rows, found)
+            paths = (*rows, *found.changes, *found.added)
+            candidates = (
+                path
+                for path in paths
+                if conflict_original_path(path) and not conflict_original_path(parent_of(path))
+            )
+            found.conflicts = dict.fromkeys(
+                path for path in candidates if os.path.lexists(copy.folder / path)
+            )
+        return found
+
+    def _check_file(self, path: str, row: Row, found: Observation) -> Row:
+        """Return a file's row with its current status, or `_UNCHANGED_ROW`.
+
+        The file is hashed only if its metadata is inconclusive. The result is also recorded in `found`.
+        """
+        location = f"{parent_of(self.copy.path)}/{path}"
+        signature, ctime_ns, status = row.signature, row.ctime_ns, FileStatus.MISSING
+        on_disk = None
+        with suppress(OSError):
+            on_disk = os.stat(location)  # noqa: PTH116 - faster
+            signature, ctime_ns, status = (
+                Signature.from_stat(on_disk),
+                on_disk.st_ctime_ns,
+                FileStatus.CHANGED,
+            )
+        looks_same = signature == row.signature and row.matches_ctime(ctime_ns) and path not in self.suspect
+        is_as_recorded = looks_same and row.status is FileStatus.UNCHANGED
+        has_mode = on_disk is not None and bool(on_disk.st_mode & stat.S_IXUSR) == row.executable
+        if is_as_recorded and has_mode and row.scope is ContentScope.GROUP and not row.is_dereferenced:
+            return _UNCHANGED_ROW
+        # The status is announced to the group, so it must reveal nothing about the target of a member's symlink.
+        if not (is_as_recorded or row.is_dereferenced) and is_behind_link(self.copy, path):
+            status = FileStatus.MISSING
+        before = row
+        if status is FileStatus.MISSING or signature.size_bytes != row.signature.size_bytes:
+            pass  # Hashing cannot change that.
+        elif looks_same and row.status is not FileStatus.MISSING:
+            # The file looks as it did when its row was written, so the recorded status still holds.
+            status = row.status
+        elif self.hashed.get(path) == (signature, ctime_ns) and path not in self.suspect:
+            # An earlier scan hashed the file in this state, and found it changed.
+            found.hashed[path] = signature, ctime_ns
+        elif self.on_read is None:
+            # Hashing is not allowed, so the row stays as it is until a later scan.
+            found.has_unread, status = True, row.status
+        else:
+            new_ctime_ns = ctime_to_record(ctime_ns, time.time_ns()) if row.ctime_ns else 0
+            # A changed file keeps its old signature and ctime. That tells an edit, which is published, from corruption.
+            if self._has_content(path, row, self.on_read):
+                status, row = FileStatus.UNCHANGED, replace(row, signature=signature, ctime_ns=new_ctime_ns)
+            else:
+                found.hashed[path] = signature, ctime_ns
+        if status is not row.status:
+            row = replace(row, status=status)
+        if row != before:
+            found.row_updates[path] = row
+        if status is not FileStatus.UNCHANGED:
+            found.modified[path] = row
+        return row
+
+    def _has_content(self, path: str, row: Row, on_read: OnRead) -> bool:
+        """Hash a file, and return whether it matches its row. An unreadable file does not match."""
+        try:
+            with open_in_copy(self.copy, path, is_dereferenced=row.is_dereferenced) as file:
+                return self.store.has_content(
+                    self.copy.group, file, row.content, row.signature.size_bytes, on_read
+                )
+        except OSError as error:
+            if error.errno in NO_RESOURCES:
+                raise
+            return False
+
+    def _find_publishable(self, folder: FolderConfig, rows: Mapping[str, Row], found: Observation) -> None:
+        """Record in `found` the changes to publish, and the paths that cannot be published."""
+        copy, selector = self.copy, Selector(folder.selection)
+        options = scan_options(self.store, folder_settings.for_copy(self.database, copy, folder), folder)
+        # Known files skip the ignore patterns and most checks for secrets. Every edit is checked, because a member
+        # could send a harmless file with a secret's name, and could even make this device publish it once.
+        known = _PathsWhere(rows, _is_intact_group_file)
+        unchanged = _PathsWhere(rows, lambda row: row is _UNCHANGED_ROW)
+        try:
+            scanned = scan(
+                Path(copy.path),
+                replace(options, known=known, unchanged=unchanged, skips_mounts=True),
+                self.only,
+            )
+        except TrimaranError as error:
+            found.issues[copy.top] = PathIssue(error.code, error.message)
+            return
+        if str(scanned.path) != copy.path:
+            found.issues[copy.top] = PathIssue("not-shareable", f"it has become a link to {scanned.path}")
+            return
+        # In a group folder, a member may have chosen the name of a share that is a single file.
+        needs_check = copy.top not in known or has_key_suffix(copy.top)
+        if scanned.kind == "file" and not folder.name and needs_check:
+            _check_single_file(scanned, options)
+        _ignore_unstored_modes(scanned, rows)
+        skipped = {*scanned.ignored, *scanned.issues}
+        # A directory that the group has deleted stays on disk if it contains a file such as .DS_Store. It
+        # must not come back on every device, so a new directory with ignored entries is published only
+        # together with a file.
+        leftovers = set(with_ancestors(scanned.ignored)) - rows.keys() - {copy.top}
+        private_paths = PrivatePaths(copy, folder, options)
+        for path, change in _differences(scanned, rows).items():
+            is_folder = change is FOLDER_ROW or (change is None and rows[path].is_folder)
+            is_selected = path == copy.top or selector.selects(path, is_folder=is_folder)
+            is_scanned = self.only is None or covering_path(path, self.only)
+            is_skipped = path in leftovers or covering_path(path, skipped)
+            if not is_selected or not is_scanned or is_skipped:
+                continue
+            if change is not None and private_paths.is_other_spelling(path, is_folder=is_folder):
+                found.issues[path] = _OTHER_SPELLING
+            else:
+                found.changes[path] = change
+        for path, issue in scanned.issues.items():
+            is_unchanged = path in rows and rows[path].is_file and path not in found.modified
+            is_unchanged &= issue != sqlite_files.IN_USE
+            if not is_unchanged and (selector.selects(path) and selector.selects(path, is_folder=True)):
+                found.issues[path] = issue
+        found.ignored = dict.fromkeys(scanned.ignored)
+
+    def _find_deviations(self, folder: FolderConfig, rows: Mapping[str, Row], found: Observation) -> None:
+        """Find what differs from the rows in a folder that only receives, except its hook's output."""
+        copy, selector = self.copy, Selector(folder.selection)
+        with Tree(copy.folder) as tree:
+            for path, row in rows.items():
+                is_selected = path == copy.top or selector.selects(path, is_folder=row.is_folder)
+                if is_selected and not _matches_row(tree, path, row, checks_mode=folder.mode == "mirror"):
+                    found.changes[path] = None
+            added = untracked(tree, Path(copy.path), rows, selector, self.only) if rows else []
+        (found.changes if folder.mode == "mirror" else found.added).update(dict.fromkeys(added))
+        for paths in (found.changes, found.added):
+            for path in [path for path in paths if covering_path(path, copy.hook_output)]:
+                del paths[path]
+
+
+def is_behind_link(copy: WorkingCopy, path: str) -> bool:
+    """Whether a path, or a directory between it and the working copy's root, is a symlink."""
+    parent = parent_of(copy.path)
+    return any(os.path.islink(f"{parent}/{part}") for part in with_ancestors([path]) if "/" in part)  # noqa: PTH114 - faster
+
+
+def _is_intact_group_file(row: Row) -> bool:
+    return row.is_file and row.status is FileStatus.UNCHANGED and row.scope is ContentScope.GROUP
+
+
+def _check_single_file(scanned: Scan, options: ScanOptions) -> None:
+    """Add an issue to the scan of a single file if the file looks secret."""
+    path = scanned.path
+    with suppress(FileNotFoundError, PermissionError):  # The file cannot be published then either.
+        if reason := secret_reason(path, path.stat(), Patterns(options.allow_secrets)):
+            scanned.issues[path.name] = PathIssue("secrets", reason)
+
+
+def _ignore_unstored_modes(scanned: Scan, rows: Mapping[str, Row]) -> None:
+    """Give the scanned files the executable bits of their rows, if the file system cannot store that bit."""
+    directory = scanned.path if scanned.kind == "folder" else scanned.path.parent
+    for path, file in scanned.files.items():
+        executable = path in rows and rows[path].executable
+        if file.executable != executable and file.target is None and not stores_executable_bit(directory):
+            scanned.files[path] = replace(file, executable=executable)
+
+
+def _differences(scanned: Scan, rows: Mapping[str, Row]) -> dict[str, Change]:
+    """Return the paths at which a scan differs from the rows, by metadata alone.
+
+    Deleted paths map to None.
+    """
+    changes: dict[str, Change] = dict.fromkeys(rows.keys() - scanned.files.keys() - set(scanned.folders))
+    for path in scanned.folders:
+        if path not in rows or not rows[path].is_folder:
+            changes[path] = FOLDER_ROW
+    for path, file in scanned.files.items():
+        row = rows.get(path)
+        if (
+            row is None
+            or (row.signature, row.executable) != (file.signature, file.executable)
+            or (row.is_dereferenced != file.is_dereferenced and file.target is None)
+            or not row.matches_ctime(file.ctime_ns)
+        ):
+            changes[path] = file
+    return changes
+
+
+def _matches_row(tree: Tree, path: str, row: Row, *, checks_mode: bool) -> bool:
+    """Return whether a path is as its row describes. For a file, `row.status` must already be up to date."""
+    try:
+        status = tree.at(path).status()
+    except OSError:
+        return False
+    if row.is_folder:
+        return stat.S_ISDIR(status.st_mode)
+    if not row.is_file:
+        return stat.S_ISLNK(status.st_mode) and status.st_mtime_ns == row.signature.mtime_ns
+    has_mode = (
+        not checks_mode or row is _UNCHANGED_ROW or bool(status.st_mode & stat.S_IXUSR) == row.executable
+    )
+    return has_mode and stat.S_ISREG(status.st_mode) and row.status is FileStatus.UNCHANGED

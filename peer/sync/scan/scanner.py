@@ -1,0 +1,269 @@
+"""Schedules the scans of working copies: partial scans after file system events, and periodic full scans.
+
+A scan compares the disk with the working copy's index rows (see `Comparison`). It holds the working copy's lock,
+so it never sees a half-applied update. It stores the result in `LiveCopy.local`, and then wakes the
+reconciler.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+import os
+import time
+from collections.abc import Awaitable, Callable, Collection, Container, Iterable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Final
+
+from cluster.api.tasks import TaskSet, finish_in_thread, wait_for_event
+from peer.home.records import WorkingCopy
+from peer.paths import outermost_paths
+from peer.settings import Timings
+from peer.sharing.offers import Offers
+from peer.storage.index import Index, Row
+from peer.storage.store import Store
+from peer.storage.threads import Author, FileThreads, OnRead
+from peer.storage.update import unchanged_entries
+from peer.sync.planning.situation import DELETION_UNSETTLED, Presence
+from peer.sync.scan.comparison import Comparison
+from peer.sync.state.copies import LiveCopy, WorkingCopies
+from peer.sync.state.local_state import Observation
+from peer.sync.state.relocation import check_marker
+
+log = logging.getLogger("trimaran.peer.sync")
+
+PAUSE_SECONDS_MAX: Final = 3600.0
+COPIES_PER_JOB: Final = 100  # Handing a job to a thread costs more than scanning a small working copy.
+PATHS_MAX: Final = 2_000  # With more changed paths, one full scan is cheaper.
+RETRY_SECONDS: Final = 10.0
+
+
+@dataclass
+class _ScheduledScan:
+    """The scan that is due for one working copy."""
+
+    due_at: float = math.inf  # Monotonic time, or infinity if nothing is scheduled.
+    paths: set[str] = field(default_factory=set)
+    suspect: set[str] = field(default_factory=set)  # Files to hash even if their size and time are unchanged.
+    # Wakes the task, because `due_at` may be earlier.
+    changed: asyncio.Event = field(default_factory=asyncio.Event)
+
+
+@dataclass(eq=False)
+class Scanner:
+    """Runs the scans of all working copies. Call it on the event loop; the disk is read in worker threads."""
+
+    _store: Store
+    _offers: Offers
+    _copies: WorkingCopies
+    _scan_threads: FileThreads
+    _tasks: TaskSet
+    _timings: Timings
+
+    def __post_init__(self) -> None:
+        self._scheduled: dict[LiveCopy, _ScheduledScan] = {}  # An entry exists while its task runs.
+
+    def schedule(
+        self, live: LiveCopy, paths: Iterable[str], delay_seconds: float = 0.0, suspect: str = ""
+    ) -> None:
+        """Scan these subtrees in the background. The file `suspect` is hashed even if it looks unchanged.
+
+        Calls are merged into one scan, which starts at the earliest requested time. Without paths, the scan
+        checks again what is already known to have changed.
+        """
+        if live not in self._scheduled:
+            self._scheduled[live] = _ScheduledScan()
+            self._tasks.start(self._run_scheduled_scans(live, self._scheduled[live]))
+        request = self._scheduled[live]
+        request.due_at = min(request.due_at, time.monotonic() + delay_seconds)
+        request.paths.update(paths)
+        if suspect:
+            request.suspect.add(suspect)
+        request.changed.set()
+
+    def mark_suspect(self, copy_id: int, path: str) -> None:
+        """Hash a file in which the store did not find a chunk."""
+        if (live := self._copies.by_id.get(copy_id)) is not None:
+            self.schedule(live, [path], suspect=path)
+
+    async def _run_scheduled_scans(self, live: LiveCopy, request: _ScheduledScan) -> None:
+        """Run the scans of one working copy, until none is scheduled or the working copy is removed."""
+        try:
+            while request.due_at < math.inf and live in self._copies:
+                request.changed.clear()
+                if (seconds := request.due_at - time.monotonic()) > 0:
+                    await wait_for_event(request.changed, seconds)
+                    continue
+                # Take the pending work. What is scheduled during the scan is left for the next iteration.
+                paths, suspect, started_at = request.paths, request.suspect, time.monotonic()
+                request.due_at, request.paths, request.suspect = math.inf, set(), set()
+                try:
+                    await self.scan(live, paths, suspect)
+                except OSError as error:  # Too many files are open, or the home's disk is full.
+                    log.warning("cannot scan %s: %s", live.copy.path, error.strerror)
+                    self.schedule(live, paths, RETRY_SECONDS)
+                # A program that keeps writing must not keep the daemon scanning all the time.
+                await asyncio.sleep(min(2 * (time.monotonic() - started_at), RETRY_SECONDS))
+        finally:
+            del self._scheduled[live]
+
+    async def scan(
+        self,
+        live: LiveCopy,
+        paths: Collection[str] | None = None,
+        suspect: Container[str] = (),
+        *,
+        may_hash: bool = True,
+    ) -> None:
+        """Scan the subtrees `paths` and the known changes now, or the whole working copy for None.
+
+        Without `may_hash`, the scan reads only metadata, and schedules a second scan if files need hashing.
+        The caller must not hold `live.lock`. Raises `OSError`.
+        """
+        copy, local = live.copy, live.local
+        async with live.lock:
+            if live not in self._copies:
+                return
+            comparison = self._comparison(live)
+            comparison.only, comparison.suspect = self._subtrees(live, paths), suspect
+
+            def compare(on_read: OnRead) -> Observation:
+                # `Comparison` hashes files only if it has this callback, which raises on cancellation.
+                comparison.on_read = on_read if may_hash else None
+                if comparison.folder and check_marker(self._store.index, copy, comparison.folder):
+                    comparison.only = None
+                found = comparison.run()
+                copy.is_mount_point |= os.path.ismount(copy.path)
+                return found
+
+            # A scan that does not hash is short, and must not queue behind an author's long ones.
+            user = copy.base.shared_by if may_hash and copy.base else ""
+            author = Author(copy.group.name, user)
+            found = await self._scan_threads.run(compare, author=author)
+            if comparison.only is not None and found.presence is Presence.PRESENT:
+                # After a partial scan, the paths outside the scanned subtrees keep their previous results.
+                found = found.completed_by(local.observation, comparison.only)
+            is_path_reused = found.presence is Presence.PRESENT and await self._is_path_reused(live)
+            if not is_path_reused:
+                is_deleted = found.presence is Presence.DELETED
+                if found.presence is not Presence.AWAY and is_deleted != (copy.deleted_at is not None):
+                    copy.deleted_at = time.time() if is_deleted else None
+                    copy.spreads_deletion = is_deleted and self._copies.is_plain_entry(live)
+                    live.deletion_hold = DELETION_UNSETTLED
+                    await self._copies.save_if_possible(live)
+                self._record(live, found)
+            # This comes last, so that the status shows the changes even if the disk is full.
+            if found.row_updates:
+                await finish_in_thread(_save_file_states, self._store.index, copy, found.row_updates)
+        if is_path_reused:
+            await self._copies.forget(live)  # Its folder creates a new one, which is merged without a base.
+            return
+        if found.has_unread:
+            self.schedule(live, [copy.top])
+        # Files have changed, so the pieces that this peer can upload may have changed too.
+        if found.row_updates:
+            await self._offers.refresh(copy.group, copy.share_id)
+
+    async def _is_path_reused(self, live: LiveCopy) -> bool:
+        """Whether other files have taken the path of a two-way working copy that was deleted a while ago.
+
+        With the old rows, it would replace the share. A build that recreates its output does so within the
+        timeout.
+        """
+        copy, folder = live.copy, self._copies.synced_folder(live.copy)
+        # A running step (`live.task`) may itself be recreating the path.
+        if folder is None or folder.mode != "two-way" or live.task is not None:
+            return False
+        if copy.deleted_at is None or time.time() - copy.deleted_at < folder.busy_timeout_seconds:
+            return False
+
+        # A single entry that still matches its row shows that the same working copy is back.
+        return not await asyncio.to_thread(any, unchanged_entries(copy, self._store, copy.top))
+
+    def _comparison(self, live: LiveCopy) -> Comparison:
+        folder = self._copies.effective_folder(live)
+        return Comparison(live.copy, folder, self._store, self._store.database, live.local.observation.hashed)
+
+    def _subtrees(self, live: LiveCopy, paths: Collection[str] | None) -> set[str] | None:
+        """Return the disjoint subtrees to scan, or None for a full scan."""
+        folder = self._copies.synced_folder(live.copy)
+        can_scan_part = (
+            folder is not None and folder.mode != "mirror" and live.local.disk.presence is Presence.PRESENT
+        )
+        if paths is None or not can_scan_part:
+            return None
+        subtrees = outermost_paths({*paths, *live.local.observation.changes})
+        return None if live.copy.top in subtrees or len(subtrees) > PATHS_MAX else subtrees
+
+    def _record(self, live: LiveCopy, found: Observation) -> None:
+        """Store a complete observation, and wake the reconciler.
+
+        Changes are published only after they have been stable for `settle_seconds`. Until then their paths
+        are *busy*, and another scan is scheduled to check them. A folder that does not publish need not wait.
+        """
+        folder, now, local = self._copies.synced_folder(live.copy), time.monotonic(), live.local
+        if folder is not None and folder.publishes:
+            settle_seconds = self._timings.settle_seconds
+            local.record(found, now, settle_seconds, folder.busy_timeout_seconds)
+            if local.disk.busy:
+                self.schedule(live, (), local.next_check_at(now, settle_seconds) - now)
+        else:
+            local.record(found, now, settle_seconds=0.0, busy_timeout_seconds=math.inf)
+        self._copies.mark_dirty(live)
+
+    async def scan_all(self, copies: Iterable[LiveCopy] | None = None) -> None:
+        """Scan working copies completely, by default all.
+
+        Files that must be hashed are left to the background.
+        """
+        # A share that has not arrived yet has nothing to compare. Share id 0 is a local one that is not
+        # published.
+        wanted = [live for live in copies or self._copies if live.is_saved or not live.copy.share_id]
+        for start in range(0, len(wanted), COPIES_PER_JOB):
+            batch = wanted[start : start + COPIES_PER_JOB]
+            for live, found in zip(batch, await self._compare_without_locks(batch), strict=True):
+                if found == live.local.observation:  # An error gives None, which counts as a change.
+                    if live.local.disk.presence is Presence.UNKNOWN:  # This is the first scan.
+                        self._record(live, found)
+                elif live.lock.locked() and copies is None:
+                    self.schedule(live, [live.copy.top])  # One busy working copy must not delay all others.
+                else:
+                    with suppress(OSError):  # The next round tries again.
+                        await self.scan(live, may_hash=False)
+
+    async def _compare_without_locks(self, batch: Sequence[LiveCopy]) -> list[Observation | None]:
+        """Compare many working copies in one job. The results only show which ones need a real scan."""
+        comparisons = [self._comparison(live) for live in batch]
+
+        def compare(comparison: Comparison) -> Observation | None:
+            with suppress(OSError):
+                return comparison.run()
+            return None
+
+        return await self._scan_threads.run(lambda _: list(map(compare, comparisons)), author=None)
+
+    async def run(self, after_round: Callable[[], Awaitable[None]]) -> None:
+        """Scan everything periodically, for the changes that no event has reported, until cancelled."""
+        pause_seconds = pause_seconds_min = self._timings.rescan_seconds
+        while True:
+            await asyncio.sleep(pause_seconds)
+            started_at = time.monotonic()
+            await self.scan_all()
+            await after_round()
+            # Pause for a multiple of the scan's duration, which bounds the load that a large folder causes.
+            seconds = self._timings.rescan_pause_factor * (time.monotonic() - started_at)
+            pause_seconds = max(pause_seconds_min, min(seconds, PAUSE_SECONDS_MAX))
+
+
+def _save_file_states(index: Index, copy: WorkingCopy, rows: Mapping[str, Row]) -> None:
+    """Save the rows that a scan has updated. Blocks. Raises `OSError` only if a new status cannot be saved.
+
+    New timestamps merely spare the next scan from hashing, so a full disk need not fail the scan because of them.
+    """
+    try:
+        index.update_file_states(copy, rows)
+    except OSError:
+        if any(index.content_at(copy, path) != (row.content, row.status) for path, row in rows.items()):
+            raise

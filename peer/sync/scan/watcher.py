@@ -1,0 +1,158 @@
+"""Turns file system events in mirrors and in the folders that publish into scans of the changed paths.
+
+Events are only hints. The periodic scan finds what they miss, for example on a network disk. Receive-only
+folders are not watched, because a program that keeps writing there would keep the daemon scanning. For the same
+reason, a mirror ignores the events of the paths that it leaves alone.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from watchfiles import awatch
+
+from cluster.api.tasks import TaskSet, cancel_and_wait, wait_for_event
+from peer.home.records import FolderConfig, WorkingCopy
+from peer.paths import covering_path, is_internal_name, parent_of
+from peer.settings import Timings
+from peer.storage import sqlite_files
+from peer.storage.plan import Selector
+from peer.sync.scan.scanner import Scanner
+from peer.sync.state.copies import WorkingCopies
+
+log = logging.getLogger("trimaran.peer.sync")
+logging.getLogger("watchfiles").setLevel(logging.WARNING)
+
+CHECK_SECONDS: Final = 2.0  # Between checks of whether a watched directory was replaced by another one.
+STARTUP_SECONDS: Final = 0.5  # The time that the operating system is given to set up its watches.
+POLL_PAUSE_FACTOR: Final = 50  # Without events, scans pause this many times as long as they ran.
+
+
+@dataclass(eq=False)
+class Watcher:
+    """Watches synced folders, and polls them if notifications fail. It runs on the event loop."""
+
+    _copies: WorkingCopies
+    _scanner: Scanner
+    _scan_folder: Callable[[FolderConfig], Awaitable[None]]
+    _scan_top_level: Callable[[FolderConfig], Awaitable[None]]
+    _tasks: TaskSet
+    _timings: Timings
+
+    async def run(self) -> None:
+        """Watch until cancelled."""
+        roots: dict[FolderConfig, tuple[str, bool, int]] = {}
+        tasks: list[asyncio.Task[None]] = []
+        try:
+            while True:
+                self._copies.folders_changed.clear()
+                watched = [folder for folder in self._copies.all_folders() if folder.mode != "receive-only"]
+                found = await asyncio.to_thread(_find_roots, watched) if watched else {}
+                if found != roots:
+                    await cancel_and_wait(*tasks)
+                    # `awatch` is either recursive or not for all of its paths, so each kind gets its own
+                    # task.
+                    tasks = [
+                        asyncio.create_task(self._watch(found, is_recursive=flag)) for flag in (True, False)
+                    ]
+                    await asyncio.sleep(STARTUP_SECONDS)
+                    roots = found
+                    self._tasks.start(self._scan(watched))  # Nothing was watching meanwhile.
+                await wait_for_event(self._copies.folders_changed, CHECK_SECONDS if watched else None)
+        finally:
+            await cancel_and_wait(*tasks)
+
+    async def _watch(self, roots: dict[FolderConfig, tuple[str, bool, int]], *, is_recursive: bool) -> None:
+        """Watch the `roots` (see `_find_roots`) whose recursion flag is `is_recursive`, until cancelled."""
+        paths = {folder: path for folder, (path, flag, _) in roots.items() if flag == is_recursive}
+        if not paths:
+            return
+        timings = self._timings
+        try:
+            async for events in awatch(
+                *set(paths.values()),
+                watch_filter=None,
+                recursive=is_recursive,
+                debounce=max(1, int(timings.debounce_seconds * 1000)),
+                ignore_permission_denied=True,
+            ):
+                changed = {path for _, path in events}
+                # A database is free again when its side files disappear.
+                changed |= {sqlite_files.database_of(path) for path in changed}
+                await self._dispatch(paths, changed)
+        except (OSError, RuntimeError) as error:  # There are too many directories, or a name is not UTF-8.
+            log.warning("file system notifications are unavailable, so watched folders are polled: %s", error)
+        # Notifications have failed, so fall back to polling.
+        while True:
+            started_at = time.monotonic()
+            await self._scan(paths)
+            await asyncio.sleep(
+                max(timings.settle_seconds / 2, POLL_PAUSE_FACTOR * min(time.monotonic() - started_at, 1))
+            )
+
+    async def _dispatch(self, folders: Iterable[FolderConfig], paths: set[str]) -> None:
+        """Schedule scans for the changed absolute `paths`, in the working copies that contain them."""
+        copies = self._copies
+        for folder in folders:
+            # The scanner takes paths relative to a working copy's parent, so the first component (`top`)
+            # names the working copy.
+            parent = (parent_of(folder.path) if folder.name else folder.path.rstrip("/")) + "/"
+            by_top: dict[str, set[str]] = {}
+            for path in paths:
+                if path == folder.path or path.startswith(folder.path + "/"):
+                    relative = path.removeprefix(parent)
+                    if not any(map(is_internal_name, relative.split("/"))):
+                        by_top.setdefault(relative.partition("/")[0], set()).add(relative)
+            needs_top_level = False
+            for top, changed in by_top.items():
+                if not top:
+                    continue
+                members = [
+                    live for live in copies.at(parent + top) if copies.synced_folder(live.copy) is not None
+                ]
+                # An entry without a working copy may be a new or renamed share. Any other may have been deleted.
+                needs_top_level |= not members or top in changed
+                for live in members:
+                    if folder.publishes:
+                        self._scanner.schedule(live, changed)
+                    elif _may_need_repair(live.copy, folder, changed):
+                        # A mirror is always scanned completely, so one scan should cover a burst of changes.
+                        self._scanner.schedule(live, changed, self._timings.settle_seconds)
+            if needs_top_level:
+                await self._scan_top_level(folder)
+
+    async def _scan(self, folders: Iterable[FolderConfig]) -> None:
+        """Scan these folders completely."""
+        for folder in folders:
+            await self._scan_folder(folder)
+
+
+def _may_need_repair(copy: WorkingCopy, folder: FolderConfig, paths: Iterable[str]) -> bool:
+    """Whether a mirror would undo a change at one of these paths."""
+    selector, spared = Selector(folder.selection), copy.hook_output.union(copy.issues)
+    return any(
+        (selector.selects(path) or selector.selects(path, is_folder=True)) and not covering_path(path, spared)
+        for path in paths
+    )
+
+
+def _find_roots(folders: Iterable[FolderConfig]) -> dict[FolderConfig, tuple[str, bool, int]]:
+    """Return the directory to watch for each folder, whether to watch it recursively, and its inode.
+
+    Blocks.
+    """
+    roots = {}
+    for folder in folders:
+        path = Path(folder.path)
+        with suppress(OSError):
+            # Editors save a file by replacing it, which only its parent directory reports.
+            root = path if path.is_dir() else path.parent
+            roots[folder] = str(root), root == path, root.stat().st_ino
+    return roots

@@ -1,0 +1,1 @@
+"""What this device knows about its working copies and synced folders."""

@@ -1,0 +1,532 @@
+"""The registry of this device's synced folders and working copies, with the run-time state of each.
+
+A working copy belongs to a synced folder by its path alone (see `synced_folder`). It is *dirty* if the reconciler must
+ask the planner about it again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+import os
+import secrets
+import time
+from bisect import bisect_left, insort
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager, contextmanager
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from cluster.api import types as t
+from cluster.api.tasks import KeyedLocks, TaskSet, finish_in_thread
+from peer.download.download import Download
+from peer.download.downloads import Downloads
+from peer.home.records import FolderConfig, GetRequest, GroupKey, ShareRequest, WorkingCopy
+from peer.paths import may_overlap, parent_of, path_in_share
+from peer.sharing.offers import Offers
+from peer.storage.atomic import remove_tree
+from peer.storage.plan import Selector
+from peer.storage.store import Store
+from peer.storage.update import recover
+from peer.sync import errors
+from peer.sync.planning.situation import DELETION_UNSETTLED, Failure, Status, Step
+from peer.sync.state.local_state import LocalState
+from peer.tracker.agent import TrackerAgent
+from peer.tracker.group_view import Position
+from trimaran.errors import TrimaranError
+from trimaran.reports import OnProgress
+
+log = logging.getLogger("trimaran.peer.sync")
+
+# The fields of a working copy that must stay consistent with its index rows. `changing_base` rolls them back.
+_BASE_FIELDS: Final = (
+    "share_id",
+    "share_owner",
+    "name",
+    "era",
+    "is_removed",
+    "base",
+    "outstanding",
+    "selection",
+    "issues",
+    "pending",
+)
+
+
+@dataclass(eq=False)
+class LiveCopy:
+    """A working copy in the running daemon. Nothing here outlasts a restart, except `copy`."""
+
+    copy: WorkingCopy
+    # Whether `copy` is in the database. A synced folder creates a working copy in memory for each share, and
+    # saves it only when there is something to remember, such as a download that has begun.
+    is_saved: bool = False
+    # Held while the files or their index rows are compared or changed. It is not reentrant.
+    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+    local: LocalState = field(default_factory=LocalState)  # The results of the latest scans.
+    has_tried_adoption: bool = False  # Set when the `Adopt` step need not run again.
+    deletion_hold: Status | None = DELETION_UNSETTLED  # `TopLevel` clears this when a deletion may spread.
+    searches: dict[Position, asyncio.Task[None]] = field(default_factory=dict)  # For missing manifests.
+    unavailable: dict[Position, Status] = field(default_factory=dict)  # Why some of them have not arrived.
+
+    step: Step | None = None  # The step that `task` runs.
+    task: asyncio.Task[None] | None = None
+    started_at: float = 0.0  # The monotonic time at which `step` started.
+    download: Download | None = None  # The download of the running step, if it has one.
+    claimed_bytes: int = 0  # The part of the folder's quota that the running download will use.
+    failures: dict[type, Failure] = field(default_factory=dict)  # The latest failure of each type of step.
+    # Rises when a download is cut off before it has received anything, and falls otherwise.
+    interruptions: int = 0
+    busy_head: tuple[int, float] = (0, 0.0)  # The id of the latest busy head, and when it was first seen.
+    has_open_staging: bool = False  # The staging folder may be open, so `close_staging` has to flush it.
+    timer: asyncio.TimerHandle | None = None  # Runs the planner again.
+    holds: int = 0  # The number of active `suspended` blocks. No step starts unless it is 0.
+
+    # The result of `copy.request`, or its `TrimaranError`. It is cancelled if the request is withdrawn.
+    outcome: asyncio.Future[Any] | None = None
+    listeners: list[OnProgress] = field(default_factory=list)  # One for each command that waits.
+
+    @property
+    def has_unfinished_download(self) -> bool:
+        copy = self.copy
+        return bool(copy.staging or copy.is_paused or self.download or isinstance(copy.request, GetRequest))
+
+    @property
+    def has_queued_share(self) -> bool:
+        request = self.copy.request
+        return isinstance(request, ShareRequest) and request.is_queued and request.error is None
+
+    def expect_outcome(self) -> asyncio.Future[Any]:
+        """Return the future that all commands waiting for the request share, creating it if necessary."""
+        if self.outcome is None or self.outcome.done():
+            self.outcome = asyncio.get_running_loop().create_future()
+        return self.outcome
+
+    def finish_request(self, outcome: object) -> None:
+        """Wake the waiting commands with a result or a `TrimaranError`.
+
+        This does not clear `copy.request`.
+        """
+        future, self.outcome = self.outcome, None
+        if future is not None and not future.done():
+            future.set_result(outcome)
+
+
+@dataclass(eq=False)
+class WorkingCopies:
+    """Holds the working copies and synced folders, with lookups by id, share, name and path.
+
+    After changing the path, the name or the share id of a working copy, call `reindex`. Methods must be
+    called on the event loop. Methods that save raise `OSError` if the disk is full.
+    """
+
+    _agent: TrackerAgent
+    _store: Store
+    _offers: Offers
+    _downloads: Downloads
+    _tasks: TaskSet
+    records: dict[int, WorkingCopy]  # By id. The store's threads read this.
+    is_in_replica: Callable[[Path], bool]
+
+    def __post_init__(self) -> None:
+        self.request_lock = KeyedLocks()  # Serializes the commands for one group and name.
+        self.folders_changed = asyncio.Event()
+        self.by_id: dict[int, LiveCopy] = {}
+        self.folders: dict[tuple[GroupKey, str], FolderConfig] = {}  # By group and path.
+        self.running: set[LiveCopy] = set()  # The working copies that have a running step.
+        self.dirty: dict[LiveCopy, None] = {}  # An ordered set of the working copies to plan again.
+        self.has_dirty = asyncio.Event()
+        self.backing_off: set[LiveCopy] = set()  # The working copies that are waiting to retry a step.
+        # Called with the group, the path and the share id that a working copy has given up.
+        self.on_vacated: Callable[[GroupKey, str, int], None] = lambda group, path, share_id: None
+        # Each working copy is listed under two keys: (`GroupKey`, share id) and (group name, share name).
+        self._by_key: dict[tuple[object, object], list[LiveCopy]] = {}
+        self._paths: list[tuple[str, int]] = []  # Sorted pairs of a path with a trailing slash, and an id.
+        # The path and the keys under which each id is listed, so that `reindex` can remove the old entries.
+        self._indexed: dict[int, tuple[str, list[tuple[object, object]]]] = {}
+
+    def __iter__(self) -> Iterator[LiveCopy]:
+        return iter(list(self.by_id.values()))
+
+    def __contains__(self, live: LiveCopy) -> bool:
+        return live.copy.id in self.by_id
+
+    # --- lookups --------------------------------------------------------------------------------
+
+    def all_folders(self) -> list[FolderConfig]:
+        return sorted(self.folders.values(), key=lambda folder: (folder.group, folder.name, folder.path))
+
+    def for_share(self, group: GroupKey, share_id: int) -> list[LiveCopy]:
+        return list(self._by_key.get((group, share_id), ()))
+
+    def by_name(self, group: str, name: str) -> list[LiveCopy]:
+        """Return the working copies named GROUP/NAME, including those of deleted shares and groups."""
+        found = list(self._by_key.get((group, name), ()))
+        view = self._agent.views.by_name(group)
+        if view is not None and (head := view.by_name(name)) is not None:
+            found += self.for_share(view.key, head.file_id)
+        return [live for live in dict.fromkeys(found) if self.current_name(live) == name]
+
+    def affected_by_name(self, group: GroupKey, name: str) -> list[LiveCopy]:
+        """Return the working copies whose next step may depend on which share has this name."""
+        found = list(self._by_key.get((group.name, name), ()))
+        for folder in self.folders.values():
+            if folder.group == group and folder.name in ("", name):
+                found += self.at(folder.path if folder.name else f"{folder.path.rstrip('/')}/{name}")
+        return found
+
+    def within(self, path: str) -> list[LiveCopy]:
+        """Return the working copies of any group at or below a path."""
+        path = path.rstrip("/")
+        first, end = (bisect_left(self._paths, (path + last,)) for last in "/0")  # "0" follows "/".
+        return [self.by_id[copy_id] for _, copy_id in self._paths[first:end]]
+
+    def at(self, path: str) -> list[LiveCopy]:
+        """Return the working copies of any group at exactly this path. There can be several."""
+        key = path.rstrip("/") + "/"
+        first, end = bisect_left(self._paths, (key,)), bisect_left(self._paths, (key, math.inf))
+        return [self.by_id[copy_id] for _, copy_id in self._paths[first:end]]
+
+    def others_within(self, live: LiveCopy, path: str = "") -> list[LiveCopy]:
+        """Return the other saved working copies at or below a path, which defaults to that of `live`."""
+        return [
+            other for other in self.within(path or live.copy.path) if other is not live and other.is_saved
+        ]
+
+    def current_version(self, live: LiveCopy) -> t.FileView | None:
+        """Return the head of a working copy's share, or None if the group view does not list the share."""
+        return self._agent.views.get(live.copy.group).shares.get(live.copy.share_id)
+
+    def current_name(self, live: LiveCopy) -> str:
+        """Return the share's name in the group view, or else its saved name, which lags behind a rename."""
+        head = self.current_version(live)
+        return head.name if head is not None else live.copy.name
+
+    def synced_folder(self, copy: WorkingCopy) -> FolderConfig | None:
+        """Return the synced folder that a working copy belongs to, as the user configured it, or None.
+
+        That is a single-share folder at the same path, or else a group folder that is its parent. Use
+        `effective_folder` to decide how local changes are treated.
+        """
+        own = self.folders.get((copy.group, copy.path))
+        if own is not None and own.name and own.name == copy.synced_as:
+            return own
+        parent = self.folders.get((copy.group, parent_of(copy.path) or "/"))
+        return parent if parent is not None and not parent.name and not copy.has_own_name else None
+
+    def effective_folder(self, live: LiveCopy) -> FolderConfig | None:
+        """Return the synced folder, with the mode that actually applies to this working copy.
+
+        A mirror acts as receive-only for a path that the user shared, or that contains another working copy,
+        so that it never reverts the user's own files.
+        """
+        folder = self.synced_folder(live.copy)
+        if (
+            folder is not None
+            and folder.mode == "mirror"
+            and (live.copy.is_source or self.others_within(live))
+        ):
+            return replace(folder, mode="receive-only")
+        return folder
+
+    def is_plain_entry(self, live: LiveCopy) -> bool:
+        """Whether a working copy is an entry of a two-way group folder that the user can delete for everyone."""
+        copy, folder = live.copy, self.synced_folder(live.copy)
+        if folder is None or folder.name or folder.mode != "two-way":
+            return False
+        if copy.is_pinned or copy.is_removed or copy.is_mount_point or copy.metadata_place == "inside":
+            return False
+        if copy.base is None:
+            return not copy.share_id
+        selector = Selector(folder.selection)
+        is_synced = (
+            not selector.excludes(copy.top, is_folder=True)
+            if copy.base.kind == "folder"
+            else selector.selects(copy.top)
+        )
+        return is_synced and copy.base.editors == "all"
+
+    def reject_replica(self, path: Path) -> None:
+        """Raise `TrimaranError` if a path is in the directory of a replica."""
+        if self.is_in_replica(path):
+            raise errors.in_replica(path)
+
+    def reject_checked_mirror(self, path: str) -> None:
+        """Raise `TrimaranError` if a path overlaps a mirror with a check, whose files must all have passed it."""
+        for folder in self.folders.values():
+            if folder.check and may_overlap(path, folder.path):
+                raise errors.already_synced(Path(path), folder)
+
+    def in_folder(self, folder: FolderConfig) -> list[LiveCopy]:
+        return [live for live in self.within(folder.path) if self.synced_folder(live.copy) == folder]
+
+    # --- changes --------------------------------------------------------------------------------
+
+    async def load(self) -> None:
+        """Load the user's working copies from the home."""
+        for copy in await asyncio.to_thread(self._store.database.copies):
+            if copy.user != self._agent.records_owner:
+                continue
+            if isinstance(copy.request, ShareRequest) and not copy.request.is_queued:
+                copy.request = None  # Its command has ended with the previous daemon.
+            self.add(LiveCopy(copy, is_saved=True))
+            if copy.staging and not copy.is_removed:
+                self._store.add_staging(copy.staging_path, copy.group)
+
+    def put_folder(self, folder: FolderConfig) -> None:
+        """Register a synced folder, or its new settings, in memory."""
+        self.folders[folder.group, folder.path] = folder
+        self.folders_changed.set()
+
+    def create(self, group: GroupKey, name: str, path: Path, head: t.FileView | None = None) -> LiveCopy:
+        """Add a working copy that has no files yet. It is not saved."""
+        user = self._agent.records_owner
+        copy = WorkingCopy(id=secrets.randbits(62), user=user, group=group, name=name, path=str(path))
+        if head is not None:
+            copy.share_id, copy.era = head.file_id, self._agent.views.get(group).era
+        live = LiveCopy(copy, local=LocalState.for_new_copy())
+        self.add(live)
+        return live
+
+    def add(self, live: LiveCopy) -> None:
+        """Register a working copy in memory, and mark it as dirty. This does not save it."""
+        self.by_id[live.copy.id], self.records[live.copy.id] = live, live.copy
+        self._agent.join_group(live.copy.group.name)
+        self.reindex(live)
+
+    def reindex(self, live: LiveCopy) -> None:
+        """Update the lookups after the path, the name or the share of a working copy has changed.
+
+        This also marks it as dirty. A working copy that is no longer in `by_id` is only removed from the
+        lookups.
+        """
+        copy = live.copy
+        if (previous := self._indexed.pop(copy.id, None)) is not None:
+            del self._paths[bisect_left(self._paths, (previous[0], copy.id))]
+            for key in previous[1]:
+                self._by_key[key].remove(live)
+                if not self._by_key[key]:
+                    del self._by_key[key]
+        if live in self:
+            path, keys = self._indexed[copy.id] = (
+                copy.path.rstrip("/") + "/",
+                [(copy.group, copy.share_id), (copy.group.name, copy.name)],
+            )
+            insort(self._paths, (path, copy.id))
+            for key in keys:
+                self._by_key.setdefault(key, []).append(live)
+            self.mark_dirty(live)
+
+    @contextmanager
+    def changing_base(self, live: LiveCopy) -> Iterator[None]:
+        """Undo the block's changes to the base of a working copy if it fails to save them with the rows.
+
+        Otherwise the next merge would use the new base with the old rows, and could delete local files.
+        """
+        before = {name: getattr(live.copy, name) for name in _BASE_FIELDS}
+        try:
+            yield
+        except OSError:
+            for name, value in before.items():
+                setattr(live.copy, name, value)
+            raise
+        finally:
+            self.reindex(live)
+
+    def mark_dirty(self, live: LiveCopy) -> None:
+        """Have the planner look at a working copy."""
+        self.dirty[live] = None
+        self.has_dirty.set()
+
+    @asynccontextmanager
+    async def suspended(self, live: LiveCopy, *, cancels: bool = True) -> AsyncIterator[None]:
+        """Keep the reconciler from starting a step of a working copy until the block ends.
+
+        With `cancels`, the running step is first cancelled and awaited, so a step must not use that on its
+        own working copy.
+        """
+        live.holds += 1
+        try:
+            if cancels and (task := live.task) is not None:
+                if not task.cancelling():  # A second cancellation would cut off the step's cleanup.
+                    task.cancel()
+                await asyncio.wait({task})
+            if cancels:
+                await self.close_staging(live)
+            yield
+        finally:
+            live.holds -= 1
+            self.mark_dirty(live)
+
+    async def close_staging(self, live: LiveCopy) -> None:
+        """Flush a download that is not running to the disk, and save its progress."""
+        if not live.has_open_staging:
+            return
+        async with live.lock:
+            if live.has_open_staging and (live.task is None or live.task.done()):
+                await self._downloads.close_staging(live.copy.folder / live.copy.staging)
+                live.has_open_staging = False
+                await self.save_if_possible(live)
+
+    def retry_soon(self, live: LiveCopy, *step_types: type) -> None:
+        """Shorten the backoff of these steps, because what made them fail may have changed."""
+        soon = time.monotonic() + self._agent.timings.debounce_seconds
+        for step_type in step_types:
+            failure = live.failures.get(step_type)
+            if failure is not None and soon < failure.retry_at < math.inf:
+                live.failures[step_type] = replace(failure, retry_at=soon)
+                self.mark_dirty(live)
+
+    async def save(self, live: LiveCopy) -> None:
+        """Write a working copy's record to the database, even if the caller is cancelled meanwhile."""
+
+        def put() -> None:
+            with self._store.database.transaction():
+                if live in self:  # It may have been forgotten meanwhile.
+                    self._store.database.put_copy(live.copy)
+                    live.is_saved = True
+
+        await finish_in_thread(put)
+
+    async def save_if_possible(self, live: LiveCopy) -> None:
+        """Save a working copy, and only log a full disk. A restart then uses what was saved before."""
+        try:
+            await self.save(live)
+        except OSError as error:
+            log.warning("not saved: %s: %s", live.copy.label, error.strerror)
+
+    async def save_or_forget(self, live: LiveCopy) -> None:
+        """Save a working copy, or forget it if it has no files and nothing is going to arrive.
+
+        A working copy in a synced folder is never forgotten here. It stays unsaved if it has nothing to
+        remember.
+        """
+        copy = live.copy
+        has_rows = await asyncio.to_thread(self._store.index.has_rows, copy)
+        is_in_use = has_rows or copy.request or copy.pending or copy.staging
+        if is_in_use or (self.synced_folder(copy) and (copy.is_dismissed or copy.is_paused or live.is_saved)):
+            await self.save(live)
+        elif self.synced_folder(copy) is None:
+            await self.forget(live)
+
+    async def vacate(self, occupants: list[LiveCopy]) -> LiveCopy | None:
+        """Free a path by forgetting the downloaded working copies whose files are gone.
+
+        Return None if all `occupants` were forgotten. Otherwise stop at the first one that must stay, and
+        return it.
+        """
+        for live in occupants:
+            copy = live.copy
+            if copy.is_source or copy.staging or await asyncio.to_thread(os.path.lexists, copy.path):
+                return live
+            await self.forget(live)
+        return None
+
+    async def forget(self, live: LiveCopy, *, keeps_offers: bool = False) -> None:
+        """Delete the record of a working copy. Its files stay on disk, and are no longer served.
+
+        With `keeps_offers`, its trash is still served while the group lists the share. The caller must not hold
+        `live.lock`.
+        """
+        copy = live.copy
+        async with live.lock:
+            if live not in self:
+                return
+            del self.by_id[copy.id]
+            self.reindex(live)
+            try:
+                if live.is_saved:
+                    await finish_in_thread(self._store.database.delete_copy, copy)
+            except OSError:
+                self.add(live)
+                raise
+            del self.records[copy.id]
+        self.on_vacated(copy.group, copy.path, copy.share_id)
+        if not keeps_offers:
+            await self.release(copy.group, copy.share_id)
+
+    async def release(self, group: GroupKey, share_id: int) -> None:
+        """Update the offers of a share that has lost one of its working copies."""
+        if any(other.is_saved or other.task for other in self.for_share(group, share_id)):
+            await self._offers.refresh(group, share_id)
+        elif share_id:
+            await self._offers.withdraw_share(group, share_id)
+
+    async def discard_download(self, live: LiveCopy, *, keeps_copy: bool = False) -> None:
+        """Delete a working copy's staging folder, and clear its download state.
+
+        The folder is deleted first, because on a full disk the database cannot be written before that. A working
+        copy that is left with nothing is forgotten, unless `keeps_copy` is set. The caller must not hold
+        `live.lock`.
+        """
+        copy, path = live.copy, live.copy.staging_path
+
+        def delete() -> None:
+            if copy.folder.is_dir():
+                recover(copy, self._store)
+            remove_tree(path)
+
+        await self._downloads.close_staging(path, syncs=False)
+        async with live.lock:
+            await finish_in_thread(delete)
+        self._store.stagings.pop(str(path), None)
+        copy.staging, copy.done_bytes, copy.is_paused = "", 0, False
+        copy.switch, copy.bytes_per_second_max = None, 0
+        live.has_open_staging = False
+        await (self.save(live) if keeps_copy else self.save_or_forget(live))
+        self._tasks.start(self._offers.refresh(copy.group, copy.share_id))
+
+    async def recover_rows(self, live: LiveCopy) -> None:
+        """Replay the journal of an interrupted update into the rows. Raises `OSError`.
+
+        Call this before saving any rows, because saving them discards the journal.
+        """
+        async with live.lock:
+            await finish_in_thread(recover, live.copy, self._store)
+
+    async def forget_excluded_deletions(
+        self, live: LiveCopy, folder: FolderConfig, *, new_top: str = ""
+    ) -> None:
+        """Delete the rows of the missing paths that a folder's patterns leave out. Raises `OSError`.
+
+        Call this before the patterns change, end, or apply to another name. Once such a path is selected again, its row
+        would make it a local deletion, which would be published. Without the row, it is downloaded again. `new_top` is
+        the name that the working copy is about to get, and may already have on disk.
+        """
+        copy, index = live.copy, self._store.index
+        if not live.is_saved or not folder.selection.has_patterns:
+            return
+        selector, tops = Selector(folder.selection), {copy.top, new_top or copy.top}
+
+        def is_missing(path: str) -> bool:
+            return not any(os.path.lexists(copy.folder / top / path_in_share(path)) for top in tops)
+
+        def forget() -> None:
+            recover(copy, self._store)  # Saving rows would discard the journal of an interrupted update.
+            deleted = [
+                path
+                for path, row in index.iter_rows(copy)
+                if path != copy.top
+                and not selector.selects(path, is_folder=row.is_folder)
+                and is_missing(path)
+            ]
+            if deleted:
+                # A send-only folder downloads nothing, and would stop publishing if it were incomplete.
+                copy.is_complete &= not folder.receives
+                index.apply_row_changes(copy, dict.fromkeys(deleted), saves_copy=True)
+
+        async with live.lock:
+            await finish_in_thread(forget)
+
+
+def result_of_request(live: LiveCopy, outcome: asyncio.Future[Any]) -> Any:
+    """Return the result of a request whose `outcome` is done, or raise its `TrimaranError`."""
+    if outcome.cancelled():
+        raise errors.cancelled(live.copy)
+    if isinstance(result := outcome.result(), TrimaranError):
+        raise result
+    return result

@@ -1,0 +1,161 @@
+"""The results of scanning a working copy, and which of its changes have settled.
+
+A change has *settled* when the file has looked the same for `Timings.settle_seconds`, and is *busy* until then. Only
+settled changes are published.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Container
+from dataclasses import dataclass, field
+from typing import TypeAlias, TypeVar
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from peer.home.records import PathIssue
+from peer.paths import covering_path
+from peer.storage.index import Row, Signature
+from peer.storage.scanner import ScannedFile
+from peer.sync.planning.situation import DiskState, Presence
+
+T = TypeVar("T")
+# What is now at a changed path: a file or link, `FOLDER_ROW` for a directory, or None if it was deleted.
+# Modes that do not publish use None for every change.
+Change: TypeAlias = ScannedFile | Row | None
+
+
+class Observation(Struct):
+    """The result of one scan. Paths are those of the index."""
+
+    presence: Presence = Presence.PRESENT
+    modified: dict[str, Row] = {}  # The rows whose files are changed or gone.
+    changes: dict[str, Change] = {}  # The paths to publish or revert. It is empty outside synced folders.
+    added: dict[str, None] = {}  # The untracked paths of a receive-only folder.
+    conflicts: dict[str, None] = {}  # The conflict copies. Dictionaries with None values serve as sets here.
+    issues: dict[str, PathIssue] = {}  # The paths that cannot be published, and why.
+    ignored: dict[str, None] = {}  # The paths that an ignore pattern excludes.
+    row_updates: dict[str, Row] = {}  # New statuses and signatures for the index.
+    # The signature and ctime of files that have their row's size but other content, so that they are not hashed
+    # again while they look the same.
+    hashed: dict[str, tuple[Signature, int]] = {}
+    has_unread: bool = False  # Some file must be hashed, and the scan was not allowed to.
+
+    def completed_by(self, earlier: Observation, scanned: Container[str]) -> Observation:
+        """Complete the observation of the `scanned` subtrees with what an earlier one found elsewhere."""
+
+        def merged(old: dict[str, T], new: dict[str, T]) -> dict[str, T]:
+            return {path: value for path, value in old.items() if not covering_path(path, scanned)} | new
+
+        names = ("modified", "changes", "added", "conflicts", "issues", "ignored", "hashed")
+        return replace(self, **{name: merged(getattr(earlier, name), getattr(self, name)) for name in names})
+
+
+class _Timing(Struct):
+    """When a changed path was first seen changed, and first seen as it looks now. The times are monotonic."""
+
+    since: float
+    stable_since: float
+
+
+@dataclass
+class LocalState:
+    """What the scans have found out about one working copy."""
+
+    # The latest result, including changes that have not settled.
+    observation: Observation = field(default_factory=Observation)
+    disk: DiskState = field(default_factory=DiskState)  # The summary that the planner sees.
+    # Paths that stayed busy past the timeout, such as logs. They no longer mark versions as busy.
+    unsettled: set[str] = field(default_factory=set)
+    # The hashes of changes that are not published yet.
+    hashes: dict[str, tuple[ScannedFile, Row]] = field(default_factory=dict)
+    _timings: dict[str, _Timing] = field(default_factory=dict)
+
+    @classmethod
+    def for_new_copy(cls) -> LocalState:
+        """Return the state of a working copy that has no files yet, and so needs no first scan."""
+        return cls(disk=DiskState(presence=Presence.PRESENT))
+
+    @property
+    def changed_files(self) -> dict[str, Signature]:
+        """The new and edited regular files that wait to be published, whether or not they have settled."""
+        return {
+            path: change.signature
+            for path, change in self.observation.changes.items()
+            if isinstance(change, ScannedFile) and change.target is None
+        }
+
+    @property
+    def may_be_deleting(self) -> bool:
+        """Whether a deletion has not settled yet, or the first scan is still to come."""
+        is_unscanned = self.disk.presence is Presence.UNKNOWN
+        return is_unscanned or any(self.observation.changes[path] is None for path in self.disk.busy)
+
+    def record(
+        self, found: Observation, now: float, settle_seconds: float, busy_timeout_seconds: float
+    ) -> None:
+        """Store a complete observation, and split its changes into `disk.changes` and `disk.busy`.
+
+        A change is ready if it has looked the same for `settle_seconds`, or has kept changing for
+        `busy_timeout_seconds`. Ready changes may still be delayed to keep related changes in one version.
+        `now` is monotonic.
+        """
+        before, self.observation = self.observation, replace(found, row_updates={}, has_unread=False)
+        timings = {path: self._timings.get(path) or _Timing(now, now) for path in found.changes}
+        for path, change in found.changes.items():
+            if before.changes.get(path) != change:
+                timings[path].stable_since = now
+        self._timings = timings
+        quiet = {path for path, timing in timings.items() if now - timing.stable_since >= settle_seconds}
+        overdue = {
+            path for path in timings.keys() - quiet if now - timings[path].since >= busy_timeout_seconds
+        }
+        self.unsettled = (self.unsettled - quiet) | overdue
+        ready = quiet | overdue
+        # Changes that belong together, such as the two halves of a rename, settle at slightly different
+        # times.
+        if len(ready) < len(timings) and all(
+            now - timings[path].since < 2 * settle_seconds for path in ready
+        ):
+            ready = set()
+        # A slow `rm -r` must not be published in parts that are each too small for the mass deletion guard.
+        if any(found.changes[path] is None for path in timings.keys() - ready):
+            ready = {path for path in ready if found.changes[path] is not None}
+        is_same = (ready, found.presence) == (set(self.disk.changes), self.disk.presence) and all(
+            before.changes.get(path) == found.changes[path] for path in ready
+        )
+        self.disk = DiskState(
+            presence=found.presence,
+            changes=ready,
+            added=found.added.keys(),
+            busy=timings.keys() - ready,
+            issues=found.issues,
+            serial=self.disk.serial + (not is_same),
+        )
+
+    def next_check_at(self, now: float, settle_seconds: float) -> float:
+        """Return the monotonic time at which to scan the busy paths again. `disk.busy` must not be empty.
+
+        That is when all of them may have settled, or earlier if `record` stops delaying one of them for the
+        others.
+        """
+        timings = [self._timings[path] for path in self.disk.busy]
+        all_settled_at = max(timing.stable_since for timing in timings) + settle_seconds
+        deadlines = (timing.since + 2 * settle_seconds for timing in timings)
+        return min(all_settled_at, min((at for at in deadlines if at > now), default=all_settled_at))
+
+    def busy_seconds(self, now: float) -> dict[str, float]:
+        """Return for how long each path that should mark a version as busy has been changing."""
+        return {
+            path: now - self._timings[path].since for path in self.disk.busy if path not in self.unsettled
+        }
+
+    def restart_timeouts(self, paths: Collection[str], now: float) -> None:
+        """Publish these overdue paths again only after another timeout."""
+        for path in self._timings.keys() & paths:
+            self._timings[path].since = now
+
+    def assume_settled(self, now: float, settle_seconds: float) -> None:
+        """Treat the known changes as settled, because the user has just asked to publish them."""
+        for timing in self._timings.values():
+            timing.stable_since = now - settle_seconds

@@ -1,0 +1,92 @@
+"""Decides where a working copy has its metadata directory, which holds its staging and trash.
+
+Files move in and out of that directory by renames, so it must be on the same mount as the files. It also marks a
+synced folder, like Syncthing's `.stfolder`, so that an empty mount point is not taken for a deletion.
+All functions block.
+"""
+
+from __future__ import annotations
+
+import errno
+import hashlib
+import os
+from pathlib import Path
+
+from peer.home.records import FolderConfig, MetadataPlace, WorkingCopy
+from peer.paths import METADATA_FOLDER, staging_name
+from peer.sync.state.folder_settings import has_content
+from trimaran.ownership import make_own_folder
+
+
+def choose_place(path: Path, folder: FolderConfig | None) -> MetadataPlace:
+    """Return where the working copy at `path` keeps its metadata. `folder` is its synced folder, if it has one."""
+    if folder is not None and folder.check:
+        return "parent"  # A directory cannot be exchanged with a part of itself.
+    if path.is_dir() and not path.is_symlink() and (prefers_inside(folder) or not _can_use_parent(path)):
+        return "inside"
+    return "parent" if folder is not None and (folder.mode == "mirror" or not folder.name) else "on-demand"
+
+
+def prefers_inside(folder: FolderConfig | None) -> bool:
+    """Whether a folder is a single share that keeps its metadata inside itself, if it is a directory.
+
+    A web server may serve a mirror, and a send-only folder may be a read-only directory or the output of a build.
+    """
+    return folder is not None and bool(folder.name) and folder.mode in ("two-way", "receive-only")
+
+
+def _can_use_parent(path: Path) -> bool:
+    """Whether files can be created in a directory's parent, and renamed from there into the directory."""
+    # A bind mount can have its parent's device number. Linux rejects a rename between mounts before it looks for the file.
+    missing = staging_name("f" * 24)
+    try:
+        (path.parent / missing).rename(path / missing)
+    except OSError as error:
+        if error.errno == errno.EXDEV:
+            return False
+    return os.access(path.parent, os.W_OK) and not path.is_mount()
+
+
+def create(directory: Path) -> None:
+    """Create the metadata directory in `directory` if necessary. Raises `OSError` and `DeniedError`."""
+    make_own_folder(directory / METADATA_FOLDER)
+    ignore_file = directory / METADATA_FOLDER / ".gitignore"
+    if not ignore_file.exists():
+        ignore_file.write_text("*\n")
+
+
+def prepare(copy: WorkingCopy, folder: FolderConfig | None) -> None:
+    """Choose the place of a working copy's metadata, and create the directory. Raises like `create`.
+
+    An unfinished download keeps its place. The caller holds the working copy's lock.
+    """
+    if not copy.staging:
+        copy.metadata_place = choose_place(Path(copy.path), folder)
+    if copy.metadata_place != "on-demand":
+        create(copy.storage_root)
+
+
+def mirror_marker(folder: FolderConfig) -> Path:
+    """Return the path of the file that marks a directory as a mirror, whose contents may be replaced."""
+    path = Path(folder.path)
+    if folder.name and choose_place(path, None) != "inside":
+        digest = hashlib.sha256(os.fsencode(path.name)).hexdigest()  # The name itself may be too long.
+        return path.parent / METADATA_FOLDER / f"mirror-of-{folder.group.name}-in-{digest}"
+    return path / METADATA_FOLDER / f"mirror-of-{folder.group.name}"
+
+
+def is_disk_unavailable(copy: WorkingCopy, folder: FolderConfig) -> bool:
+    """Whether the disk of a synced working copy seems to be unmounted. An empty mount point must not be filled."""
+    try:
+        if not folder.name:
+            return not (copy.folder / METADATA_FOLDER).is_dir()
+        if has_content(copy.path):  # The metadata directory counts, and `rm -r folder/*` spares it.
+            return False
+        if folder.mode == "mirror":
+            return not mirror_marker(folder).exists()
+        if Path(copy.path).is_dir():
+            # A send-only folder has no marker, so it relies on the mass deletion guard unless that is off.
+            return folder.receives or folder.allow_mass_deletion
+        return not copy.folder.is_dir()
+    except OSError:
+        return True

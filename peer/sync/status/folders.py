@@ -1,0 +1,294 @@
+"""Renders the status of synced folders for `sync list`.
+
+Each share's status comes from the planner, so a report cannot disagree with what the engine does.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import dataclass
+from itertools import islice
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
+
+from cluster.api import types as t
+from peer.home.records import FolderConfig
+from peer.home.state_db import StateDatabase
+from peer.paths import METADATA_FOLDER, base_name, conflict_original_path
+from peer.storage import index
+from peer.storage.trash import Trash
+from peer.sync.exec_hooks.hooks import Hooks
+from peer.sync.planning.planner import STARTING, SYNCING, has_version
+from peer.sync.planning.situation import Presence, Status
+from peer.sync.reconciler import Reconciler
+from peer.sync.state.copies import LiveCopy, WorkingCopies
+from peer.sync.status.reporter import Reporter
+from peer.sync.status.transfers import known_state
+from peer.sync.top_level.discovery import TopLevel
+from peer.tracker.agent import TrackerAgent
+from trimaran.hints import command_line
+from trimaran.reports import OPTION_FLAGS, Conflict, SkippedShare, SyncFolder, SyncState
+
+PATHS_MAX: Final = 100  # The maximum number of unpublished or missing paths in the report of a folder.
+NAME_TAKEN: Final = Status(SyncState.BLOCKED, "target-exists", "another file has this name")
+NOT_MIRRORED: Final = "local changes are kept, because this device shares it or it contains another share"
+# Shares with these status codes are left out of `SyncFolder.skipped`. They count as up to date, or their
+# paths are listed as unpublished.
+_LISTED_ELSEWHERE: Final = ("", "synced-elsewhere", "unpublished", "local-changes")
+# A folder has the first of these states that any of its shares has.
+_WORST_FIRST: Final = (SyncState.BLOCKED, SyncState.WAITING, SyncState.SYNCING, SyncState.SKIPPED)
+
+
+class FolderShare(NamedTuple):
+    """One share of a synced folder. It has a head, a working copy, or both."""
+
+    name: str
+    head: t.FileView | None
+    live: LiveCopy | None
+    status: Status
+    has_arrived: bool = False  # The head is on disk, although there may be local changes or a hook to run.
+
+
+@dataclass(eq=False)
+class FolderReports:
+    """Describes the synced folders of the running daemon."""
+
+    _agent: TrackerAgent
+    _trash: Trash
+    _copies: WorkingCopies
+    _hooks: Hooks
+    _top_level: TopLevel
+    _reconciler: Reconciler
+    _reporter: Reporter
+
+    def folder_shares(self, folder: FolderConfig) -> Iterator[FolderShare]:
+        """Yield the status of each share in a folder. `sync list` and `rollout` both render this."""
+        view, members = self._agent.views.get(folder.group), self._copies.in_folder(folder)
+        for live in members:
+            head, status = self._copies.current_version(live), self._reconciler.status(live)
+            if folder.name and not (folder.publishes and live.copy.share_id):
+                # The working copy is about to be bound to the share with this name, which must not count as
+                # unwanted.
+                head = view.by_name(folder.name) or head
+            has_head = head is not None and has_version(live.copy, head) and live.copy.is_complete
+            is_present = (
+                live.local.disk.presence is Presence.PRESENT and status.state is not SyncState.SKIPPED
+            )
+            has_arrived = has_head and is_present and live.download is None
+            yield FolderShare(self._copies.current_name(live), head, live, status, has_arrived)
+        if view.is_listed and not folder.name:
+            for share_id in view.shares.keys() - {live.copy.share_id for live in members}:
+                head = view.shares[share_id]
+                occupants = self._copies.at(f"{folder.path.rstrip('/')}/{head.name}")
+                is_blocked = any(
+                    self._reconciler.status(live).state is SyncState.BLOCKED for live in occupants
+                )
+                yield FolderShare(head.name, head, None, NAME_TAKEN if is_blocked else SYNCING)
+
+    async def folder_report(self, folder: FolderConfig) -> SyncFolder:
+        """Return a synced folder's entry for `sync list`.
+
+        `present` counts the shares that are on this device, and `pending` counts those that are on their way.
+        `behind_since` is the publication time of the oldest head that is wanted and has not arrived.
+        """
+        unavailable = await _unavailable_reason(folder)
+        trash, top_conflicts = await asyncio.to_thread(self._read_folder, folder)
+        mirrored = {live.copy.path for live in self._copies.in_folder(folder) if self._is_mirrored(live)}
+        report = replace(
+            _empty_report(folder),
+            conflicts=[conflict for conflict in top_conflicts if conflict.path not in mirrored],
+            old_versions=len(trash),
+            old_versions_bytes=sum(row.size_bytes for row in trash),
+            unlisted_reason=self._reporter.rejection(folder.group.name),
+        )
+        if (problem := self._folder_problem(folder, unavailable)) is not None:
+            present = sum(live.copy.base is not None for live in self._copies.in_folder(folder))
+            # After a loss of access, the files are still on disk. With any other problem, none are counted.
+            present = present if problem.code in ("access-lost", "session-ended") else 0
+            return replace(
+                report,
+                sync_state=problem.state,
+                present=present,
+                reason_code=problem.code,
+                reason=problem.message,
+            )
+
+        present, pending, states = 0, 0, set()
+        missing_since: list[str] = []
+        for name, issue in self._top_level.rejected.get(folder, {}).items():
+            report.conflicts.append(
+                Conflict(path=str(Path(folder.path, name)), reason=issue.message, code=issue.code)
+            )
+            states.add(SyncState.BLOCKED)
+        for name, head, live, status, has_arrived in self.folder_shares(folder):
+            if live is not None:
+                report.conflicts.extend(self._conflicts(live, folder))
+                disk = live.local.disk
+                changed = (*disk.changes, *disk.busy, *disk.added) if folder.mode != "mirror" else ()
+                report.unpublished.extend(str(live.copy.folder / path) for path in islice(changed, PATHS_MAX))
+                # Until the driver starts, a thread may still be preparing the staging folder.
+                if live.download and live.download.driver and live.download.staging:
+                    unfinished = live.download.staging.unfinished_paths()[:PATHS_MAX]
+                    is_folder = live.download.version.kind == "folder"
+                    report.missing.extend(
+                        f"{live.copy.path}/{path}" if is_folder else live.copy.path for path in unfinished
+                    )
+                if live.copy in self._hooks.running:
+                    report = replace(report, command_runs_for=live.copy.name)
+                if folder.name:
+                    report = replace(report, name=name, reason_code=status.code, reason=status.message)
+            is_intentional = status.state is SyncState.SKIPPED
+            # A group folder is up to date without the shares that the user has left out, but a single share is
+            # not.
+            if folder.name or not is_intentional:
+                states.add(status.state)
+            if head is None and is_intentional:
+                continue
+            since = head.shared_at if head is not None and not is_intentional and not has_arrived else None
+            missing_since += filter(None, [since])
+            entry = SkippedShare(
+                name=name, code=status.code, reason=status.message, is_intentional=is_intentional, since=since
+            )
+            is_here = has_arrived or status.code == "synced-elsewhere"
+            is_pending = status.state is SyncState.SYNCING or status.code in (
+                "scanning",
+                "starting",
+                "no-share",
+            )
+            present += is_here
+            pending += is_pending and not is_here
+            if status.code == "hook-failed":
+                report.command_failures.append(entry)
+            elif status.code not in _LISTED_ELSEWHERE and not is_pending:
+                report.skipped.append(entry)
+        worst = next((state for state in _WORST_FIRST if state in states), SyncState.UP_TO_DATE)
+        return replace(
+            report,
+            sync_state=known_state(self._agent, worst),
+            present=present,
+            pending=pending,
+            skipped=sorted(report.skipped, key=lambda skipped: skipped.name),
+            behind_since=min(missing_since, default=None),
+            conflicts=sorted(report.conflicts, key=lambda conflict: conflict.path),
+            unpublished=sorted(report.unpublished)[:PATHS_MAX],
+            missing=sorted(report.missing)[:PATHS_MAX],
+        )
+
+    def _folder_problem(self, folder: FolderConfig, unavailable: str) -> Status | None:
+        """Return why nothing in a folder can be synced, or None. `unavailable` comes from `_unavailable_reason`."""
+        view = self._agent.views.get(folder.group)
+        if self._agent.credentials.is_former_group(*folder.group):
+            again = command_line("sync add", folder.group.name)
+            return Status(
+                SyncState.BLOCKED,
+                "group-replaced",
+                f"another group now has this name; to sync that group: {again}",
+            )
+        if view.lost_reason:
+            return Status(SyncState.BLOCKED, "access-lost", view.lost_reason)
+        if self._agent.credentials.session_error is not None:
+            return Status(SyncState.BLOCKED, "session-ended", "the session has ended; log in again")
+        # During an outage, the saved view is good enough to list the local changes.
+        if not view.is_listed and not self._agent.is_outage_confirmed:
+            return STARTING
+        if unavailable:
+            return Status(SyncState.BLOCKED, "directory-missing", unavailable)
+        return None
+
+    def _read_folder(self, folder: FolderConfig) -> tuple[list[index.TrashRow], list[Conflict]]:
+        """Return a folder's trash entries, and the conflict copies of whole shares, which lie next to them.
+
+        Blocks.
+        """
+        path = Path(folder.path)
+        parent, trash, conflicts = path.parent if folder.name else path, [], []
+        with suppress(OSError):
+            rows = self._trash.rows(parent)
+            trash = [
+                row
+                for row in rows
+                if row.group_key == str(folder.group) and (parent / row.path).is_relative_to(path)
+            ]
+            for entry in parent.iterdir():
+                if (original := conflict_original_path(entry.name)) and (
+                    not folder.name or original == path.name
+                ):
+                    conflicts.append(_conflict_copy(entry, original))
+        return trash, conflicts
+
+    def _is_mirrored(self, live: LiveCopy) -> bool:
+        """Whether local changes to a working copy are reverted, so that its conflicts cannot be resolved here."""
+        folder = self._copies.effective_folder(live)
+        return folder is not None and folder.mode == "mirror"
+
+    def _conflicts(self, live: LiveCopy, folder: FolderConfig) -> Iterator[Conflict]:
+        """Yield the paths of a working copy that need the user's attention: conflict copies and skipped paths."""
+        copy = live.copy
+        for path in () if self._is_mirrored(live) else live.local.observation.conflicts:
+            # A path without a slash is a conflict copy of a whole share, which `_read_folder` reports.
+            if "/" in path and os.path.lexists(copy.folder / path):
+                yield _conflict_copy(copy.folder / path, conflict_original_path(path) or path)
+        for path, issue in (*copy.issues.items(), *live.local.disk.issues.items()):
+            yield Conflict(path=str(copy.folder / path), reason=issue.message, code=issue.code)
+        # A mirror treats some working copies as receive-only, so their local changes are not reverted.
+        is_spared = folder.mode == "mirror" and not self._is_mirrored(live)
+        if is_spared and (live.local.disk.changes or live.local.disk.added):
+            yield Conflict(path=copy.path, reason=NOT_MIRRORED, code="local-changes")
+
+
+def saved_folder_reports(database: StateDatabase, user: str) -> list[SyncFolder]:
+    """Return the synced folders of a home whose daemon is not running. Blocks."""
+    copies = [
+        copy
+        for copy in database.copies()
+        if copy.user == user and copy.base is not None and not copy.is_removed
+    ]
+    reports = []
+    for folder in database.folders(user):
+        paths = (
+            copy.path if folder.name else str(copy.folder) for copy in copies if copy.group == folder.group
+        )
+        present = sum(path == folder.path for path in paths)
+        reports.append(replace(_empty_report(folder), present=present, reason="the daemon is not running"))
+    return reports
+
+
+def _empty_report(folder: FolderConfig) -> SyncFolder:
+    """Return a report that has a folder's configuration, but no status yet."""
+    return SyncFolder(
+        group=folder.group.name,
+        name=folder.name,
+        folder=folder.path,
+        mode=folder.mode,
+        **{option: getattr(folder, option) for option in OPTION_FLAGS},
+    )
+
+
+def _conflict_copy(path: Path, original: str) -> Conflict:
+    return Conflict(
+        path=str(path),
+        reason=f"a conflicting version of {base_name(original)}; merge it, and delete this copy",
+    )
+
+
+async def _unavailable_reason(folder: FolderConfig) -> str:
+    """Return why a folder is not where it is expected, or "". This changes nothing."""
+    if folder.link and (target := await asyncio.to_thread(os.path.realpath, folder.link)) != folder.path:
+        retry = command_line("sync add", folder.target)
+        return (
+            f"{folder.link} now leads to {target}, which is not published yet; if this lasts, run `{retry}`"
+        )
+    try:
+        if not folder.name:
+            await asyncio.to_thread(Path(folder.path, METADATA_FOLDER).stat)
+    except OSError as error:
+        return (
+            f"{folder.path} is gone, or its disk is not connected ({error.strerror}). If you deleted {METADATA_FOLDER} "
+            f"in it, add the synced folder again. If you moved it: {command_line('sync move', folder.target, 'DIR')}"
+        )
+    return ""

@@ -1,0 +1,112 @@
+"""Spreads the deletion of a top-level entry of a two-way group folder, which is a whole share.
+
+The trackers mark such a removal as automatic. Every member who may write can undo it, so it takes nothing away that
+an editor could not delete file by file. A removal by `rm` withdraws the content instead, and leaves the files alone.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import time
+from dataclasses import dataclass
+from pathlib import Path
+
+from cluster.api import types as t
+from cluster.api.tasks import finish_in_thread
+from peer.errors import translated_errors
+from peer.home.records import GroupKey
+from peer.sharing.offers import Offers
+from peer.storage.atomic import Tree
+from peer.storage.plan import Policy, Selector, make_plan
+from peer.storage.store import Store
+from peer.storage.trash import Trash
+from peer.storage.update import DiskInspector, Updater, recover
+from peer.sync import errors
+from peer.sync.planning.planner import REMOVED, has_version
+from peer.sync.planning.situation import ApplyDeletion, DeleteShare, Presence, Situation
+from peer.sync.scan.scanner import Scanner
+from peer.sync.state.copies import LiveCopy, WorkingCopies
+from peer.sync.state.metadata import is_disk_unavailable
+from peer.sync.top_level.discovery import TopLevel
+from peer.tracker.agent import TrackerAgent
+from peer.tracker.trackers import Trackers
+from trimaran.errors import ConflictError, NotFoundError
+
+
+@dataclass(eq=False)
+class Deletions:
+    """Executes `DeleteShare` and `ApplyDeletion`."""
+
+    _agent: TrackerAgent
+    _store: Store
+    _trash: Trash
+    _offers: Offers
+    _copies: WorkingCopies
+    _scanner: Scanner
+    _top_level: TopLevel
+
+    async def delete_share(self, live: LiveCopy, situation: Situation, step: DeleteShare) -> None:
+        """Delete from the group what the user has deleted here. Content that this device has never had survives."""
+        copy, head = live.copy, situation.head
+        assert head is not None
+        await self._scanner.scan(live)
+        if live.local.disk.presence is not Presence.DELETED:
+            return
+        await self._agent.views.wait_for_histories(copy.group, [copy.share_id])
+        has_seen_all = situation.history is not None and all(map(head.includes, situation.history))
+        if has_version(copy, head) and copy.is_whole and has_seen_all:
+            with translated_errors():
+                await self._agent.client.remove_file(copy.group.name, head.name, parent_id=head.version_id)
+        elif head.kind == "folder":
+            # With an empty root, the ordinary merge decides path by path.
+            await asyncio.to_thread(Path(copy.path).mkdir)
+            await self._scanner.scan(live)
+        else:
+            await self._copies.forget(live, keeps_offers=True)  # Its folder downloads the edited file.
+
+    async def apply_deletion(self, live: LiveCopy, situation: Situation, step: ApplyDeletion) -> None:
+        """Move the unchanged files of a deleted share to the trash. Edited and new files become a new share.
+
+        Raises `TrimaranError` with the code "removed" if the working copy stays, because the removal was not automatic or
+        only private files are left.
+        """
+        copy, folder, store = live.copy, situation.folder, self._store
+        assert folder is not None
+
+        def trash_unchanged() -> None:
+            if is_disk_unavailable(copy, folder):
+                raise errors.folder_missing(copy)
+            recover(copy, store)
+            rows = store.index.rows(copy)
+            copy.is_complete = False
+            with Tree(copy.folder) as tree, self._trash.changing(copy.folder):
+                look = DiskInspector(tree, copy, rows, store, lambda _: None, reads_all=False)
+                plan = make_plan({}, rows, look, Policy.MERGE, Selector(folder.selection))
+                updater = Updater(
+                    copy, rows, store, None, time.time(), Policy.MERGE, protects_idle_databases=True
+                )
+                outcome = updater.apply_plan(plan, lambda _: False)
+            store.index.apply_row_changes(copy, outcome.rows, saves_copy=True)
+            for path, issue in outcome.issues.items():
+                raise ConflictError(f"{path}: {issue.message}", code=issue.code)
+
+        removed = await automatic_removals(self._agent.client, copy.group, copy.share_id)
+        if removed and not self._copies.others_within(live):
+            await self._offers.wait_for_withdrawals(
+                copy.group
+            )  # Trash entries inherit the scope of their rows.
+            async with live.lock:
+                await finish_in_thread(trash_unchanged)
+            await self._scanner.scan(live)
+            if live.local.changed_files or not await asyncio.to_thread(os.path.lexists, copy.path):
+                await self._copies.forget(live, keeps_offers=True)
+                self._top_level.scan_soon(folder)
+                return
+        raise NotFoundError(REMOVED.message, code=REMOVED.code)
+
+
+async def automatic_removals(client: Trackers, group: GroupKey, share_id: int = 0) -> list[t.RemovedView]:
+    with translated_errors():
+        removed = await client.list_removed(group.name, file_id=share_id)
+    return [share for share in removed.files if share.is_automatic]

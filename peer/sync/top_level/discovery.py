@@ -1,0 +1,272 @@
+"""Discovers the top-level entries of synced folders, in the group and on disk.
+
+A folder that syncs one share is itself the working copy. A group folder contains a working copy for each share of
+its group, named after the share. It has a metadata folder, whose absence means that its disk is unmounted.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import time
+from collections.abc import Collection, Iterable
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+from cluster.api import types as t
+from cluster.api.tasks import KeyedLocks, TaskSet
+from peer.home.records import FolderConfig, GroupKey, PathIssue, WorkingCopy
+from peer.paths import METADATA_FOLDER, PathError, check_share_name
+from peer.patterns import TOP_LEVEL_IGNORES, Patterns
+from peer.storage import sqlite_files
+from peer.storage.secret_files import secret_reason
+from peer.storage.store import Store
+from peer.storage.update import unchanged_entries
+from peer.sync import errors
+from peer.sync.planning.next_version import describe_loss
+from peer.sync.planning.situation import DELETION_UNSETTLED, Status
+from peer.sync.scan.scanner import Scanner
+from peer.sync.state.copies import LiveCopy, WorkingCopies
+from peer.sync.state.local_state import LocalState
+from peer.sync.top_level.renames import Renames
+from peer.tracker.agent import TrackerAgent
+from peer.tracker.group_view import GroupView
+from trimaran.reports import SyncState
+
+
+@dataclass(eq=False)
+class TopLevel:
+    """Creates working copies for new shares and for new local entries. It runs on the event loop."""
+
+    _agent: TrackerAgent
+    _store: Store
+    _copies: WorkingCopies
+    _scanner: Scanner
+    _renames: Renames
+    _tasks: TaskSet
+
+    def __post_init__(self) -> None:
+        self.lock = KeyedLocks()  # Held, by path, while a folder is scanned.
+        self.unavailable: dict[FolderConfig, str] = {}  # The group folders that cannot be read, and why.
+        # The entries at the top of each two-way group folder that cannot become shares, by name.
+        self.rejected: dict[FolderConfig, dict[str, PathIssue]] = {}
+        # The monotonic time at which each working copy of a two-way folder was first found missing. These
+        # working copies are the candidates when a new entry may be the result of a rename.
+        self._vanished_at: dict[FolderConfig, dict[LiveCopy, float]] = {}
+        self._due: set[FolderConfig] = set()  # The folders for which `scan_soon` is waiting.
+        self._copies.on_vacated = self._fill_vacancy
+        self._agent.views.subscribe(self._view_changed)
+
+    # --- working copies for the group's shares --------------------------------------------------
+
+    def _view_changed(self, view: GroupView, share_ids: Collection[int] | None) -> None:
+        """Create working copies for the shares that have changed.
+
+        None means that any share may have changed.
+        """
+        for folder in self._copies.folders.values():
+            if folder.group == view.key:
+                heads = view.shares.values() if share_ids is None else map(view.shares.get, share_ids)
+                self.populate(folder, view, filter(None, heads))
+                if share_ids is None and view.is_listed and folder.publishes and not folder.name:
+                    self._tasks.start(self.scan(folder))
+
+    def _fill_vacancy(self, group: GroupKey, path: str, share_id: int) -> None:
+        """Create the working copies that are missing after another one has left a path or a share."""
+        view = self._agent.views.get(group)
+        heads = [view.shares.get(share_id), view.by_name(path.rpartition("/")[2])]
+        for folder in self._copies.folders.values():
+            if folder.group == group:
+                self.populate(folder, view, filter(None, heads))
+
+    def populate(self, folder: FolderConfig, view: GroupView, heads: Iterable[t.FileView]) -> None:
+        """Create the missing working copies of these shares. A share whose path is taken must wait for it."""
+        copies = self._copies
+
+        def has_member(candidates: Iterable[LiveCopy]) -> bool:
+            return any(copies.synced_folder(live.copy) == folder for live in candidates)
+
+        if folder.name:
+            if not has_member(copies.at(folder.path)):
+                live = copies.create(folder.group, folder.name, Path(folder.path))
+                live.copy.synced_as, live.local = folder.name, LocalState()
+                self._scanner.schedule(live, [live.copy.top])
+        elif view.is_listed:
+            for head in heads:
+                path = f"{folder.path.rstrip('/')}/{head.name}"
+                if not has_member((*copies.for_share(folder.group, head.file_id), *copies.at(path))):
+                    copies.create(folder.group, head.name, Path(path), head)
+
+    # --- working copies for the user's new files ------------------------------------------------
+
+    async def scan_all(self) -> None:
+        for folder in list(self._copies.folders.values()):
+            await self.scan(folder)
+
+    async def scan(self, folder: FolderConfig) -> None:
+        """Check that a group folder is available. In a two-way folder, also find new, renamed and deleted shares."""
+        copies = self._copies
+        if folder.name:
+            return
+        async with self.lock(folder.path):
+            try:
+                names = await asyncio.to_thread(_list_top_level, folder)
+            except OSError as error:
+                self.unavailable[folder] = error.strerror or "unknown error"
+                return
+            # The disk is back, so the failures that its absence caused no longer apply.
+            if self.unavailable.pop(folder, None) is not None:
+                for live in copies.in_folder(folder):
+                    live.failures.clear()
+                    copies.mark_dirty(live)
+                    if live.is_saved:
+                        self._scanner.schedule(live, [live.copy.top])
+            if not folder.publishes or not self._agent.views.get(folder.group).is_listed:
+                return
+            members = copies.in_folder(folder)
+            vanished = [live for live in members if live.copy.top not in names and not live.copy.is_removed]
+            # Forget the new entries that disappeared before they were ever published.
+            for live in vanished:
+                if (
+                    not live.is_saved
+                    and not live.copy.share_id
+                    and live.copy.request is None
+                    and live.task is None
+                ):
+                    await copies.forget(live)
+            now, before = time.monotonic(), self._vanished_at.get(folder, {})
+            self._vanished_at[folder] = {live: before.get(live, now) for live in vanished if live.copy.base}
+            self.rejected[folder] = {}
+            for name in sorted(names - {live.copy.top for live in members}):
+                with suppress(OSError):  # The next scan tries again.
+                    await self._add_local_entry(folder, name)
+            await self._review_deletions(folder, now)
+
+    async def _review_deletions(self, folder: FolderConfig, listed_at: float) -> None:
+        """Decide for all deleted entries together whether their deletion may spread, as for one directory."""
+        copies, index = self._copies, self._store.index
+        deleted = {
+            live: since
+            for live, since in self._vanished_at[folder].items()
+            if live.copy.spreads_deletion or live.copy.deleted_at is None
+        }
+        if not deleted:
+            return
+        members = copies.in_folder(folder)
+        # By then a rename has been recognized, and the destination of a move has been scanned.
+        is_settled = listed_at - max(deleted.values()) > 2 * self._agent.timings.settle_seconds
+        hold: Status | None = None
+        if not is_settled or any(live.local.may_be_deleting for live in members):
+            hold = DELETION_UNSETTLED
+        elif not folder.allow_mass_deletion and (loss := await self.mass_deletion(folder)):
+            hold = Status(SyncState.BLOCKED, "mass-deletion", errors.top_level_loss_message(folder, loss))
+        unpublished = {signature for live in members for signature in live.local.changed_files.values()}
+        for live in deleted:
+            # A moved file stays in its old share until the group has it in the new one.
+            signatures = (row.signature for _, row in index.iter_rows(live.copy))
+            is_moving = unpublished and not await asyncio.to_thread(unpublished.isdisjoint, signatures)
+            is_waiting = is_moving or live.copy.deleted_at is None
+            live.deletion_hold = DELETION_UNSETTLED if is_waiting else hold
+            copies.mark_dirty(live)
+            if live.deletion_hold is DELETION_UNSETTLED:
+                self.scan_soon(folder)
+
+    async def mass_deletion(self, folder: FolderConfig) -> str:
+        """Describe the loss if the unpublished changes remove most of a group folder, or return ""."""
+        members = list(filter(self._copies.is_plain_entry, self._copies.in_folder(folder)))
+        sizes = [signature.size_bytes for live in members for signature in live.local.changed_files.values()]
+        totals = await asyncio.to_thread(
+            lambda: [self._store.index.file_totals(live.copy) for live in members]
+        )
+        totals.append((0, len(sizes), 0, sum(sizes)))
+        return describe_loss(*map(sum, zip(*totals, strict=True)))
+
+    async def _add_local_entry(self, folder: FolderConfig, name: str) -> None:
+        """Create a working copy for a new file or directory, unless it is a renamed working copy."""
+        copies, path = self._copies, Path(folder.path, name)
+        vanished = self._vanished_at[folder]
+
+        def is_taken() -> bool:
+            """Whether the path has a working copy or the folder is gone. An `await` can change either."""
+            is_current = copies.folders.get((folder.group, folder.path)) == folder
+            return not is_current or any(live.copy.group == folder.group for live in copies.at(str(path)))
+
+        def find_renamed() -> LiveCopy | None:
+            gone = (live for live in vanished if not os.path.lexists(live.copy.path))
+            return next((live for live in gone if self._has_most_files(live.copy, name)), None)
+
+        if (
+            is_taken()
+            or self._copies.is_in_replica(path)
+            or await asyncio.to_thread(_is_ignored, folder, path)
+        ):
+            return
+        if (issue := await asyncio.to_thread(_why_not_shareable, folder, path)) is not None:
+            self.rejected[folder][name] = issue
+            return
+        renamed = await asyncio.to_thread(find_renamed) if vanished else None
+        if is_taken():
+            return
+        if renamed is None:
+            live = copies.create(folder.group, name, path)
+            live.local = LocalState()
+            self._scanner.schedule(live, [name])
+            return
+        # An editor may be renaming the old file to a backup, and is about to write a new one.
+        if time.monotonic() - vanished[renamed] < self._agent.timings.settle_seconds:
+            self.scan_soon(folder)
+            return
+        async with copies.suspended(renamed):
+            renamed.copy.is_renamed_locally = name != copies.current_name(renamed)
+            await self._renames.rename_on_disk(renamed, name)
+
+    def scan_soon(self, folder: FolderConfig) -> None:
+        """Scan a folder again when its changes may have settled. Calls until then are merged."""
+
+        async def scan_later() -> None:
+            await asyncio.sleep(self._agent.timings.settle_seconds)
+            self._due.remove(folder)
+            await self.scan(folder)
+
+        if folder not in self._due:
+            self._due.add(folder)
+            self._tasks.start(scan_later())
+
+    def _has_most_files(self, copy: WorkingCopy, name: str) -> bool:
+        """Whether the entry `name` next to a working copy has over half of its files, unchanged. Blocks."""
+        matches = list(unchanged_entries(copy, self._store, name))
+        return 2 * sum(matches) > len(matches)
+
+
+def _list_top_level(folder: FolderConfig) -> set[str]:
+    """Return the names in a group folder, if it publishes.
+
+    Blocks. Raises `OSError` if the folder is unavailable.
+    """
+    Path(folder.path, METADATA_FOLDER).stat()
+    return {entry.name for entry in os.scandir(folder.path)} if folder.publishes else set()
+
+
+def _is_ignored(folder: FolderConfig, path: Path) -> bool:
+    """Whether a new entry at the top of a two-way folder is left out without a report. Blocks."""
+    is_folder = path.is_dir()
+    if Patterns((*TOP_LEVEL_IGNORES, ".*", *folder.exclude)).match(path.name, is_folder=is_folder):
+        return True
+    if sqlite_files.is_side_file(str(path)):
+        return True
+    if is_folder:
+        return not any(path.iterdir())  # A new, empty directory is usually about to be renamed.
+    return bool(folder.include) and not Patterns(folder.include).match(path.name)
+
+
+def _why_not_shareable(folder: FolderConfig, path: Path) -> PathIssue | None:
+    """Return why a new entry at the top of a two-way folder cannot become a share. Blocks."""
+    try:
+        check_share_name(path.name)
+    except PathError as error:
+        return PathIssue("not-shareable", error.reason)
+    if path.is_symlink() or not (path.is_file() or path.is_dir()):
+        return PathIssue("not-shareable", "it is neither a regular file nor a folder")
+    reason = secret_reason(path, path.stat(), Patterns(folder.allow_secrets)) if path.is_file() else ""
+    return PathIssue("secrets", reason) if reason else None

@@ -1,0 +1,215 @@
+"""Keeps the name of a working copy on disk and the name of its share in agreement."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import time
+from contextlib import suppress
+from dataclasses import dataclass
+from itertools import count
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from cluster.api.device import device_name
+from cluster.api.durable_files import sync_open_folder
+from cluster.api.tasks import finish_even_if_cancelled, finish_in_thread
+from peer.errors import translated_errors
+from peer.home.records import FolderConfig, WorkingCopy
+from peer.paths import conflict_copy_path, conflict_label
+from peer.storage import sqlite_files
+from peer.storage.atomic import Tree, rename_new
+from peer.storage.index import TrashRow
+from peer.storage.store import Store
+from peer.storage.trash import Trash
+from peer.storage.unsafe_paths import reject_homes
+from peer.storage.update import recover, unchanged_entries
+from peer.sync import errors
+from peer.sync.planning.situation import Move, RenameShare, SetAside, Situation
+from peer.sync.private_paths import private_paths_of, require_safe_name
+from peer.sync.scan.scanner import Scanner
+from peer.sync.state import folder_settings
+from peer.sync.state.copies import LiveCopy, WorkingCopies
+from peer.sync.state.metadata import is_disk_unavailable
+from peer.tracker.agent import TrackerAgent
+from trimaran.errors import ConflictError, DeniedError, TrimaranError
+
+
+@dataclass(eq=False)
+class Renames:
+    """Executes `Move`, `RenameShare` and `SetAside`, and renames working copies for other components."""
+
+    _agent: TrackerAgent
+    _store: Store
+    _trash: Trash
+    _copies: WorkingCopies
+    _scanner: Scanner
+
+    async def move(self, live: LiveCopy, situation: Situation, step: Move) -> None:
+        """Rename a working copy on disk to its share's new name.
+
+        In a folder that only receives, a path that the user shared keeps its name, and leaves the folder instead.
+        """
+        copy, folder = live.copy, situation.folder
+        assert folder is not None
+        if copy.is_source and not folder.publishes:
+            await self._detach(live)
+            return
+        try:
+            await asyncio.to_thread(require_safe_name, copy, folder)
+            await self.follow_rename(live, step.name)
+        except (OSError, TrimaranError) as error:
+            raise errors.not_renamed(copy, error) from error
+
+    async def rename_share(self, live: LiveCopy, situation: Situation, step: RenameShare) -> None:
+        """Rename the share at the trackers, after the user has renamed its working copy."""
+        copy = live.copy
+        try:
+            with translated_errors():
+                response = await self._agent.client.rename_file(copy.group.name, copy.name, step.name)
+        except DeniedError as error:
+            message = f"it is named {step.name} only on this device. {error.message}"
+            raise DeniedError(message, code="rename-blocked") from error
+        self._agent.views.apply(copy.group, response.file)
+
+    async def set_aside(self, live: LiveCopy, situation: Situation, step: SetAside) -> None:
+        """Free a working copy's path for another share.
+
+        A mirror trashes it, and other modes give it a conflict name.
+        """
+        copy, folder = live.copy, situation.folder
+        assert folder is not None
+        if copy.staging:
+            await self._copies.discard_download(live)
+        if not await asyncio.to_thread(
+            lambda: os.path.lexists(copy.path) and self._store.index.has_rows(copy)
+        ):
+            await self._copies.forget(live)
+        elif (copy.is_source and not folder.publishes) or self._copies.others_within(live):
+            await self._detach(live)
+        elif folder.mode == "mirror" and situation.head is None:
+            await self.move_to_trash(copy)
+            await self._copies.forget(live)
+        else:
+            label = conflict_label(device_name(), time.time())
+            for number in count(1):
+                if (name := conflict_copy_path(copy.top, label, number)) == copy.top:
+                    continue
+                await self._reject_exposing_name(copy, folder, name)
+                with suppress(FileExistsError):
+                    await self.rename_on_disk(live, name)
+                    return
+
+    async def follow_rename(self, live: LiveCopy, name: str) -> None:
+        """Give a working copy its share's new name. If none of its files is left, forget it instead.
+
+        Raises `FileExistsError` if the new name is taken, `TrimaranError` with the code "rename-blocked" if it could
+        publish a private entry, and also other `OSError` and `TrimaranError`.
+        """
+        copy, copies = live.copy, self._copies
+        if (folder := copies.synced_folder(copy)) is not None:
+            # The files would keep their old name, and look like a new share once the disk is back.
+            if await asyncio.to_thread(is_disk_unavailable, copy, folder):
+                raise errors.folder_missing(copy)
+            await self._reject_exposing_name(copy, folder, name)
+        # A rename would also move the files of the other working copies at or below this path.
+        if copies.others_within(live):
+            raise FileExistsError
+        if (other := await copies.vacate(copies.within(str(copy.folder / name)))) is not None:
+            is_leaving = other.copy.is_removed or other.copy.top != copies.current_name(other)
+            raise errors.name_in_use(copy) if is_leaving else FileExistsError
+
+        def is_lost() -> bool:
+            """Whether the path is no longer this working copy: no file matches its row under either name.
+
+            Blocks.
+            """
+            recover(copy, self._store)
+            has_file = any(any(unchanged_entries(copy, self._store, top)) for top in (copy.top, name))
+            return not has_file and (self._store.index.has_rows(copy) or os.path.lexists(copy.folder / name))
+
+        await self._scanner.scan(live)  # This updates the signatures by which the files are recognized.
+        issue = live.local.observation.issues.get(copy.top)
+        if issue is not None and issue.code == "secrets":
+            # Its name may be all that keeps the file from being published, and another member has chosen the new one.
+            raise ConflictError(
+                "it has local changes that look secret, and the new name could publish them",
+                code="rename-blocked",
+            )
+        is_edited = (
+            folder is not None and folder.publishes and await asyncio.to_thread(os.path.lexists, copy.path)
+        )
+        paths = Path(copy.path), copy.folder / name
+        is_deleted = folder is not None and not await asyncio.to_thread(
+            lambda: any(map(os.path.lexists, paths))
+        )
+        if is_edited or is_deleted or not await asyncio.to_thread(is_lost):
+            await self.rename_on_disk(live, name)
+        else:
+            await self._copies.discard_download(live)
+            await copies.forget(live)
+
+    async def rename_on_disk(self, live: LiveCopy, name: str) -> None:
+        """Rename a working copy within its folder. If its path no longer exists, only the record changes."""
+        copy, old_top = live.copy, live.copy.top
+        folder = self._copies.synced_folder(copy)
+
+        def rename() -> None:
+            reject_homes(self._store.home.folder, copy.folder / name)
+            sqlite_files.require_closed(copy.path)
+            if any(map(sqlite_files.is_side_file, (copy.path, str(copy.folder / name)))):
+                raise ConflictError(
+                    "SQLite would take it for a part of a local database", code="rename-blocked"
+                )
+            folder_settings.carry_over(
+                self._store.database, copy, replace(copy, path=str(copy.folder / name)), folder
+            )
+            if os.path.lexists(copy.path) and copy.top != name and self._store.index.has_rows(copy):
+                with Tree(copy.folder) as tree:
+                    rename_new(tree.at(old_top), tree.at(name))
+                    sync_open_folder(tree.root)
+
+        async def rename_and_record() -> None:
+            async with live.lock:
+                await asyncio.to_thread(rename)
+                copy.is_complete &= not copy.issues  # The next update finds them again, under the new name.
+                copy.path, copy.issues, copy.hook_output = str(copy.folder / name), {}, frozenset()
+                if copy.selection.has_name:  # The patterns may select other files under the new name.
+                    copy.is_complete = False
+                self._copies.reindex(live)
+                if live.is_saved:
+                    await asyncio.to_thread(self._store.index.move, copy, old_top)
+
+        if folder is not None:
+            await self._copies.forget_excluded_deletions(live, folder, new_top=name)
+        await finish_even_if_cancelled(rename_and_record())
+        await self._scanner.scan(live)
+
+    async def move_to_trash(self, copy: WorkingCopy) -> TrashRow | None:
+        """Move a whole working copy to the trash, if it exists. Raises `OSError` and `TrimaranError`."""
+
+        def put() -> TrashRow | None:
+            if not os.path.lexists(copy.path):
+                return None
+            known = self._store.index.rows_around(copy, ()).get(copy.top)
+            with Tree(copy.folder) as tree:
+                return self._trash.put(copy, tree, copy.top, known)
+
+        return await finish_in_thread(put)
+
+    async def _reject_exposing_name(self, copy: WorkingCopy, folder: FolderConfig, name: str) -> None:
+        """Raise `TrimaranError` if a new name would let the folder publish a path that its patterns leave out."""
+
+        def is_exposed() -> bool:
+            return private_paths_of(self._store, copy, folder).is_exposed_by_name(name)
+
+        if folder.publishes and await asyncio.to_thread(is_exposed):
+            raise ConflictError(
+                "the new name would publish files that the folder's patterns exclude", code="rename-blocked"
+            )
+
+    async def _detach(self, live: LiveCopy) -> None:
+        """Take a working copy out of its synced folder, so that the group cannot move the user's own files."""
+        live.copy.has_own_name = True
+        await self._copies.save(live)
