@@ -5,16 +5,19 @@ from __future__ import annotations
 import asyncio
 import os
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from msgspec.structs import replace
+
 from cluster.api.tasks import cancel_and_wait
 from peer.home.records import WorkingCopy
 from peer.manifest import BusyPath, Kind, Manifest, ManifestError
+from peer.paths import outermost_paths
 from peer.storage.hasher import Hasher
-from peer.storage.index import Row
+from peer.storage.index import ContentScope, FileStatus, Row
 from peer.storage.plan import FOLDER_ROW
 from peer.storage.scanner import Scan, ScannedFile, raise_for_issues
 from peer.storage.store import Store
@@ -86,6 +89,10 @@ class Hashing:
             for path, (seen, row) in local.hashes.items()
             if files.get(path) == seen and row.ctime_ns > 0
         }
+        deleted = [path for path, change in settled.items() if change is None]
+        old_rows = await asyncio.to_thread(self._store.index.rows_around, copy, outermost_paths(deleted))
+        deleted_rows = [old_rows[path] for path in deleted if path in old_rows]
+        hashes |= _moved_files(files, deleted_rows)
         hasher = Hasher(
             Scan(Path(copy.path), "folder", files),
             files.keys() - hashes.keys(),
@@ -97,9 +104,9 @@ class Hashing:
         # A file that never settles is overwritten before any peer can fetch it, so it is published only from a
         # snapshot.
         unsettled = local.unsettled & hasher.rows.keys()
-        deleted = [path for path, change in settled.items() if change is None]
+        moved = {row.content for row in deleted_rows}
         preserved = await asyncio.to_thread(
-            self._snapshots.take_snapshots, copy, hasher.rows, unsettled, deleted
+            self._snapshots.take_snapshots, copy, hasher.rows, unsettled, moved
         )
         local.restart_timeouts((unsettled - preserved).union(hasher.changed), time.monotonic())
         hashes |= {
@@ -114,6 +121,25 @@ class Hashing:
             path, issue = min(hasher.issues.items())
             raise DeniedError(f"{path}: {issue.message}", code=issue.code)
         return changes | {path: row for path, (_, row) in hashes.items()}
+
+
+def _moved_files(
+    files: Mapping[str, ScannedFile], deleted: Iterable[Row]
+) -> dict[str, tuple[ScannedFile, Row]]:
+    """Return the files that have moved with their directory, each with its new row.
+
+    Such a move keeps a file's ctime, which proves that neither an edit nor a reused inode hides behind its signature.
+    """
+    known = {
+        (row.signature, row.ctime_ns): row
+        for row in deleted
+        if row.ctime_ns > 0 and row.scope is ContentScope.GROUP
+    }
+    return {
+        path: (seen, replace(row, status=FileStatus.UNCHANGED, is_dereferenced=seen.is_dereferenced))
+        for path, seen in files.items()
+        if (row := known.get((seen.signature, seen.ctime_ns)))
+    }
 
 
 def build_manifest(copy: WorkingCopy, tree: next_version.Tree, busy: Iterable[BusyPath] = ()) -> Manifest:

@@ -8,7 +8,7 @@ to bound their size.
 from __future__ import annotations
 
 import shutil
-from collections.abc import Collection, Container, Mapping
+from collections.abc import Container, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
@@ -16,7 +16,6 @@ from typing import Final
 from msgspec.structs import asdict, replace
 
 from peer.home.records import WorkingCopy
-from peer.paths import outermost_paths
 from peer.storage.atomic import remove_tree
 from peer.storage.index import Row, Signature, TrashRow, disk_bytes
 from peer.storage.store import Store, open_in_copy, open_regular_file
@@ -41,14 +40,12 @@ class Snapshots:
         copy: WorkingCopy,
         rows: Mapping[str, Row],
         unsettled: Container[str],
-        deleted: Collection[str] = (),
+        moved: Container[bytes] = (),
     ) -> set[str]:
         """Snapshot the small and the `unsettled` files among `rows`, and return the paths that have one.
 
-        A settled file with the content of a `deleted` path has only moved, and is not copied. Blocks.
+        A settled file whose hash is in `moved` is not copied. Blocks.
         """
-        old_rows = self._store.index.rows_around(copy, outermost_paths(deleted))
-        moved = {old_rows[path].content for path in deleted if path in old_rows}
         wanted = [
             (path, row)
             for path, row in rows.items()

@@ -8,9 +8,11 @@ import shutil
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
+from peer.chunks import chunk_file
 from peer.storage import update
 from peer.storage.atomic import DirEntryRef, rename_new
 from testkit.files import arrives, write
@@ -194,3 +196,21 @@ async def test_a_file_stays_until_it_can_move_into_a_read_only_directory(
     await team.ben.restart()
     await arrives(team.bens / "archive/drafts/plan", "plan")
     assert not (team.bens / "drafts").exists() and not (team.anas / "drafts").exists()
+
+
+async def test_the_files_of_a_renamed_directory_are_not_hashed_again(
+    team: Team, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    photo = os.urandom(2 * MIB)
+    write(team.anas, {"photos/a": photo, "photos/index": "old"})
+    await arrives(team.bens / "photos/a", photo)
+    await arrives(team.bens / "photos/index", "old")
+    monkeypatch.setattr("peer.storage.hasher.chunk_file", hashing := Mock(wraps=chunk_file))
+    # This edit keeps the size, the inode and the modification time.
+    before = (index := team.anas / "photos/index").stat()
+    index.write_text("new")
+    os.utime(index, ns=(before.st_atime_ns, before.st_mtime_ns))
+    (team.anas / "photos").rename(team.anas / "2026")
+    await arrives(team.bens / "2026/a", photo)
+    await arrives(team.bens / "2026/index", "new")
+    assert {call.args[1] for call in hashing.call_args_list} == {len("new")}
