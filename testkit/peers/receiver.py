@@ -12,7 +12,7 @@ from unittest import mock
 from peer.bitfield import mask_indices
 from peer.chunks import SMALL_BYTES_MAX
 from peer.home.home import Home
-from peer.home.records import GroupKey, Selection, WorkingCopy
+from peer.home.records import GroupKey, Selection, StagingRecord, WorkingCopy
 from peer.home.state_db import StateDatabase
 from peer.paths import staging_name
 from peer.storage import atomic
@@ -42,7 +42,12 @@ class Receiver:
         self.target.parent.mkdir(parents=True)
         self.staging_path = self.target.with_name(staging_name("0" * 24))
         self.copy = WorkingCopy(
-            id=1, user="ben", group=CREW, name="boat", path=str(self.target), staging=self.staging_path.name
+            id=1,
+            user="ben",
+            group=CREW,
+            name="boat",
+            path=str(self.target),
+            staging=StagingRecord(self.staging_path.name),
         )
         self.database = StateDatabase(Path(":memory:"))
         self.database.put_copy(self.copy)

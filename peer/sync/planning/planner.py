@@ -368,7 +368,7 @@ def _sync(situation: Situation, folder: FolderConfig) -> Candidates:
     if head is None:
         yield from _without_share(situation, folder)
         return
-    if copy.spreads_deletion and folder.mode == "two-way" and head.editors == "all":
+    if copy.deletion and copy.deletion.spreads and folder.mode == "two-way" and head.editors == "all":
         yield situation.deletion_hold or DeleteShare(head.version_id)
         return
     # In a group folder, the name on disk must equal the share's name. The side that was not renamed follows.

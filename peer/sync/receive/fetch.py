@@ -11,7 +11,7 @@ from typing import Final
 
 from peer.download.download import Download
 from peer.download.errors import ShortageError
-from peer.home.records import GroupKey, PathIssue
+from peer.home.records import GroupKey, PathIssue, StagingRecord
 from peer.storage.index import ContentLocation, FileStatus, disk_bytes
 from peer.storage.staging import allocated_bytes, file_system_id
 from peer.storage.store import Store
@@ -43,8 +43,8 @@ class FileFetcher:
             step.new and not step.new.is_folder for step in work.plan.puts
         )
         if needs_staging and not copy.staging:
-            copy.file_system = await asyncio.to_thread(file_system_id, copy.storage_root)
-            copy.staging = str(copy.staging_path.relative_to(copy.folder))
+            file_system = await asyncio.to_thread(file_system_id, copy.storage_root)
+            copy.staging = StagingRecord(str(copy.staging_path.relative_to(copy.folder)), file_system)
         await self._copies.save(job.live)  # A staging folder without a record would never be deleted.
         if not needs_staging:
             return set()

@@ -91,7 +91,10 @@ class Placer:
         is_trusted = work.trusted.__contains__
 
         def record_switch(inode: int) -> None:
-            copy.switch = PendingSwitch(job.version, Selection() if work.takes_all else job.selection, inode)
+            assert copy.staging is not None
+            copy.staging.switch = PendingSwitch(
+                job.version, Selection() if work.takes_all else job.selection, inode
+            )
             self._store.database.put_copy(copy)
 
         def apply_plan(_: OnRead) -> Outcome:

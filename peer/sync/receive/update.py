@@ -117,9 +117,10 @@ class Receiver:
             async with live.lock:
                 await finish_in_thread(self._prepare_metadata, job, folder)
             # An update to the same version completes an interrupted switch by itjob.
-            if copy.switch is not None and copy.switch.version.version_id != job.version.version_id:
+            switch = copy.staging.switch if copy.staging else None
+            if switch is not None and switch.version.version_id != job.version.version_id:
                 async with live.lock:
-                    await finish_in_thread(self._recover_switch, job, copy.switch)
+                    await finish_in_thread(self._recover_switch, job, switch)
             async with self._downloads.open(
                 copy.group,
                 job.version,
@@ -137,7 +138,7 @@ class Receiver:
             raise errors.translate_disk_error(copy, error, needed_bytes, has_begun=job.has_begun) from error
         finally:
             if job.download is not None and copy.staging:
-                copy.done_bytes = job.download.done_bytes
+                copy.staging.done_bytes = job.download.done_bytes
             live.download, live.claimed_bytes = None, 0
 
     def _prepare_metadata(self, job: UpdateJob, folder: FolderConfig | None) -> None:
@@ -161,7 +162,8 @@ class Receiver:
             if not copy.is_complete and Signature.from_stat(os.lstat(copy.path)).inode == switch.inode:
                 copy.base, copy.selection = switch.version, switch.selection
                 copy.is_complete, copy.issues = True, {}
-        copy.switch = None
+        assert copy.staging is not None
+        copy.staging.switch = None
         self._store.database.put_copy(copy)
 
     async def _require_folder(self, job: UpdateJob) -> None:
@@ -181,8 +183,9 @@ class Receiver:
         if folder is not None and not (job.request and folder.name):
             return is_disk_unavailable(copy, folder)
         try:
-            is_resumable = not job.has_begun or copy.staging_path.exists()
-            return not is_resumable and file_system_id(copy.storage_root) != copy.file_system
+            if not job.has_begun or copy.staging is None or copy.staging_path.exists():
+                return False
+            return file_system_id(copy.storage_root) != copy.staging.file_system
         except OSError as error:
             return error.errno in _DISK_AWAY
 

@@ -18,7 +18,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from cluster.api.tasks import TaskSet, finish_in_thread, wait_for_event
-from peer.home.records import WorkingCopy
+from peer.home.records import LocalDeletion, WorkingCopy
 from peer.paths import outermost_paths
 from peer.settings import Timings
 from peer.sharing.offers import Offers
@@ -148,9 +148,9 @@ class Scanner:
             is_path_reused = found.presence is Presence.PRESENT and await self._is_path_reused(live)
             if not is_path_reused:
                 is_deleted = found.presence is Presence.DELETED
-                if found.presence is not Presence.AWAY and is_deleted != (copy.deleted_at is not None):
-                    copy.deleted_at = time.time() if is_deleted else None
-                    copy.spreads_deletion = is_deleted and self._copies.is_plain_entry(live)
+                if found.presence is not Presence.AWAY and is_deleted != (copy.deletion is not None):
+                    spreads = self._copies.is_plain_entry(live)
+                    copy.deletion = LocalDeletion(time.time(), spreads) if is_deleted else None
                     live.deletion_hold = DELETION_UNSETTLED
                     await self._copies.save_if_possible(live)
                 self._record(live, found)
@@ -176,7 +176,7 @@ class Scanner:
         # A running step (`live.task`) may itself be recreating the path.
         if folder is None or folder.mode != "two-way" or live.task is not None:
             return False
-        if copy.deleted_at is None or time.time() - copy.deleted_at < folder.busy_timeout_seconds:
+        if copy.deletion is None or time.time() - copy.deletion.found_at < folder.busy_timeout_seconds:
             return False
 
         # A single entry that still matches its row shows that the same working copy is back.

@@ -368,7 +368,7 @@ class WorkingCopies:
             return
         async with live.lock:
             if live.has_open_staging and (live.task is None or live.task.done()):
-                await self._downloads.close_staging(live.copy.folder / live.copy.staging)
+                await self._downloads.close_staging(live.copy.staging_path)
                 live.has_open_staging = False
                 await self.save_if_possible(live)
 
@@ -474,8 +474,7 @@ class WorkingCopies:
         async with live.lock:
             await finish_in_thread(delete)
         self._store.stagings.pop(str(path), None)
-        copy.staging, copy.done_bytes, copy.is_paused = "", 0, False
-        copy.switch, copy.bytes_per_second_max = None, 0
+        copy.staging, copy.is_paused, copy.bytes_per_second_max = None, False, 0
         live.has_open_staging = False
         await (self.save(live) if keeps_copy else self.save_or_forget(live))
         self._tasks.start(self._offers.refresh(copy.group, copy.share_id))

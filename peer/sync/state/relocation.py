@@ -58,8 +58,7 @@ def at_new_path(copy: WorkingCopy, folder: FolderConfig, path: str) -> WorkingCo
     return replace(
         copy,
         path=path + copy.path.removeprefix(folder.path),
-        deleted_at=None,
-        spreads_deletion=False,
+        deletion=None,
         # The next update finds the skipped paths again, and the hook runs for the new path.
         outstanding=frozenset() if copy.is_complete and not copy.issues else None,
         issues={},
@@ -91,10 +90,10 @@ def is_exact_copy(original: Path, copy: Path) -> bool:
 def move_records(store: Store, old: WorkingCopy, new: WorkingCopy) -> None:
     """Save a working copy under its new path. Raises `OSError`."""
     if old.staging:
-        new.staging = new.metadata + old.staging.removeprefix(old.metadata)
-        if old.folder / old.staging != new.folder / new.staging:
-            store.stagings.pop(str(old.folder / old.staging), None)
-            remove_tree(old.folder / old.staging)  # It has moved with the folder, or is downloaded again.
+        new.staging = replace(old.staging, path=new.metadata + old.staging.path.removeprefix(old.metadata))
+        if old.staging_path != new.staging_path:
+            store.stagings.pop(str(old.staging_path), None)
+            remove_tree(old.staging_path)  # It has moved with the folder, or is downloaded again.
     store.index.move(new, old.top)
 
 

@@ -149,7 +149,7 @@ class TopLevel:
         deleted = {
             live: since
             for live, since in self._vanished_at[folder].items()
-            if live.copy.spreads_deletion or live.copy.deleted_at is None
+            if live.copy.deletion is None or live.copy.deletion.spreads
         }
         if not deleted:
             return
@@ -166,7 +166,7 @@ class TopLevel:
             # A moved file stays in its old share until the group has it in the new one.
             signatures = (row.signature for _, row in index.iter_rows(live.copy))
             is_moving = unpublished and not await asyncio.to_thread(unpublished.isdisjoint, signatures)
-            is_waiting = is_moving or live.copy.deleted_at is None
+            is_waiting = is_moving or live.copy.deletion is None
             live.deletion_hold = DELETION_UNSETTLED if is_waiting else hold
             copies.mark_dirty(live)
             if live.deletion_hold is DELETION_UNSETTLED:
