@@ -3,9 +3,21 @@
 The planner sees states, never events, so a device that was offline decides like one that saw every change.
 Decisions about single paths are made by the three-way merge, within a step.
 
-A working copy's base is the version that it was last merged with, and the head is the share's newest version.
-A group's era changes when the trackers are restored from a snapshot. A restore can lose versions and reuse
-their ids, so a version is identified by its era and its id together.
+The rules are a sequence of questions. Each may assume that the earlier ones needed no step:
+
+1. Is the record true? A publish with an unknown outcome is settled, and a changed listing is saved.
+2. Has the user asked for something? A request overrides everything below.
+3. Which share does the working copy belong to? Outside a synced folder, nothing but a status follows.
+4. Do both sides exist, under one name (`_sync`)? The disk is unscanned, away, deleted or present. The share is listed,
+   or else it is new, lost or deleted (`_without_share`).
+5. Which version should be the base (`_converge`)? Without a base, any will do, and `Adopt` looks for the closest.
+   Otherwise lineages are sets, so each other version is included in the base and has nothing new, includes the base
+   and can replace it, or has diverged from it. Only a two-way folder merges in the last case, and the others wait.
+6. What differs (`_exchange`)? The rows lie between the disk and that version, so there are only two differences.
+   `Publish` removes the one between the disk and the rows, and `Update` the one between the rows and the version.
+
+Only `_compare` returns "up to date", and it checks both differences again. A missing rule therefore shows as a status,
+and not as a silent divergence.
 """
 
 from __future__ import annotations
@@ -381,8 +393,12 @@ def _sync(situation: Situation, folder: FolderConfig) -> Candidates:
     if (skipped := _why_skipped(situation, folder, head)) is not None:
         yield skipped
         return
+    yield from _converge(situation, folder, head)
 
-    base = copy.base
+
+def _converge(situation: Situation, folder: FolderConfig, head: t.FileView) -> Candidates:
+    """Yield the candidates for a working copy whose share is listed and wanted."""
+    copy, base = situation.copy, situation.copy.base
     # Files that already exist may be an earlier version, which would make a better merge base than none.
     if base is None and (folder.name or folder.publishes) and not situation.has_tried_adoption:
         yield Adopt(head.version_id)
