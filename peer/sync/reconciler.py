@@ -29,7 +29,14 @@ from peer.sharing.offers import Offers
 from peer.sync import errors
 from peer.sync.failures import as_trimaran_error, status_after
 from peer.sync.planning import situation as s
-from peer.sync.planning.planner import PAUSED, STARTING, compute_sync_status, missing_versions, next_step
+from peer.sync.planning.planner import (
+    PAUSED,
+    STARTING,
+    SYNCING,
+    compute_sync_status,
+    missing_versions,
+    next_step,
+)
 from peer.sync.receive.check import FINAL_CODES
 from peer.sync.receive.manifest_search import ManifestSearch
 from peer.sync.state.copies import LiveCopy, WorkingCopies
@@ -112,7 +119,8 @@ class Reconciler:
         head = view.shares.get(copy.share_id)
         exclusion, is_elsewhere = "", False
         if folder is not None and not folder.name and head is not None:
-            exclusion, is_elsewhere = _exclusion(folder, head), self._is_elsewhere(live, folder, head)
+            exclusion = _exclusion(folder, head)
+            is_elsewhere = self._is_elsewhere(live, folder, head)
         now, busy_seconds = time.monotonic(), 0.0
         if head is not None and head.is_busy:
             if live.busy_head[0] != head.version_id:
@@ -147,7 +155,7 @@ class Reconciler:
                     progress.message or "no peer is sending",
                 )
             elif progress.state is State.DOWNLOADING:
-                transfer = s.Status(SyncState.SYNCING)
+                transfer = SYNCING
         return compute_sync_status(self.situation(live), live.step, transfer)
 
     def _is_elsewhere(self, live: LiveCopy, folder: FolderConfig, head: t.FileView) -> bool:
@@ -261,7 +269,7 @@ class Reconciler:
         if live.task is not None:
             self._interrupt_if_obsolete(live, wanted)
         elif isinstance(wanted, s.Status):
-            self._rest(live, wanted, situation.now)
+            self._leave_idle(live, wanted, situation.now)
         elif (
             # Before `resume`, a download or a hook starts only if a command has asked for a result.
             self._is_resumed
@@ -273,7 +281,7 @@ class Reconciler:
             live.task.add_done_callback(lambda _: self._step_ended(live))
             self._copies.running.add(live)
 
-    def _rest(self, live: LiveCopy, status: s.Status, now: float) -> None:
+    def _leave_idle(self, live: LiveCopy, status: s.Status, now: float) -> None:
         """Handle a working copy that has no step to take now.
 
         Set a timer for its next retry. If there is none and its `get` is blocked, fail the waiting commands.
@@ -311,7 +319,7 @@ class Reconciler:
         `wanted` is the planner's current choice. If that is only another version, a publish or a hook, an
         active download first gets some time to finish.
         """
-        step, download, timings = live.step, live.download, self._agent.timings
+        step = live.step
         if not isinstance(step, s.Get | s.Update) or live.task is None or live.task.cancelling():
             return
         if isinstance(step, s.Get) and live.copy.request is None:
@@ -319,33 +327,42 @@ class Reconciler:
         # These states are temporary, so they are no reason to abandon the download.
         if isinstance(wanted, s.Status) and wanted.state in (SyncState.WAITING, SyncState.SYNCING):
             return
-        is_same_kind = type(wanted) is type(step) and getattr(wanted, "request", None) is getattr(
-            step, "request", None
-        )
-        if is_same_kind and getattr(wanted, "version_id", None) == step.version_id:
-            return
-        can_wait = is_same_kind or isinstance(wanted, s.Publish | s.RunHook)
-        state = download.progress().state if download is not None else State.QUEUED
-        if download is not None and can_wait and state is not State.QUEUED:
-            if isinstance(step, s.Get):
-                is_due = download.activity.idle_seconds > timings.superseded_seconds
-            else:
-                # The time slice grows until it has room for a transfer, so that a steady stream of versions
-                # cannot starve the download.
-                slice_seconds = TIME_SLICE_SECONDS if download.is_eager else timings.superseded_seconds
-                slice_seconds *= 2 ** min(live.interruptions, 10)
-                is_due = download.is_stalled or time.monotonic() - live.started_at > slice_seconds
-            if not is_due or (state is State.VERIFYING and not download.is_eager):
-                self._wake_after(live, TIME_SLICE_SECONDS / 5)
+        if isinstance(wanted, s.Get | s.Update):
+            # This holds for two steps of the same `get`, and for two updates, which have no request.
+            can_wait = getattr(wanted, "request", None) is getattr(step, "request", None)
+            if can_wait and wanted.version_id == step.version_id:
                 return
-            # An eager download makes lasting progress with every file. A mirror has to complete a version.
-            needs_more_time = (
-                not download.is_eager
-                or state is State.VERIFYING
-                or (state is State.DOWNLOADING and not download.has_received)
-            )
-            live.interruptions = max(0, live.interruptions + (1 if needs_more_time else -1))
-        live.task.cancel()
+        else:
+            can_wait = isinstance(wanted, s.Publish | s.RunHook)
+        if can_wait and not self._try_end_time_slice(live):
+            self._wake_after(live, TIME_SLICE_SECONDS / 5)
+        else:
+            live.task.cancel()
+
+    def _try_end_time_slice(self, live: LiveCopy) -> bool:
+        """Return whether the running download may be interrupted now. If so, adjust its next time slice.
+
+        The slice grows until it has room for a transfer, so that a steady stream of versions cannot starve the
+        download. An eager download makes lasting progress with every file, whereas a mirror has to complete a version.
+        """
+        download, superseded_seconds = live.download, self._agent.timings.superseded_seconds
+        if download is None or (state := download.progress().state) is State.QUEUED:
+            return True
+        if isinstance(live.step, s.Get):
+            is_due = download.activity.idle_seconds > superseded_seconds
+        else:
+            slice_seconds = TIME_SLICE_SECONDS if download.is_eager else superseded_seconds
+            slice_seconds *= 2 ** min(live.interruptions, 10)
+            is_due = download.is_stalled or time.monotonic() - live.started_at > slice_seconds
+        if not is_due or (state is State.VERIFYING and not download.is_eager):
+            return False
+        needs_more_time = (
+            not download.is_eager
+            or state is State.VERIFYING
+            or (state is State.DOWNLOADING and not download.has_received)
+        )
+        live.interruptions = max(0, live.interruptions + (1 if needs_more_time else -1))
+        return True
 
     async def _run_step(self, live: LiveCopy, step: s.Step) -> None:
         """Execute a step if the planner still wants it, and record its success or failure."""
