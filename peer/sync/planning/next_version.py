@@ -49,30 +49,30 @@ MASS_DELETION_BYTES_MIN: Final = 64 << 10
 
 
 def apply_changes(
-    head: Tree, rows: Mapping[str, Row], changes: Mapping[str, Row | None]
+    base: Tree, rows: Mapping[str, Row], changes: Mapping[str, Row | None]
 ) -> tuple[dict[str, TargetEntry], RowUpdates]:
     """Return the tree of the next version, and the row updates to save once that version is published.
 
     `changes` has the new row of each locally changed file, link or directory, or None for a deletion. A
-    change is accepted only if the path's row agrees with the head, because otherwise the change would undo
+    change is accepted only if the path's row agrees with the base, because otherwise the change would undo
     something that this device has not seen. It must also leave the tree valid. A change that is not accepted
-    has no row update. All other entries of the head pass through unchanged, including those that this device
+    has no row update. All other entries of the base pass through unchanged, including those that this device
     excludes.
 
     A directory stays in the tree if it has entries that this device lacks, but then loses its row (see
-    `leaves_gaps`). The tree equals the head if the changes touch only modification times. An empty head
+    `leaves_gaps`). The tree equals the base if the changes touch only modification times. An empty base
     builds a first version.
 
-    `head` and `rows` may be limited to the entries at, below and above the changed paths, and the tree then is too.
+    `base` and `rows` may be limited to the entries at, below and above the changed paths, and the tree then is too.
     """
     accepted = {
         path: change
         for path, change in changes.items()
-        # A directory may be in the head without having a row, if this device excludes all of its entries.
-        if has_same_content(rows.get(path), head.get(path))
-        or (_is_folder(change) and _is_folder(head.get(path)))
+        # A directory may be in the base without having a row, if this device excludes all of its entries.
+        if has_same_content(rows.get(path), base.get(path))
+        or (_is_folder(change) and _is_folder(base.get(path)))
     }
-    tree = dict(head)
+    tree = dict(base)
     updates = _remove_entries(tree, rows, accepted)
     for path in sorted(accepted):
         change = accepted[path]
@@ -216,7 +216,7 @@ def next_busy(
 ) -> tuple[BusyPath, ...]:
     """Return the busy paths of the next version, sorted as in a manifest.
 
-    `inherited` are those of the head. `own` replaces the entries of `device`: it maps each path inside the
+    `inherited` are those of the base. `own` replaces the entries of `device`: it maps each path inside the
     share that is still being written to the Unix time in milliseconds since which it has been. Entries expire
     after `timeout_ms`, so that neither a log file nor an offline device blocks hooks forever.
     """

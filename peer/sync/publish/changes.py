@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
 from msgspec.structs import replace
@@ -21,6 +21,7 @@ from peer.storage.store import Store
 from peer.sync import errors
 from peer.sync.follow_moves import local_moves
 from peer.sync.planning import next_version
+from peer.sync.planning.next_version import RowUpdates, Tree
 from peer.sync.planning.situation import Publish, Situation
 from peer.sync.publish.hashing import Hashing, build_manifest, shareable
 from peer.sync.publish.sender import VersionSender
@@ -29,7 +30,7 @@ from peer.sync.scan.scanner import Scanner
 from peer.sync.state.copies import LiveCopy, WorkingCopies
 from peer.sync.top_level.discovery import TopLevel
 from peer.tracker.group_view import position_of
-from state_machine.schema.lineage import next_lineage
+from state_machine.schema.lineage import Lineage, next_lineage
 
 log = logging.getLogger("trimaran.peer.sync")
 
@@ -50,7 +51,11 @@ class ChangePublisher:
     async def publish(self, live: LiveCopy, situation: Situation, step: Publish) -> None:
         """Publish the base plus the settled local changes.
 
-        Nothing is published if they leave the base as it is.
+        Nothing is published if they leave the base as it is. The base need not be the head: `parent` is the base's
+        manifest, whereas `step.parent_id` names the head for the compare-and-set.
+
+        If the response is lost, `VersionSender` finishes the publish in later steps, which know only the
+        `PendingPublish`. Anything that must accompany the version therefore belongs in that record.
         """
         copy, folder, head = live.copy, situation.folder, situation.head
         assert folder is not None
@@ -60,7 +65,7 @@ class ChangePublisher:
         await self._copies.recover_rows(live)
         await self._scanner.scan(live, ())  # The files may have changed again since the last scan.
         changes = await self._hashing.hash_changes(live)
-        base = parent = lineage = None
+        parent = lineage = None
         if head is not None and (base := copy.base) is not None:
             parent = await self._downloads.manifest_of(base)
             lineage = next_lineage(situation.view.era, head.lineage, [base.lineage])
@@ -70,38 +75,9 @@ class ChangePublisher:
         if deletes_in_group_folder and not await self._top_level.mass_deletion(folder):
             folder = replace(folder, allow_mass_deletion=True)
 
-        carried: set[str] = set()
-
-        def build() -> tuple[Manifest | None, next_version.RowUpdates]:
-            """Return the manifest to publish, or None if no version is needed, and the row updates. Blocks."""
-            index = self._store.index
-            moves = local_moves(index, copy, changes) if folder.receives else {}
-            subtrees = outermost_paths({*changes, *filter(None, moves.values())})
-            before = target_entries(parent, copy.top, subtrees=subtrees) if parent is not None else {}
-            other_sizes = _sizes_outside(index, copy, parent, before) if parent is not None else ()
-            rows = index.rows_around(copy, subtrees)
-            after, updates = _apply_guarded(copy, folder, before, rows, changes, other_sizes)
-            if moves:
-                label = conflict_label(device_name(), time.time())
-                carried.update(
-                    next_version.carry_along(after, updates, rows, moves, Selector(folder.selection), label)
-                )
-            # The files of a base that has left the history are served again only after an update has checked them.
-            is_unlisted = folder.receives and base is not None and position_of(base) not in situation.held
-            if carried or is_unlisted or next_version.leaves_gaps(after, updates):
-                copy.is_complete = False
-            # A busy head needs a successor without busy paths, even if the content is the same, so that hooks can
-            # run.
-            has_settled = base is not None and base.is_busy and not busy
-            if after == before and not has_settled:
-                return None, updates
-            if parent is None or parent.kind == "file" or copy.top in subtrees:
-                manifest = build_manifest(copy, after, busy)
-            else:
-                manifest = shareable(copy, lambda: next_version.next_manifest(parent, before, after, busy))
-            return manifest.stamped(parent, lineage.stamp) if lineage else manifest, updates
-
-        manifest, updates = await asyncio.to_thread(build)
+        manifest, updates, carried = await asyncio.to_thread(
+            self._build, situation, folder, parent, changes, busy, lineage
+        )
         if manifest is None:
             # The content is unchanged, but the rows may have new signatures.
             if updates:
@@ -126,44 +102,84 @@ class ChangePublisher:
                 files = {path: row for path, row in updates.items() if row is not None}
                 await asyncio.to_thread(self._snapshots.take_snapshots, copy, files, ())
             log.info("published %s@%d", copy.label, version.version)
-        live.local.restart_timeouts(updates.keys(), time.monotonic())
-        await self._scanner.scan(live, updates.keys())
+        live.local.restart_timeouts(updates, time.monotonic())
+        await self._scanner.scan(live, updates)
+
+    def _build(
+        self,
+        situation: Situation,
+        folder: FolderConfig,
+        parent: Manifest | None,
+        changes: RowUpdates,
+        busy: Sequence[BusyPath],
+        lineage: Lineage | None,
+    ) -> tuple[Manifest | None, RowUpdates, set[str]]:
+        """Return the next manifest, the row updates, and the paths from `carry_along`. Blocks.
+
+        The manifest is None if no version is needed. Not all `changes` may be accepted, and only the row updates show
+        which were. If an update has to follow, this marks the working copy as incomplete.
+        """
+        copy, index = situation.copy, self._store.index
+        base = copy.base if parent is not None else None
+        moves = local_moves(index, copy, changes) if folder.receives else {}
+        subtrees = outermost_paths({*changes, *filter(None, moves.values())})
+        before = target_entries(parent, copy.top, subtrees=subtrees) if parent is not None else {}
+        other_sizes = _sizes_outside(index, copy, parent, before) if parent is not None else ()
+        rows = index.rows_around(copy, subtrees)
+        after, updates = _apply_guarded(copy, folder, before, rows, changes, other_sizes)
+        carried = set()
+        if moves:
+            label = conflict_label(device_name(), time.time())
+            carried = next_version.carry_along(after, updates, rows, moves, Selector(folder.selection), label)
+        # The files of a base that has left the history are served again only after an update has checked them.
+        is_unlisted = folder.receives and base is not None and position_of(base) not in situation.held
+        if carried or is_unlisted or next_version.leaves_gaps(after, updates):
+            copy.is_complete = False
+        # A busy base needs a successor without busy paths, even if the content is the same, so that hooks can run.
+        has_settled = base is not None and base.is_busy and not busy
+        if after == before and not has_settled:
+            return None, updates, carried
+        if parent is None or parent.kind == "file" or copy.top in subtrees:
+            manifest = build_manifest(copy, after, busy)
+        else:
+            manifest = shareable(copy, lambda: next_version.next_manifest(parent, before, after, busy))
+        return manifest.stamped(parent, lineage.stamp) if lineage else manifest, updates, carried
 
 
 def _apply_guarded(
     copy: WorkingCopy,
     folder: FolderConfig,
-    head: next_version.Tree,
+    base: Tree,
     rows: dict[str, Row],
-    changes: dict[str, Row | None],
+    changes: RowUpdates,
     other_sizes: Iterable[int],
-) -> tuple[dict[str, TargetEntry], next_version.RowUpdates]:
-    """Apply the changes to the head, and block a mass deletion unless the folder allows it.
+) -> tuple[dict[str, TargetEntry], RowUpdates]:
+    """Apply the changes to the base, and block a mass deletion unless the folder allows it.
 
-    The other changes are still applied. Raises `TrimaranError` if there are none. `head` and `rows` are limited to
+    The other changes are still applied. Raises `TrimaranError` if there are none. `base` and `rows` are limited to
     the changed subtrees, and `other_sizes` comes from `_sizes_outside`.
     """
-    tree, updates = next_version.apply_changes(head, rows, changes)
+    tree, updates = next_version.apply_changes(base, rows, changes)
     # The entries that this device does not have must not dilute a loss of those that it has.
     local_paths = rows.keys() | updates.keys()
-    before, after = ({path: whole[path] for path in whole.keys() & local_paths} for whole in (head, tree))
+    before, after = ({path: whole[path] for path in whole.keys() & local_paths} for whole in (base, tree))
     if not folder.allow_mass_deletion and (loss := next_version.mass_deletion(before, after, other_sizes)):
-        tree, updates = next_version.apply_changes(head, rows, next_version.without_losses(rows, changes))
+        tree, updates = next_version.apply_changes(base, rows, next_version.without_losses(rows, changes))
         # After a link has changed, the remaining changes would mix two builds.
-        if tree == head or folder.link:
+        if tree == base or folder.link:
             raise errors.mass_deletion(copy, loss, folder)
     return tree, updates
 
 
-def _sizes_outside(index: Index, copy: WorkingCopy, head: Manifest, part: next_version.Tree) -> Iterator[int]:
-    """Yield the size of each file and link of the head that this device has, except those in `part`. Blocks."""
+def _sizes_outside(index: Index, copy: WorkingCopy, base: Manifest, part: Tree) -> Iterator[int]:
+    """Yield the size of each file and link of the base that this device has, except those in `part`. Blocks."""
     for path, _ in index.iter_rows(copy):
-        entry = head.entry_at(path_in_share(path))[0]
+        entry = base.entry_at(path_in_share(path))[0]
         if path not in part and isinstance(entry, FileEntry | LinkEntry):
             yield entry.size_bytes if isinstance(entry, FileEntry) else 0
 
 
-def _busy_paths(live: LiveCopy, folder: FolderConfig, parent: Manifest | None) -> tuple[BusyPath, ...]:
+def _busy_paths(live: LiveCopy, folder: FolderConfig, parent: Manifest | None) -> Sequence[BusyPath]:
     """Return the next manifest's busy paths: this device's own, and those of other devices in `parent`."""
     now_ms = int(time.time() * 1000)
     own = {

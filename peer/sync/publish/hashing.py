@@ -24,6 +24,7 @@ from peer.storage.store import Store
 from peer.storage.threads import FileThreads
 from peer.sync import errors
 from peer.sync.planning import next_version
+from peer.sync.planning.next_version import RowUpdates, Tree
 from peer.sync.publish.snapshots import Snapshots
 from peer.sync.state.copies import LiveCopy
 from trimaran.errors import DeniedError
@@ -41,9 +42,7 @@ class Hashing:
     _snapshots: Snapshots
     _file_threads: FileThreads
 
-    async def hash_whole_copy(
-        self, live: LiveCopy, found: Scan
-    ) -> tuple[next_version.Tree, next_version.RowUpdates]:
+    async def hash_whole_copy(self, live: LiveCopy, found: Scan) -> tuple[Tree, RowUpdates]:
         """Hash every file of a scan, reporting progress, and return the tree and the rows of all its entries.
 
         Raises `TrimaranError` if a file cannot be read, or changes meanwhile.
@@ -78,7 +77,7 @@ class Hashing:
         hasher.rows |= dict.fromkeys(found.folders, FOLDER_ROW)
         return await asyncio.to_thread(next_version.apply_changes, {}, {}, hasher.rows)
 
-    async def hash_changes(self, live: LiveCopy) -> dict[str, Row | None]:
+    async def hash_changes(self, live: LiveCopy) -> RowUpdates:
         """Return the new rows of the settled changes. Files that change while they are read are left out."""
         copy, local = live.copy, live.local
         settled = {path: local.observation.changes[path] for path in local.disk.changes}
@@ -142,7 +141,7 @@ def _moved_files(
     }
 
 
-def build_manifest(copy: WorkingCopy, tree: next_version.Tree, busy: Iterable[BusyPath] = ()) -> Manifest:
+def build_manifest(copy: WorkingCopy, tree: Tree, busy: Iterable[BusyPath] = ()) -> Manifest:
     """Build the manifest of a tree. Raises `UsageError` if receivers would reject it."""
     kind: Kind = "folder" if tree[copy.top].is_folder else "file"
     return shareable(copy, lambda: next_version.manifest_from_tree(kind, tree, busy))

@@ -27,6 +27,7 @@ from peer.storage.plan import target_entries
 from peer.storage.staging import sync_new_files
 from peer.storage.store import Store
 from peer.sync.planning import next_version
+from peer.sync.planning.next_version import RowUpdates
 from peer.sync.planning.situation import Confirm, Resend, Situation
 from peer.sync.scan.comparison import is_behind_link
 from peer.sync.scan.scanner import Scanner
@@ -85,7 +86,7 @@ class VersionSender:
         live: LiveCopy,
         version: t.FileView,
         manifest: Manifest,
-        updates: next_version.RowUpdates,
+        updates: RowUpdates,
         *,
         is_whole: bool,
     ) -> None:
@@ -127,7 +128,7 @@ class VersionSender:
         if copy.base is None or copy.base.manifest_id != manifest.id:
             copy.is_complete = False
         # Without its row, the file is a local change, which the update keeps as a conflict copy.
-        updates: next_version.RowUpdates = {copy.top: None} if pending.has_conflict else {}
+        updates: RowUpdates = {copy.top: None} if pending.has_conflict else {}
         await self.record_version(live, version, manifest, updates, is_whole=False)
 
     async def resend(self, live: LiveCopy, situation: Situation, step: Resend) -> None:
@@ -177,7 +178,7 @@ class VersionSender:
             await self.record_merge(live, step.version, manifest, pending)
             return
 
-        def rebased_rows() -> next_version.RowUpdates:
+        def rebased_rows() -> RowUpdates:
             old = target_entries(parent, copy.top) if parent is not None else None
             rows = next_version.rebase(store.index.rows(copy), old, target_entries(manifest, copy.top))
             # No update has run since this device published these files, so a link in their path is the user's own.

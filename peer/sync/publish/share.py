@@ -25,7 +25,7 @@ from peer.storage.scanner import Scan, raise_for_issues, scan
 from peer.storage.store import Store
 from peer.storage.threads import FileThreads
 from peer.sync import errors
-from peer.sync.planning import next_version
+from peer.sync.planning.next_version import RowUpdates, Tree
 from peer.sync.planning.situation import Share, Situation
 from peer.sync.private_paths import scan_options
 from peer.sync.publish.hashing import Hashing, build_manifest
@@ -203,7 +203,7 @@ class SharePublisher:
 
         return await finish_even_if_cancelled(record())
 
-    async def _reject_conflict_copies(self, copy: WorkingCopy, tree: next_version.Tree) -> None:
+    async def _reject_conflict_copies(self, copy: WorkingCopy, tree: Tree) -> None:
         """Refuse to publish a conflict copy that the group does not have. The user has yet to resolve it."""
         if copy.base is None:
             return
@@ -211,7 +211,7 @@ class SharePublisher:
             if await asyncio.to_thread(self._store.index.content_at, copy, path) is None:
                 raise errors.unresolved_conflict(copy.folder / path)
 
-    def _changed_rows(self, copy: WorkingCopy, rows: next_version.RowUpdates) -> next_version.RowUpdates:
+    def _changed_rows(self, copy: WorkingCopy, rows: RowUpdates) -> RowUpdates:
         """Reduce `rows`, in place, to the updates that turn the saved rows into it, and return it. Blocks."""
         for path, old in self._store.index.iter_rows(copy):
             row = rows.setdefault(path, None)
