@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import os
 import secrets
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -20,10 +20,10 @@ from peer.download.download import Download
 from peer.download.space import DiskSpace
 from peer.home.records import FolderConfig, WorkingCopy
 from peer.storage.atomic import reflink, remove_tree
-from peer.storage.plan import TargetEntry
 from peer.storage.store import open_regular_file
 from peer.storage.threads import OnRead
 from peer.sync.exec_hooks.hooks import Hooks
+from peer.sync.planning.next_version import Tree
 from trimaran.errors import ConflictError
 from trimaran.reports import State
 
@@ -46,7 +46,7 @@ class Checker:
         folder: FolderConfig,
         copy: WorkingCopy,
         download: Download,
-        wanted: Mapping[str, TargetEntry],
+        wanted: Tree,
     ) -> None:
         """Run a folder's check on a temporary copy of a completely staged version, whose entries are `wanted`.
 

@@ -22,9 +22,10 @@ from peer.home.records import WorkingCopy
 from peer.manifest import Manifest
 from peer.paths import is_housekeeping, path_in_share
 from peer.storage.index import ContentScope, Row, TrashReason
-from peer.storage.plan import Plan, Policy, TargetEntry
+from peer.storage.plan import Plan, Policy
 from peer.storage.unsafe_paths import iter_unsafe_paths
 from peer.sync import errors
+from peer.sync.planning.next_version import Tree
 from peer.sync.receive.job import UpdateJob
 from trimaran.formatting import format_count
 
@@ -73,7 +74,7 @@ def _named(kind: str, paths: list[str]) -> list[str]:
 
 
 def check_permission(
-    job: UpdateJob, manifest: Manifest, plan: Plan, wanted: Mapping[str, TargetEntry], rows: Mapping[str, Row]
+    job: UpdateJob, manifest: Manifest, plan: Plan, wanted: Tree, rows: Mapping[str, Row]
 ) -> None:
     """Reject a plan that would change files which the user has not handed over to the group."""
     copy, request, folder = job.copy, job.request, job.folder

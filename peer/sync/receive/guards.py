@@ -20,12 +20,13 @@ from peer.paths import canonical_name, covering_path, parent_of, path_in_share, 
 from peer.patterns import Patterns
 from peer.storage import sqlite_files
 from peer.storage.index import Row
-from peer.storage.plan import Plan, Policy, Selector, TargetEntry, has_same_content
+from peer.storage.plan import Plan, Policy, Selector, has_same_content
 from peer.storage.secret_files import secret_folder_markers
 from peer.storage.store import Store
 from peer.storage.unsafe_paths import git_markers_above, iter_unsafe_paths
 from peer.storage.update import clashing_paths, displaces_open_database
 from peer.sync import errors
+from peer.sync.planning.next_version import Tree
 from peer.sync.private_paths import private_paths_of
 from peer.sync.receive.job import UpdateJob
 from peer.sync.state.copies import WorkingCopies
@@ -100,9 +101,7 @@ class Guards:
         return used_bytes + needed_bytes <= GROUP_ISSUES_BYTES_MAX
 
 
-def skipped_paths(
-    job: UpdateJob, wanted: Mapping[str, TargetEntry], rows: Mapping[str, Row]
-) -> dict[str, PathIssue]:
+def skipped_paths(job: UpdateJob, wanted: Tree, rows: Mapping[str, Row]) -> dict[str, PathIssue]:
     """Return the paths that are known to be off limits before a plan is made."""
     clashes = dict.fromkeys(clashing_paths(wanted, job.copy.storage_root, rows), _NAME_CLASH)
     return clashes | _unsafe_paths(job, wanted, rows) | _unscanned(job, rows) | job.too_large
@@ -113,9 +112,7 @@ def unwritable_paths(job: UpdateJob, plan: Plan) -> dict[str, PathIssue]:
     return _database_issues(job, plan) | _read_only_paths(job, plan) | job.too_large
 
 
-def _unsafe_paths(
-    job: UpdateJob, wanted: Mapping[str, TargetEntry], rows: Mapping[str, Row]
-) -> dict[str, PathIssue]:
+def _unsafe_paths(job: UpdateJob, wanted: Tree, rows: Mapping[str, Row]) -> dict[str, PathIssue]:
     """Return the unsafe paths that an automatic update would change, and the links that could expose local files."""
     if job.folder is None:
         return {}
@@ -143,7 +140,7 @@ def _unsafe_paths(
 
 
 def _exposing_links(
-    wanted: Mapping[str, TargetEntry], rows: Mapping[str, Row], selector: Selector, allowed: Patterns
+    wanted: Tree, rows: Mapping[str, Row], selector: Selector, allowed: Patterns
 ) -> Iterator[str]:
     """Yield the new or changed links whose targets are unsafe or not selected, unless they are `allowed`.
 

@@ -1,7 +1,8 @@
 """The merge stage: compares a version, the rows and the disk, and decides what to download and to change.
 
 `make_plan` has the rule for a single path. This module gathers its inputs and applies the guards. It changes the disk
-only to finish an interrupted update, and to let local changes follow a move.
+only to create the parent directory of a `get`, to finish an interrupted update, to let local changes follow a move, and
+to remove superseded files. The `Merge` step is unrelated: it combines two versions (see `DivergentVersions`).
 """
 
 from __future__ import annotations
@@ -27,8 +28,7 @@ from peer.paths import (
     path_in_share,
     with_ancestors,
 )
-from peer.storage import sqlite_files
-from peer.storage.atomic import Tree
+from peer.storage import atomic, sqlite_files
 from peer.storage.index import ContentScope, FileStatus, Row, TrashReason
 from peer.storage.plan import (
     LocalChanges,
@@ -55,6 +55,7 @@ from peer.sync.follow_moves import (
     follow_remote_moves,
     local_moves,
 )
+from peer.sync.planning.next_version import Tree
 from peer.sync.private_paths import private_paths_of
 from peer.sync.receive.consent import check_permission
 from peer.sync.receive.guards import Guards, skipped_paths, unwritable_paths
@@ -75,9 +76,10 @@ class Merger:
         """Compare the version, the rows and the disk, and decide what to download and change. Blocks.
 
         The first plan of a `get` reads every local file instead of trusting its metadata.
-        The caller must hold `live.lock`.
+        The caller must hold `live.lock`. The wanted entries and the rows may cover only the changed subtrees, so a
+        guard must not assume that it sees the whole version.
         """
-        copy, store, selector = job.copy, self._store, Selector(job.selection)
+        copy, selector = job.copy, Selector(job.selection)
         subtrees = self._subtrees_to_plan(job, manifest)
         follows_links = job.is_partial_get and self._copies.synced_folder(copy) is None
         wanted = target_entries(manifest, copy.top, selector, subtrees, follows_links=follows_links)
@@ -91,43 +93,13 @@ class Merger:
         reject_homes(self._store.home.folder, Path(copy.path), folders)
         if job.request is not None:
             copy.folder.mkdir(parents=True, exist_ok=True)
-        recover(copy, store)
-        rows = store.index.rows_around(copy, subtrees)
+        recover(copy, self._store)
+        rows = self._store.index.rows_around(copy, subtrees)
         if rows and job.policy is Policy.MERGE and not os.path.lexists(copy.path):
             raise errors.folder_missing(copy)  # A merge must not bring back what the user has deleted.
         if any(_has_false_size(item, rows.get(path)) for path, item in wanted.items()):
             raise bad_manifest(job.version, ManifestError("it lists a known file with the wrong size"))
-        with Tree(copy.folder) as tree:
-            look = DiskInspector(
-                tree,
-                copy,
-                rows,
-                store,
-                on_read,
-                reads_all=bool(job.request) and not job.outdated_plans,
-            )
-            if job.is_two_way:
-                job.followed += drop_superseded_conflicts(store.index, copy, rows, wanted, look)
-            plan_with = partial(
-                make_plan,
-                wanted,
-                rows,
-                look,
-                job.policy,
-                selector,
-                local=self._local_changes(job, tree, wanted)
-                if job.policy is Policy.MIRROR
-                else LocalChanges(),
-                conflict_label=conflict_label(device_name(), time.time()),
-            )
-            blocked = skipped_paths(job, wanted, rows)
-            blocked |= self._follow_moves(job, rows, wanted, blocked)
-            plan = plan_with(blocked=blocked)
-            obstacles = unwritable_paths(job, plan)
-            if protected := self._guards.exposing_paths(job, plan) | obstacles:
-                plan = plan_with(blocked=blocked | protected)
-                # The plan does not report a local change that it cannot revert.
-                plan.issues |= obstacles
+        plan = self._guarded_plan(job, wanted, rows, on_read)
         check_permission(job, manifest, plan, wanted, rows)
         if not self._guards.fits_issue_limit(job, plan.issues):
             raise errors.too_many_skipped_paths(len(plan.issues))
@@ -148,6 +120,43 @@ class Merger:
         if not adopts_as_is:
             needed |= {item.number for item in kept_files(plan) if item.content not in trusted}
         return Work(plan, rows, needed, trusted, takes_all, wanted, checked_by, plan.issues)
+
+    def _guarded_plan(self, job: UpdateJob, wanted: Tree, rows: dict[str, Row], on_read: OnRead) -> Plan:
+        """Follow moves, and make a plan without the paths that the guards reject.
+
+        Some guards need a plan to examine, so a second plan is made if they reject anything.
+        """
+        copy, store = job.copy, self._store
+        with atomic.Tree(copy.folder) as tree:
+            look = DiskInspector(
+                tree,
+                copy,
+                rows,
+                store,
+                on_read,
+                reads_all=bool(job.request) and not job.outdated_plans,
+            )
+            if job.is_two_way:
+                job.followed += drop_superseded_conflicts(store.index, copy, rows, wanted, look)
+            plan_with = partial(
+                make_plan,
+                wanted,
+                rows,
+                look,
+                job.policy,
+                Selector(job.selection),
+                local=self._changes_to_revert(job, tree, wanted),
+                conflict_label=conflict_label(device_name(), time.time()),
+            )
+            blocked = skipped_paths(job, wanted, rows)
+            blocked |= self._follow_moves(job, rows, wanted, blocked)
+            plan = plan_with(blocked=blocked)
+            obstacles = unwritable_paths(job, plan)
+            if protected := self._guards.exposing_paths(job, plan) | obstacles:
+                plan = plan_with(blocked=blocked | protected)
+                # The plan does not report a local change that it cannot revert.
+                plan.issues |= obstacles
+        return plan
 
     def _subtrees_to_plan(self, job: UpdateJob, manifest: Manifest) -> set[str] | None:
         """Return the subtrees outside which a merge has nothing to do or to check, or None to plan everything."""
@@ -180,14 +189,14 @@ class Merger:
         self,
         job: UpdateJob,
         rows: dict[str, Row],
-        wanted: Mapping[str, TargetEntry],
+        wanted: Tree,
         blocked: Mapping[str, PathIssue],
     ) -> dict[str, PathIssue]:
         """Apply the version's moves to the local changes, and return the paths that must wait for a local move."""
         copy, local, index = job.copy, job.live.local, self._store.index
         if job.folder is None or not job.is_two_way or not local.observation.changes:
             return {}
-        private_paths = private_paths_of(self._store, job.copy, job.folder)
+        private_paths = private_paths_of(self._store, copy, job.folder)
 
         def is_protected(path: str) -> bool:
             is_unsafe = first_unsafe_path("", [path_in_share(path)]) is not None
@@ -199,12 +208,14 @@ class Merger:
         )
         return awaiting_local_moves(local_moves(index, copy, local.observation.changes), rows, wanted)
 
-    def _local_changes(self, job: UpdateJob, tree: Tree, wanted: Mapping[str, TargetEntry]) -> LocalChanges:
+    def _changes_to_revert(self, job: UpdateJob, tree: atomic.Tree, wanted: Tree) -> LocalChanges:
         """Return what a mirror needs to revert local changes: the untracked paths and the hook's output.
 
         If the version is unchanged, the result also tells how often each path has been trashed, so that the
         plan can give up on a path that keeps changing.
         """
+        if job.policy is not Policy.MIRROR:
+            return LocalChanges()
         copy = job.copy
         spared = _Subtrees(copy.hook_output)
         added = [
