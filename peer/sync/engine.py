@@ -103,10 +103,8 @@ class SyncEngine:
         sender = VersionSender(agent, store, offers, copies, scanner)
         publisher = ChangePublisher(store, downloads, copies, scanner, top_level, snapshots, hashing, sender)
         divergent = DivergentVersions(store, downloads, copies, sender)
-        guard, spool = (
-            ReplaceGuard(agent, store, offers, fetcher, copies),
-            SpooledFiles(store, trash, copies, renames),
-        )
+        guard = ReplaceGuard(agent, store, offers, fetcher, copies)
+        spool = SpooledFiles(store, trash, copies, renames)
         share_publisher = SharePublisher(
             agent, store, offers, downloads, copies, scanner, hashing, sender, guard, spool, file_threads
         )

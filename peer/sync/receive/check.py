@@ -66,8 +66,10 @@ class Checker:
                 elif (link := item.link_target) is not None:
                     target.symlink_to(link)
                 else:
-                    is_staged = (download.staging_path / item.content.hex()).exists()
-                    source = download.staging_path / item.content.hex() if is_staged else copy.folder / path
+                    source = download.staging_path / item.content.hex()
+                    is_staged = source.exists()
+                    if not is_staged:
+                        source = copy.folder / path
                     # The hook may have deleted an unchanged file, which then stays deleted.
                     if is_staged or source.exists():
                         _copy_file(source, target, require_space, on_read)

@@ -1,6 +1,10 @@
 """Decides which paths an update must leave alone.
 
 A guard returns a `PathIssue` for each such path, and the other paths are updated as usual. All functions block.
+
+A skipped path keeps its old row, so a local edit to it cannot be published (see `apply_changes`). The update then fails
+and is retried, unless the issue's code is one of the place stage's `_PERSISTENT_ISSUES`. In that case the working copy
+counts as complete, and its hook runs.
 """
 
 from __future__ import annotations
@@ -65,23 +69,21 @@ class Guards:
         return self.blocked_private_paths(job, plan) | self._capturing_links(job, plan)
 
     def blocked_private_paths(self, job: UpdateJob, plan: Plan) -> dict[str, PathIssue]:
-        """Return the paths at which a merge would make a secret, ignored or excluded entry publishable. Blocks."""
+        """Return the paths at which a merge would make a secret, ignored or excluded entry publishable."""
         if job.folder is None or job.policy is not Policy.MERGE:
             return {}
         return private_paths_of(self._store, job.copy, job.folder).blocked_paths(plan)
 
     def _capturing_links(self, job: UpdateJob, plan: Plan) -> dict[str, PathIssue]:
-        """Return the links that a plan creates, and through which the folder could publish private paths. Blocks.
+        """Return the links that a plan creates, and through which the folder could publish private paths.
 
         The check also applies to `get`, so that the web UI cannot bypass it.
         """
         folder = job.folder or self._copies.synced_folder(job.copy)
         if folder is None or not folder.publishes:
             return {}
-        private_paths, allowed = (
-            private_paths_of(self._store, job.copy, folder),
-            Patterns(folder.allow_unsafe),
-        )
+        private_paths = private_paths_of(self._store, job.copy, folder)
+        allowed = Patterns(folder.allow_unsafe)
         links = (step.path for step in plan.puts if step.new and step.new.link_target)
         return {
             path: _CAPTURING_LINK
@@ -90,7 +92,7 @@ class Guards:
         }
 
     def fits_issue_limit(self, job: UpdateJob, issues: Mapping[str, PathIssue]) -> bool:
-        """Return whether these skipped paths fit into the group's limit, which applies to automatic updates. Blocks."""
+        """Return whether these skipped paths fit into the group's limit, which applies to automatic updates."""
         if job.folder is None or (needed_bytes := _issues_bytes(issues)) <= SHARE_ISSUES_BYTES_MIN:
             return True
         used_bytes = sum(
@@ -104,12 +106,12 @@ class Guards:
 def skipped_paths(job: UpdateJob, wanted: Tree, rows: Mapping[str, Row]) -> dict[str, PathIssue]:
     """Return the paths that are known to be off limits before a plan is made."""
     clashes = dict.fromkeys(clashing_paths(wanted, job.copy.storage_root, rows), _NAME_CLASH)
-    return clashes | _unsafe_paths(job, wanted, rows) | _unscanned(job, rows) | job.too_large
+    return clashes | _unsafe_paths(job, wanted, rows) | _unscanned(job, rows) | job.out_of_space
 
 
 def unwritable_paths(job: UpdateJob, plan: Plan) -> dict[str, PathIssue]:
     """Return the paths of a plan that cannot be written now, so that their files are not downloaded in vain."""
-    return _database_issues(job, plan) | _read_only_paths(job, plan) | job.too_large
+    return _database_issues(job, plan) | _read_only_paths(job, plan) | job.out_of_space
 
 
 def _unsafe_paths(job: UpdateJob, wanted: Tree, rows: Mapping[str, Row]) -> dict[str, PathIssue]:
@@ -187,7 +189,7 @@ def _unscanned(job: UpdateJob, rows: Mapping[str, Row]) -> dict[str, PathIssue]:
 
 
 def _database_issues(job: UpdateJob, plan: Plan) -> dict[str, PathIssue]:
-    """Return the paths at which a plan would move a database that is in use, or change a side file. Blocks."""
+    """Return the paths at which a plan would move a database that is in use, or change a side file."""
     parent, issues = str(job.copy.folder), {}
     for step in chain(plan.drops, plan.puts):
         if displaces_open_database(parent, step, counts_idle=job.is_two_way):
@@ -198,7 +200,7 @@ def _database_issues(job: UpdateJob, plan: Plan) -> dict[str, PathIssue]:
 
 
 def _read_only_paths(job: UpdateJob, plan: Plan) -> dict[str, PathIssue]:
-    """Return the paths that a merge cannot create, so that their files are not downloaded in vain. Blocks.
+    """Return the paths that a merge cannot create, so that their files are not downloaded in vain.
 
     The result includes the sources of moves to those paths, which would otherwise go to the trash.
     """

@@ -14,7 +14,7 @@ from peer.storage.index import Row, TrashRow
 from peer.storage.plan import Plan, Policy, TargetEntry
 from peer.sync.state.copies import LiveCopy
 
-# More outstanding paths are not recorded, so the next plan covers the whole share.
+# If more paths are outstanding, none are recorded, and the next plan covers the whole share.
 OUTSTANDING_MAX: Final = 1_000
 
 
@@ -42,7 +42,7 @@ class Work:
     needed: set[int]  # The indexes in the manifest of the files to stage.
     trusted: set[bytes]  # Content that is in place already, and may be served.
     takes_all: bool  # Whether the selection leaves nothing out.
-    wanted: dict[str, TargetEntry]  # The selected entries of the version, by path.
+    wanted: dict[str, TargetEntry]  # The selected entries of the planned subtrees, by path.
     checked_by: FolderConfig | None  # The folder whose check must pass before the plan is applied.
     issues: dict[str, PathIssue]  # Those of the plan, and those of the batches so far.
     has_unlisted_issues: bool = False  # There were too many issues to record them all.
@@ -71,7 +71,7 @@ class UpdateJob:
         self.was_whole = base is not None and base.manifest_id == self.version.manifest_id and copy.is_whole
         self.outdated_plans = 0
         self.followed: list[str] = []  # The new paths of the local changes that have followed a move.
-        self.too_large: dict[str, PathIssue] = {}  # The files that do not fit on the disk or into the quota.
+        self.out_of_space: dict[str, PathIssue] = {}  # The files that exceed the free space or the quota.
         # Files whose version has left the history may have been withdrawn. They are reused only for their own
         # author, who has them anyway, or if the share has never had a withdrawal, so that the version was
         # pruned.
@@ -93,7 +93,7 @@ class UpdateJob:
         download.is_eager = self.policy is Policy.MERGE
         download.set_limit(self.copy.bytes_per_second_max)
 
-    def accept(self, work: Work) -> None:
+    def advance_base(self, work: Work) -> None:
         """Make the version the base, and note which paths still differ from it. The caller saves the record."""
         copy, plan = self.copy, work.plan
         steps = chain(plan.drops, plan.puts, plan.keeps)

@@ -57,7 +57,11 @@ class Placer:
     _file_threads: FileThreads
 
     async def place(self, job: UpdateJob, work: Work, staged: set[bytes], *, is_last: bool = False) -> None:
-        """Apply the steps that need no content besides the `staged` files. Raises `OutdatedPlanError`."""
+        """Apply the steps that need no content besides the `staged` files, and remove them from `work.plan`.
+
+        The last call applies all remaining steps, and finishes the update. Raises `OutdatedPlanError` if another plan
+        is needed, and `TrimaranError` or `OSError` if the update fails.
+        """
         if work.checked_by is not None and not is_last:
             raise stalled("missing-pieces", "no online peer has the rest of this version")
 
@@ -70,9 +74,12 @@ class Placer:
         if not (is_last or batch.drops or batch.puts or batch.keeps or batch.deleted_rows):
             return
         # The download has checked the space for its files, but not for links and directories.
-        copy, is_automatic = job.copy, job.folder is not None
         await asyncio.to_thread(
-            self._space.require, copy.group, copy.storage_root, batch.structure_bytes, is_automatic
+            self._space.require,
+            job.copy.group,
+            job.copy.storage_root,
+            batch.structure_bytes,
+            is_automatic=job.folder is not None,
         )
         # A member decides how long the download takes, and the user may have added files meanwhile.
         if any(step.is_conflict for step in batch.puts):
@@ -85,7 +92,7 @@ class Placer:
 
     async def _apply(self, job: UpdateJob, work: Work, batch: Plan, *, is_last: bool) -> None:
         """Execute one batch, save its rows, and offer its files."""
-        live, copy, staging = job.live, job.copy, job.result.download.staging
+        live, copy, download = job.live, job.copy, job.result.download
         now = max(time.time(), self._agent.clock.tracker_time_seconds() or 0)  # Either clock may be wrong.
 
         is_trusted = work.trusted.__contains__
@@ -103,7 +110,7 @@ class Placer:
                 copy,
                 work.rows,
                 self._store,
-                staging,
+                download.staging,
                 now,
                 job.policy,
                 umask,
@@ -119,18 +126,18 @@ class Placer:
                 issues = work.issues | dict(islice(rejected, 1))
                 work.has_unlisted_issues = True
             work.issues = issues
-            job.accept(work)
+            job.advance_base(work)
             self._store.index.apply_row_changes(copy, outcome.rows, saves_copy=True)
             return outcome
 
         async with live.lock:
             copy.is_complete = False
             with self._trash.changing(copy.folder):
-                outcome = await self._file_threads.run(apply_plan, author=job.result.download.author)
+                outcome = await self._file_threads.run(apply_plan, author=download.author)
         job.result.trashed += outcome.trashed
         job.result.is_own_copy |= not all(is_trusted(item.content) for item in kept_files(batch))
-        assert job.result.download.manifest is not None
-        await self._offers.offer(copy.group, job.version, job.result.download.manifest)
+        assert download.manifest is not None
+        await self._offers.offer(copy.group, job.version, download.manifest)
         if outcome.is_outdated and job.outdated_plans + 1 < PLANS_MAX:
             raise OutdatedPlanError
         if is_last:

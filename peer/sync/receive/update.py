@@ -20,17 +20,11 @@ from peer.download.download import Download
 from peer.download.downloads import Downloads
 from peer.download.errors import ShortageError
 from peer.home.records import FolderConfig, PendingSwitch
-from peer.storage.index import (
-    Signature,
-)
-from peer.storage.plan import (
-    Policy,
-)
+from peer.storage.index import Signature
+from peer.storage.plan import Policy
 from peer.storage.staging import file_system_id
 from peer.storage.store import Store
-from peer.storage.update import (
-    recover,
-)
+from peer.storage.update import recover
 from peer.sync import errors
 from peer.sync.planning.situation import Discard, Get, Situation, Update
 from peer.sync.private_paths import require_safe_name
@@ -116,7 +110,7 @@ class Receiver:
             await self._require_folder(job)
             async with live.lock:
                 await finish_in_thread(self._prepare_metadata, job, folder)
-            # An update to the same version completes an interrupted switch by itjob.
+            # An update to the same version completes an interrupted switch by itself.
             switch = copy.staging.switch if copy.staging else None
             if switch is not None and switch.version.version_id != job.version.version_id:
                 async with live.lock:
@@ -201,14 +195,14 @@ class Receiver:
                 try:
                     return await self._execute(job, download, work)
                 except ShortageError as error:
-                    job.too_large |= await asyncio.to_thread(files_to_leave_out, job, work, error)
+                    job.out_of_space |= await asyncio.to_thread(files_to_leave_out, job, work, error)
                 except OutdatedPlanError:
                     job.outdated_plans += 1
 
     async def _execute(self, job: UpdateJob, download: Download, work: Work) -> None:
         """Download the files of a plan, and apply it in batches."""
         if job.is_two_way and work.rows:
-            job.accept(work)  # From here on, local changes to other paths can be published.
+            job.advance_base(work)  # From here on, local changes to other paths can be published.
         await self._quota.claim(job, work.plan)
         last_batch = await self._file_fetcher.fetch(
             job, download, work, partial(self._placer.place, job, work)
