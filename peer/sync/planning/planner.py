@@ -5,7 +5,7 @@ Decisions about single paths are made by the three-way merge, within a step.
 
 The rules are a sequence of questions. Each may assume that the earlier ones needed no step:
 
-1. Is the record true? A publish with an unknown outcome is settled, and a changed listing is saved.
+1. Is the record true? A publish with an unknown outcome is resolved, and a changed listing is saved.
 2. Has the user asked for something? A request overrides everything below.
 3. Which share does the working copy belong to? Outside a synced folder, nothing but a status follows.
 4. Do both sides exist, under one name (`_sync`)? The disk is unscanned, away, deleted or present. The share is listed,
@@ -16,7 +16,7 @@ The rules are a sequence of questions. Each may assume that the earlier ones nee
 6. What differs (`_exchange`)? The rows lie between the disk and that version, so there are only two differences.
    `Publish` removes the one between the disk and the rows, and `Update` the one between the rows and the version.
 
-Only `_compare` returns "up to date", and it checks both differences again. A missing rule therefore shows as a status,
+Only `_idle_status` returns "up to date", and it checks both differences again. A missing rule therefore shows as a status,
 and not as a silent divergence.
 """
 
@@ -61,7 +61,9 @@ from trimaran.hints import command_line
 from trimaran.reports import SyncState
 
 # The steps that apply, most urgent first. `next_step` takes the first step that is not backing off, so the
-# code after a `yield` runs only if that step is backing off. A `Status` ends the search.
+# code after a `yield` runs only if that step is backing off. A `Status` ends the search, so it also suppresses
+# every later step. Unless it is waiting or syncing, it even cancels a running download and discards its staged files
+# (`PAUSED` keeps them). To hold back one kind of step, do not yield it, and give the reason in `_idle_status`.
 Candidates: TypeAlias = Iterator[Step | Status]
 
 UP_TO_DATE: Final = Status(SyncState.UP_TO_DATE)
@@ -142,12 +144,13 @@ def missing_versions(situation: Situation) -> list[t.FileView]:
     return missing
 
 
-def _held_versions(situation: Situation) -> list[t.FileView]:
+def _held_versions(situation: Situation, head: t.FileView) -> list[t.FileView]:
     """Return the listed versions that a two-way folder can merge, newest first. Other folders merge none."""
     if situation.folder is None or situation.folder.mode != "two-way":
         return []
-    listed = reversed(situation.history or ([situation.head] if situation.head else []))
-    return [version for version in listed if position_of(version) in situation.held]
+    return [
+        version for version in reversed(situation.history or [head]) if position_of(version) in situation.held
+    ]
 
 
 def _may_be_withdrawn(situation: Situation, base: t.FileView) -> bool:
@@ -163,10 +166,10 @@ def _target(situation: Situation) -> t.FileView | None:
 
     For a two-way folder, that is the newest held version that includes the base. For any other, it is the head.
     """
-    copy, folder, head, base = situation.copy, situation.folder, situation.head, situation.copy.base
-    if folder is None or folder.mode != "two-way" or head is None or copy.is_pinned:
+    folder, head, base = situation.folder, situation.head, situation.copy.base
+    if folder is None or folder.mode != "two-way" or head is None or situation.copy.is_pinned:
         return head
-    held = _held_versions(situation)
+    held = _held_versions(situation, head)
     if base is None:
         return next(iter(held), None) if head.parent_id else head
     if _may_be_withdrawn(situation, base):  # Building on it would publish its content again.
@@ -176,7 +179,7 @@ def _target(situation: Situation) -> t.FileView | None:
 
 def _due_merge(situation: Situation, head: t.FileView, ours: t.FileView) -> Merge | None:
     """Return the step that merges a held version which `ours` lacks, or that lists the changes of `ours` again."""
-    for theirs in _held_versions(situation):
+    for theirs in _held_versions(situation, head):
         if not ours.includes(theirs):
             return Merge(head.version_id, position_of(ours), position_of(theirs))
     if any(version.includes(ours) for version in reversed(situation.history or [head])):
@@ -214,20 +217,21 @@ def _candidates(situation: Situation) -> Candidates:
     request, bind to another share, and sync.
     """
     copy, view = situation.copy, situation.view
+    share = copy.request if isinstance(copy.request, ShareRequest) and copy.request.error is None else None
     # A queued share runs even in a lost group, so that it fails with a proper error.
-    if view.lost_reason and not (isinstance(copy.request, ShareRequest) and copy.request.error is None):
+    if view.lost_reason and share is None:
         yield Status(SyncState.BLOCKED, "access-lost", view.lost_reason)
         return
     if copy.pending is not None and not view.lost_reason:
-        yield _settle(situation, copy.pending)
+        yield _resolve_pending(situation, copy.pending)
         return
     if view.is_listed and (record := _unrecorded_listing(situation)) is not None:
         yield record
     if isinstance(copy.request, GetRequest):
         yield _get(situation, copy.request)
         return
-    if isinstance(copy.request, ShareRequest) and copy.request.error is None:
-        yield Share(copy.request)
+    if share is not None:
+        yield Share(share)
         return
     if not view.is_listed:
         yield STARTING
@@ -237,7 +241,7 @@ def _candidates(situation: Situation) -> Candidates:
     if successor is not None and refusal is None:
         yield Rebind(successor.file_id)
         return
-    candidates = _sync(situation, situation.folder) if situation.folder else iter([_compare(situation)])
+    candidates = _sync(situation, situation.folder) if situation.folder else iter([_idle_status(situation)])
     # Before settling on a final status, delete a staging folder that no download is going to use.
     is_downloading = False
     for candidate in candidates:
@@ -252,15 +256,15 @@ def _candidates(situation: Situation) -> Candidates:
         yield refusal if refusal is not None and isinstance(candidate, Status) else candidate
 
 
-def _settle(situation: Situation, pending: PendingPublish) -> Step | Status:
+def _resolve_pending(situation: Situation, pending: PendingPublish) -> Step | Status:
     """Find out whether a version whose response was lost has been published.
 
     If the head is still its parent, it is sent again. Otherwise the history shows whether it was accepted.
     """
-    copy, view = situation.copy, situation.view
+    view = situation.view
     if not view.is_listed:
         return STARTING
-    head = situation.head if pending.parent_id else view.by_name(copy.name)
+    head = situation.head if pending.parent_id else view.by_name(situation.copy.name)
     if head is None:
         return Confirm(None) if pending.parent_id else Resend()
     if head.version_id == pending.parent_id:
@@ -410,7 +414,7 @@ def _converge(situation: Situation, folder: FolderConfig, head: t.FileView) -> C
         if folder.mode != "two-way" and _is_rollback(situation, head):
             if folder.publishes and base.includes(head) and (merge := _due_merge(situation, head, base)):
                 yield merge
-            yield _ahead(situation, base)
+            yield _ahead_status(situation, base)
             return
     target = _target(situation)
     is_awaiting_head = position_of(head) not in situation.unavailable and position_of(head) in map(
@@ -426,7 +430,7 @@ def _converge(situation: Situation, folder: FolderConfig, head: t.FileView) -> C
     yield from _exchange(situation, folder, target, head.version_id)
 
 
-def _ahead(situation: Situation, base: t.FileView) -> Status:
+def _ahead_status(situation: Situation, base: t.FileView) -> Status:
     """Return the status of a one-way folder that keeps its base, because the head does not include it."""
     if base.era == situation.view.era:
         message = f"version {base.version} is kept here until a two-way folder has merged it"
@@ -521,18 +525,18 @@ def _exchange(situation: Situation, folder: FolderConfig, target: t.FileView, he
         elif copy.is_paused:
             yield PAUSED
         elif is_mirror and target.is_busy:
-            yield _busy_head(situation, folder, target)
+            yield _busy_status(situation, folder, target)
         else:
             policy = Policy.MIRROR if is_mirror else Policy.MERGE
             # A revert includes the scan's serial, so that new local changes are not subject to an earlier
             # backoff.
             yield Update(target.version_id, policy, disk.serial if is_current else 0, target.era)
-            yield _compare(situation) if is_current else SYNCING
+            yield _idle_status(situation) if is_current else SYNCING
         return
     # A hook that has failed is retried only when there is nothing to download.
     if hook is not None:
         yield hook
-    yield _compare(situation)
+    yield _idle_status(situation)
 
 
 def _due_hook(situation: Situation, folder: FolderConfig) -> RunHook | None:
@@ -545,7 +549,7 @@ def _due_hook(situation: Situation, folder: FolderConfig) -> RunHook | None:
     return RunHook(mark) if is_due else None
 
 
-def _compare(situation: Situation) -> Status:
+def _idle_status(situation: Situation) -> Status:
     """Return the status of a working copy that has no step left to take."""
     copy, disk, folder, head = situation.copy, situation.disk, situation.folder, situation.head
     if head is None:
@@ -561,14 +565,16 @@ def _compare(situation: Situation) -> Status:
         return UP_TO_DATE
     if folder.publishes and (disk.busy or disk.changes):
         return Status(
-            SyncState.WAITING, "unpublished", f"not published yet: {_named([*disk.busy, *disk.changes])}"
+            SyncState.WAITING,
+            "unpublished",
+            f"not published yet: {_format_paths([*disk.busy, *disk.changes])}",
         )
     if disk.changes:
-        return Status(SyncState.BLOCKED, "local-changes", f"local changes: {_named(disk.changes)}")
+        return Status(SyncState.BLOCKED, "local-changes", f"local changes: {_format_paths(disk.changes)}")
     if missing := missing_versions(situation):
         return situation.unavailable.get(position_of(missing[0]), SYNCING)
     if folder.command and head.is_busy:
-        return _busy_head(situation, folder, head)
+        return _busy_status(situation, folder, head)
     if folder.command and copy.hook_mark != hook_mark(copy, folder.command):
         return SYNCING
     return UP_TO_DATE
@@ -589,7 +595,7 @@ def _has_changed_unsafe_path(situation: Situation) -> bool:
     return bool(skipped) and any(covering_path(path, skipped) for path in situation.disk.changes)
 
 
-def _busy_head(situation: Situation, folder: FolderConfig, head: t.FileView) -> Status:
+def _busy_status(situation: Situation, folder: FolderConfig, head: t.FileView) -> Status:
     """Return the status for a head that was published while some of its files were still being written."""
     message = f"version {head.version} was published while files were still being written"
     # Its publisher replaces it within the timeout, unless it is offline. A half-written version is never
@@ -601,6 +607,6 @@ def _busy_head(situation: Situation, folder: FolderConfig, head: t.FileView) -> 
     return Status(SyncState.WAITING, "busy-paths", message)
 
 
-def _named(paths: Collection[str]) -> str:
+def _format_paths(paths: Collection[str]) -> str:
     """Format index paths for a message, without the working copy's own name."""
     return format_names(sorted(path_in_share(path) or path for path in paths))

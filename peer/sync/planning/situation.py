@@ -66,7 +66,7 @@ class Share(Struct, frozen=True):
 
 
 class Update(Struct, frozen=True):
-    """Merge a version into the working copy. `serial` is set if a mirror reverts local changes."""
+    """Bring the working copy to a version. `serial` is set if it has that version, but local changes need a new plan."""
 
     version_id: int
     policy: Policy
@@ -195,7 +195,11 @@ class Failure(Struct, frozen=True):
 
 
 class Situation(Struct, frozen=True, kw_only=True):
-    """Everything that decides what happens to one working copy."""
+    """Everything that decides what happens to one working copy.
+
+    This is not a snapshot: `copy` and `view` are the live objects, so `head` and `history` can change whenever a step
+    awaits. `folder.name` is the share that the folder syncs, and is empty for a group folder.
+    """
 
     copy: WorkingCopy
     folder: FolderConfig | None  # None if the working copy is not synced.
