@@ -32,7 +32,7 @@ from trimaran.formatting import format_count
 NAMED_MAX: Final = 10  # The number of paths of each kind that an error lists.
 
 
-def require_consent(
+def _require_consent(
     copy: WorkingCopy, version: t.FileView, given: str, plan: Plan, paths: Iterable[str], *, is_foreign: bool
 ) -> None:
     """Raise `ConsentError` unless a plan is harmless, or `given` is the token for it.
@@ -81,7 +81,7 @@ def check_permission(
     if request is not None and request.consent is not None:
         paths = map(path_in_share, chain(wanted, rows))
         is_foreign = _is_foreign(job, manifest, plan, rows)
-        require_consent(copy, job.version, request.consent, plan, paths, is_foreign=is_foreign)
+        _require_consent(copy, job.version, request.consent, plan, paths, is_foreign=is_foreign)
     elif job.policy is Policy.ADD and plan.overwritten_paths:
         raise errors.target_exists(copy, plan.overwritten_paths)
     elif (

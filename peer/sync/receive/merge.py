@@ -1,8 +1,8 @@
 """The merge stage: compares a version, the rows and the disk, and decides what to download and to change.
 
 `make_plan` has the rule for a single path. This module gathers its inputs and applies the guards. It changes the disk
-only to create the parent directory of a `get`, to finish an interrupted update, to let local changes follow a move, and
-to remove superseded files. The `Merge` step is unrelated: it combines two versions (see `DivergentVersions`).
+only to create the parent directory of a `get`, to finish an interrupted update, and to let local changes follow a move.
+The `Merge` step is unrelated: it combines two versions (see `DivergentVersions`).
 """
 
 from __future__ import annotations
