@@ -184,8 +184,8 @@ async def test_a_mount_point_is_not_replaced(devices: Devices, tmp_path: Path, h
         new = tmp_path / "new"
         new.write_bytes(b"new")
         await ada.share(new, name="boat", force=True)
-        rejected = await fails("not-all-written", ben.get("boats/boat", there.parent, replace=True))
-        assert [detail.partition(": ")[0] for detail in rejected.details] == [str(there), f"{there}/hull"]
+        rejected = await fails("name-clash", ben.get("boats/boat", there.parent, replace=True))
+        assert str(there) in rejected.message
         assert read(there) == {"hull": b"old"}
     finally:
         process = await asyncio.create_subprocess_exec("umount", "-l", str(there))

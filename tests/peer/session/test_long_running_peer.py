@@ -81,8 +81,8 @@ async def test_unneeded_manifests_are_deleted(
     monkeypatch.setattr("peer.sharing.cleanup.CLEAN_SECONDS", 0.1)
     await ada.stop()
     await ada.start()
-    await ada.share(source, "boats", name="again.txt")
-    await until(lambda: [path.name for path in manifests.iterdir()] == versions[-1:])
+    again = await ada.share(source, "boats", name="again.txt")  # Its manifest has another stamp.
+    await until(lambda: {path.name for path in manifests.iterdir()} == {versions[-1], again.manifest_id})
     assert [row.state.value for row in await ada.transfers.list()] == ["complete", "complete"]
 
 
@@ -224,7 +224,8 @@ async def test_the_lock_of_a_started_download_is_freed(devices: Devices, tmp_pat
 
     def locks_are_freed() -> bool:
         gc.collect()
-        return not ben.internals.engine._locks
+        engine = ben.internals.engine
+        return not (engine.sync.copies.request_lock or engine.downloads._lock or engine.offers._lock)
 
     # The daemon updates its offers in the background after `get` returns, and holds a lock meanwhile.
     await until(locks_are_freed, poll_seconds=0.1)
