@@ -524,9 +524,12 @@ async def test_members_are_served_during_a_flood_of_unauthenticated_connections(
                     writer.transport.abort()
             await asyncio.sleep(0.01)
 
-    outsiders = [asyncio.create_task(hold(number)) for number in range(40)]
+    # The unauthenticated slots are filled first, because few handshakes complete during the flood.
+    early = range(1, 20, 2)
+    outsiders = [asyncio.create_task(hold(number)) for number in early]
     try:
         await until(lambda: len(here.server.connections) >= 10)
+        outsiders += [asyncio.create_task(hold(number)) for number in range(40) if number not in early]
         first = await served(here, "ben")
         for _ in range(10):
             (await served(here, "eve")).transport.abort()
