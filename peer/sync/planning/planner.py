@@ -250,7 +250,7 @@ def _candidates(situation: Situation) -> Candidates:
             SyncState.WAITING,
             SyncState.SYNCING,
         )
-        if is_final and copy.staging and not is_downloading:
+        if is_final and copy.staging and not is_downloading and situation.disk.presence is not Presence.AWAY:
             yield Discard()
         # A refusal replaces only the status, so that taking the name does not stop a renamed share's updates.
         yield refusal if refusal is not None and isinstance(candidate, Status) else candidate

@@ -170,7 +170,8 @@ class Placer:
         copy.selection = Selection() if is_whole else job.selection
         if not has_failed:
             copy.is_complete = not (is_partial or job.result.outdated_files)
-        copy.is_pinned = request is not None and request.is_pinned
+        if request is not None:
+            copy.is_pinned = request.is_pinned
         if copy.request is request:
             copy.request = None
         staged = (allocated_bytes(copy.staging_path, content) for content in unplaced_content(work))
