@@ -18,8 +18,8 @@ def run_seeds(runner: Runner, seeds: Sequence[int], *, prints_all: bool) -> bool
     """Print the trace of each failing run, or of every run. Return whether all have passed."""
     counts: Counter[str] = Counter()
     failed_seeds = []
-    for runs, seed in enumerate(seeds, 1):
-        result = runner.run(seed)
+    for runs, result in enumerate(runner.run(seeds), 1):
+        seed = result.seed
         counts.update(result.counts)
         if result.violation:
             failed_seeds.append(seed)
@@ -43,8 +43,8 @@ def find_planted_bugs(runner: Runner, names: Sequence[str]) -> bool:
     for name in names or BUGS:
         bug = BUGS[name]
         for seed in range(bug.first_seed, bug.first_seed + _SEEDS_PER_BUG_MAX):
-            violation = runner.run(seed, bug.plant).violation
-            if violation.startswith(bug.rule) and not runner.run(seed).violation:
+            violation = next(runner.run([seed], bug.plant)).violation
+            if violation.startswith(bug.rule) and not next(runner.run([seed])).violation:
                 print(f"Seed {seed} found {name}: {violation}", flush=True)
                 break
         else:

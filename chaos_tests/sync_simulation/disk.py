@@ -134,16 +134,21 @@ def _disk_usage(_: object) -> _Usage:
     return _Usage(total=disk.size_bytes, used=used, free=disk.size_bytes - used)
 
 
+def _identities(root: str) -> set[tuple[str, int]]:
+    """Return the paths below a directory, each with its inode if it is a file."""
+    return {(entry.path, 0 if entry.is_dir() else entry.inode()) for entry in walk(root)}
+
+
 async def _watch(root: str, *, debounce: int, **_: object) -> AsyncIterator[list[tuple[None, str]]]:
     """Replace `watchfiles.awatch`. Like inotify, this also reports the daemon's own changes."""
     disk = DISKS[current_process.get()]
     disk.touched.clear()
-    before = {(entry.path, entry.inode()) for entry in walk(root)}
+    before = _identities(root)
     while True:
         await disk.changed.wait()
         await asyncio.sleep(debounce / 1000)
         disk.changed.clear()
-        after = {(entry.path, entry.inode()) for entry in walk(root)}
+        after = _identities(root)
         paths = disk.touched | {path for path, _ in before ^ after}
         before, disk.touched = after, set()
         if paths:

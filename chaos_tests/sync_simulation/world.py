@@ -27,16 +27,17 @@ from .users import Users
 
 _OTHER_MODES: Final[tuple[SyncMode, ...]] = ("two-way", "two-way", "two-way", "receive-only", "mirror")
 _PUBLISH_SECONDS: Final = 12.0  # How long an event waits for the version that it has caused.
+_FIRST_SYNC_SECONDS: Final = 11.0  # This also covers the housekeeping that follows the start of a daemon.
 _SMALL_DISK_BYTES: Final = 400 << 20  # Too small for snapshots, so overwritten content is gone.
 
 
 class World:
-    """The devices, users and faults of one run. The same seed always gives the same run."""
+    """The devices, users and faults of one run. The same team number and seed always give the same run."""
 
-    def __init__(self, seed: int, root: Path, tracker: Tracker, trace: Trace) -> None:
+    def __init__(self, team: int, root: Path, tracker: Tracker, trace: Trace) -> None:
         # Scheduling uses the global generator, so that most changes to the product leave a seed's events as they are.
-        random.seed(seed)
-        self._random = random.Random(f"events {seed}")
+        random.seed(team)
+        self._random = random.Random(f"team {team}")
         self._root = root
         self._tracker = tracker
         self._trace = trace
@@ -47,6 +48,8 @@ class World:
             for name, mode in zip(USERS, modes, strict=False)
         ]
         self._writers = [device for device in self._devices if device.publishes]
+        # The first sync of these devices overlaps with the faults.
+        self._newcomers = self._devices[1:] if self._random.random() < 0.2 else []
         contents = Contents()
         self._oracle = Oracle(trace)
         self._users = Users(self._random, contents, self._oracle, trace)
@@ -54,9 +57,16 @@ class World:
         self._has_published = {name: asyncio.Event() for name in USERS}
         self._withdrawn_in_snapshot: set[int] = set()
 
-    async def run(self, homes: Path, events: int) -> None:
-        """Run with copies of the logged-in `homes`. Violations are reported to the trace."""
-        await self._set_up(homes)
+    async def run(self, seed: int, events: int) -> None:
+        """Play random events after `set_up`, and check the outcome. Violations are reported to the trace."""
+        random.seed(seed)
+        self._random.seed(f"events {seed}")
+        # A low limit makes the tracker prune even a short history.
+        patch(limits, AUTOMATIC_VERSIONS_KEPT=self._random.choice((1, 2, 10)))
+        for device in self._newcomers:
+            await device.add_folder()
+        if self._random.random() < 0.8:  # Otherwise a restore may lose the whole share.
+            await self._save_snapshot(self._devices[0])
         NETWORK.failure_rate = self._random.choice((0.0, 0.0, 0.01, 0.05))
         LOOP.slow_job_rate = self._random.choice((0.0, 0.02))
         faults: dict[Callable[[Device], Awaitable[None]], int] = {
@@ -81,13 +91,12 @@ class World:
                 await self._observer.check_status(device)
         await self._heal()
 
-    async def _set_up(self, homes: Path) -> None:
+    async def set_up(self, homes: Path) -> None:
+        """Start the devices with copies of the logged-in `homes`, and wait until they are idle."""
         self._observer.install()
         self._tracker.on_published = self._published
         self._tracker.on_withdrawn = self._observer.withdrawn
         self._tracker.save_snapshot()
-        # A low limit makes the tracker prune even a short history.
-        patch(limits, AUTOMATIC_VERSIONS_KEPT=self._random.choice((1, 2, 10)))
         first = self._devices[0]
         for device in self._devices:
             shutil.copytree(homes / device.name, device.home.parent)
@@ -102,11 +111,17 @@ class World:
                 first.folder.mkdir()
                 for path in ("a", "d/a", "d/c"):
                     self._users.save(first, path)
-            await device.add_folder()
+            if device not in self._newcomers:
+                await device.add_folder()
             await self._has_published[first.name].wait()
-        if self._random.random() < 0.8:  # Otherwise a restore may lose the whole share.
-            await self._save_snapshot(first)
-            await asyncio.sleep(1)
+        await asyncio.sleep(_FIRST_SYNC_SECONDS)
+
+    async def warm_up(self) -> None:
+        """Run the common code paths after `set_up`, without faults."""
+        await self.run(seed=0, events=0)
+        for device in self._writers:
+            await self._work(device, is_large=True)
+        await self._heal()
 
     async def _heal(self) -> None:
         """End the faults, first for two devices while the others are away, and then for all."""
