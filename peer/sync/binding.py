@@ -88,6 +88,8 @@ class Binder:
             copy.base = head
         elif head is not None and copy.base is not None:
             copy.base = replace(copy.base, editors=head.editors)
+        elif head is not None:
+            copy.bound_to = head
         copy.name, copy.era, copy.is_removed = step.name, step.era, step.is_removed
         live.failures.pop(ApplyDeletion, None)
         copy.is_renamed_locally &= copy.top != copy.name
@@ -233,7 +235,7 @@ class Binder:
         async with live.lock:
             with self._copies.changing_base(live):
                 copy.share_id, copy.name, copy.is_removed = head.file_id, head.name, False
-                copy.share_owner = head.owner
+                copy.bound_to = head
                 copy.era = self._agent.views.get(copy.group).era
                 copy.is_pinned = copy.is_dismissed = live.has_tried_adoption = False
                 copy.base = head if manifest is not None else None

@@ -280,7 +280,7 @@ def _unrecorded_listing(situation: Situation) -> Record | None:
     """Return a `Record` step if the saved name, era, version number or deletion flag is out of date."""
     copy, head, era = situation.copy, situation.head, situation.view.era
     if head is not None:
-        base = copy.base
+        base = copy.base or copy.bound_to
         is_renumbered = base is not None and has_version(copy, head) and base.version != head.version
         # Setting the editors creates no version. The saved base decides who may create a lost share again.
         has_new_editors = base is not None and base.editors != head.editors
@@ -348,22 +348,24 @@ def _why_not_followed(situation: Situation, successor: t.FileView) -> Status | N
     copy, folder = situation.copy, situation.folder
     if folder is None or not folder.name or folder.publishes:
         return None
-    previous = situation.head or copy.base
-    owner = previous.owner if previous is not None else copy.share_owner
-    if not owner:
+    previous = situation.head or copy.base or copy.bound_to
+    if previous is None:
         return None  # This is the folder's first share.
-    is_open = previous is not None and previous.editors == "all"
     # An access key that may publish may also replace any share.
-    has_trusted_owner = successor.owner == owner or is_key_user(successor.owner)
+    has_trusted_owner = successor.owner == previous.owner or is_key_user(successor.owner)
     # Any editor could have renamed a share that is open to all, whoever owns it.
-    if is_open or (has_trusted_owner and successor.editors != "all"):
+    if previous.editors == "all" or (has_trusted_owner and successor.editors != "all"):
         return None
     label = folder.target
     if copy.name == folder.name:
         remedy = command_line("get", label, output=copy.output, replace=True)
     else:  # `get` does not take over the working copy of a renamed share.
         remedy = f"add the folder again after {command_line('sync remove', label)}"
-    kind = "that every member may edit" if has_trusted_owner else f"of {successor.owner}, not of {owner}"
+    kind = (
+        "that every member may edit"
+        if has_trusted_owner
+        else f"of {successor.owner}, not of {previous.owner}"
+    )
     message = f"the name now belongs to a share {kind}; to accept it: {remedy}"
     return Status(SyncState.BLOCKED, "owner-changed", message)
 

@@ -45,7 +45,7 @@ log = logging.getLogger("trimaran.peer.sync")
 # The fields of a working copy that must stay consistent with its index rows. `changing_base` rolls them back.
 _BASE_FIELDS: Final = (
     "share_id",
-    "share_owner",
+    "bound_to",
     "name",
     "era",
     "is_removed",

@@ -109,3 +109,25 @@ async def test_the_owner_is_remembered_while_a_replacement_has_not_arrived(
     await vacate_name(ana, "delete")
     await publish(ana, tmp_path, "fixed")
     await arrives(served / "page", "fixed")
+
+
+@pytest.mark.parametrize("is_restricted", [False, True])
+async def test_the_editors_are_remembered_while_a_share_has_not_arrived(
+    devices: Devices, tmp_path: Path, is_restricted: bool
+) -> None:
+    ana, ben, server = [await devices.add(user) for user in ("ana", "ben", "server")]
+    await publish(ana, tmp_path, "broken")
+    await ana.call(lambda client: client.sync.editors(SITE, "all"))
+    check = '! grep broken "$TRIMARAN_EVENT_PATH/page"'
+    await server.sync.add(SITE, tmp_path / "srv/current", mode="mirror", check=check)
+    await server.until_sync(lambda report: report.reason_code == "check-failed")
+    if is_restricted:
+        await ana.call(lambda client: client.sync.editors(SITE, "owner"))
+        await server.restart()
+        await server.until_sync(lambda report: report.reason_code == "check-failed")
+    await vacate_name(ana, "delete")
+    await publish(ben, tmp_path, "second")
+    report = await server.until_sync(
+        lambda report: report.reason_code == "owner-changed" or (tmp_path / "srv/current/page").exists()
+    )
+    assert (report.reason_code == "owner-changed") == is_restricted
