@@ -32,6 +32,7 @@ async def publish_manifest(
     is_automatic: bool = False,
     editors: Literal["owner", "all"] = "owner",
     lineage: Lineage | None = None,
+    withdrawn_revision: int | None = None,
 ) -> t.FileView:
     """Save a manifest, publish it as the successor of the version `parent_id`, and return the new version.
 
@@ -63,6 +64,7 @@ async def publish_manifest(
         is_busy=bool(manifest.busy),
         editors=editors,
         lineage=lineage,
+        withdrawn_revision=withdrawn_revision,
         machine=agent.announcer.machine,
     )
     with translated_errors():

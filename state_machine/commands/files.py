@@ -55,6 +55,9 @@ class PublishVersion(Command, Operation[FileResponse], tag="version.publish"):
     must end with the stamp that the new version gets. An access key cannot include versions that were lost in a
     restore of the cluster.
 
+    If `withdrawn_revision` is given, it must equal that of the current version. A publisher that builds on an earlier
+    version thereby avoids listing its content again just after it was withdrawn.
+
     The response is the version that this request created, or the current version if it has the same manifest and
     includes as much.
     """
@@ -77,6 +80,7 @@ class PublishVersion(Command, Operation[FileResponse], tag="version.publish"):
     is_busy: bool = False
     editors: FILE_EDITORS = "owner"
     lineage: Lineage | None = None
+    withdrawn_revision: Annotated[int | None, InRequest(Number | None)] = None
 
 
 @Route("POST", "/v1/groups/{group}/files/{name}/versions", allows_keys=True)

@@ -93,6 +93,7 @@ class ChangePublisher:
                 carried=frozenset(carried),
                 is_automatic=True,
                 lineage=lineage,
+                withdrawn_revision=head.withdrawn_revision if head else None,
             )
             copy.is_source |= head is None
             if (version := await self._sender.try_send_version(live, manifest, pending)) is None:

@@ -70,6 +70,7 @@ class DivergentVersions:
             parent_id=step.parent_id,
             manifest_id=manifest.id,
             lineage=lineage,
+            withdrawn_revision=head.withdrawn_revision if head else None,
             is_automatic=True,
             is_merge=True,
             has_conflict=has_conflict,

@@ -73,11 +73,14 @@ class VersionSender:
     async def try_send_version(
         self, live: LiveCopy, manifest: Manifest, pending: PendingPublish
     ) -> t.FileView | None:
-        """Call `send_version`, but return None if another device was faster. The planner then starts over."""
+        """Call `send_version`, but return None if the history has changed. The planner then starts over."""
         try:
             return await self.send_version(live, manifest, pending)
         except TrimaranError as error:
             if error.code in ("conflict", "not-found") and await self._has_head_moved(live, pending):
+                return None
+            head = self._copies.current_version(live)
+            if head and head.withdrawn_revision != pending.withdrawn_revision and error.code == "conflict":
                 return None
             raise
 
@@ -209,6 +212,7 @@ class VersionSender:
             is_automatic=pending.is_automatic,
             editors=editors,
             lineage=pending.lineage,
+            withdrawn_revision=pending.withdrawn_revision,
         )
 
     async def _has_head_moved(self, live: LiveCopy, pending: PendingPublish) -> bool:

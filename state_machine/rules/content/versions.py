@@ -96,6 +96,8 @@ def _check_replace(state: State, command: PublishVersion, before: File, actor: M
         raise RuleError(
             Error.FILE_CHANGED, group=group, name=name, author=before.shared_by, version=before.number
         )
+    if command.withdrawn_revision not in (None, before.withdrawn_revision):
+        raise RuleError(Error.WRONG_STAMP, name=name)
 
 
 def _may_replace(state: State, group: str, file: File, user: str, member: Member) -> bool:
