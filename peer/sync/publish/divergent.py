@@ -42,14 +42,16 @@ class DivergentVersions:
         copy, head = live.copy, situation.head
         versions = situation.version(step.ours), situation.version(step.theirs)
         await self._copies.recover_rows(live)
-        is_lost = not situation.is_listed(versions[0]) and versions[0].era != situation.view.era
-        # Pruning marks files like a withdrawal does, so the marks count only if there may have been a withdrawal.
-        if is_lost and (step.ours not in situation.held or (head is not None and head.withdrawn_revision)):
-            await asyncio.to_thread(reject_withdrawn_files, self._store.index, copy)
         ours, theirs = [_side(version, await self._downloads.manifest_of(version)) for version in versions]
         lineage = next_lineage(
             situation.view.era, head.lineage if head else None, [ours.lineage, theirs.lineage]
         )
+        is_lost = not situation.is_listed(versions[0]) and versions[0].era != situation.view.era
+        # Pruning marks files like a withdrawal does, so the marks count only if there may have been a withdrawal. Even
+        # then, a merge that includes the head drops the files that were deleted before they were withdrawn.
+        skips_withdrawal = head and head.withdrawn_revision and head.lineage.stamp not in lineage
+        if is_lost and (step.ours not in situation.held or skips_withdrawal):
+            await asyncio.to_thread(reject_withdrawn_files, self._store.index, copy)
         has_conflict = False
         if head is not None and ours.manifest.kind != theirs.manifest.kind:
             manifest = ours.manifest if ours.manifest.kind == head.kind else theirs.manifest

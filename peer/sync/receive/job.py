@@ -67,17 +67,28 @@ class UpdateJob:
         self.download: Download | None = None
         self.is_partial_get = self.request is not None and self.request.selection.has_patterns
         self.changed_before = set(self.live.local.disk.changes) if self.policy is Policy.MIRROR else set()
-        base, head = copy.base, self.head or self.version
+        base = copy.base
         self.was_whole = base is not None and base.manifest_id == self.version.manifest_id and copy.is_whole
         self.outdated_plans = 0
         self.followed: list[str] = []  # The new paths of the local changes that have followed a move.
         self.out_of_space: dict[str, PathIssue] = {}  # The files that exceed the free space or the quota.
-        # Files whose version has left the history may have been withdrawn. They are reused only for their own
-        # author, who has them anyway, or if the share has never had a withdrawal, so that the version was
-        # pruned.
-        self.trusts_unlisted = base is not None and (
-            (copy.is_complete and base.shared_by == self.version.shared_by)
-            or (self.is_two_way and not head.withdrawn_revision)
+        self.trusts_unlisted = base is not None and self._may_reuse_unlisted(base)
+
+    def _may_reuse_unlisted(self, base: t.FileView) -> bool:
+        """Whether the version may reuse the files of a base that has left the history.
+
+        Any member can list the hash of a withdrawn file. That gains nothing for the base's own author, or for the
+        author of a version that preceded the withdrawal, as the base's successor always does.
+        """
+        version = self.version
+        if self.is_two_way and not version.withdrawn_revision:
+            return True
+        precedes_withdrawal = (
+            version.parent_id == base.version_id or version.withdrawn_revision < base.version_id
+        )
+        # An incomplete working copy may still have files that were withdrawn before its base.
+        return self.copy.is_complete and (
+            base.shared_by == version.shared_by or (self.is_two_way and precedes_withdrawal)
         )
 
     @property

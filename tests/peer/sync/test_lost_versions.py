@@ -5,9 +5,11 @@ from __future__ import annotations
 import shutil
 import socket
 from pathlib import Path
+from typing import Any
 
 import pytest
 
+from cluster.client.client import TrackerClient
 from state_machine import limits
 from testkit.files import arrives, read, write
 from testkit.peers.devices import Device, Devices
@@ -134,6 +136,44 @@ async def test_a_withdrawn_version_is_not_merged(devices: Devices, ana: Device) 
     await server.start()
     await until_current(ana, ben, server)
     assert read(directory_of(ana)) == {"plan": b"monday", "budget": b"2000"}
+
+
+async def test_a_publish_does_not_revive_a_base_that_is_withdrawn_meanwhile(
+    devices: Devices, ana: Device, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ben = await start_syncing(devices, "ben", allow_mass_deletion=True)
+    await ana.stop()
+    await edit(ben, budget=None)
+    await ben.stop()
+    publish, requests = TrackerClient.publish_file, []
+
+    async def withdraw_first(*arguments: Any, **options: Any) -> Any:
+        monkeypatch.setattr(TrackerClient, "publish_file", publish)
+        await ana.rm(f"{SHARE}@1")
+        try:
+            return await publish(*arguments, **options)
+        finally:
+            requests.append(arguments)
+
+    monkeypatch.setattr(TrackerClient, "publish_file", withdraw_first)
+    write(directory_of(ana), results="new")
+    await ana.start()
+    await until(lambda: bool(requests))
+    assert [version.version for version in await ana.log(SHARE)] == [2]
+    await ben.start()
+    await arrives(directory_of(ben) / "results", "new")
+
+
+async def test_a_withdrawal_spares_the_files_that_the_next_version_has(devices: Devices, ana: Device) -> None:
+    ben = await start_syncing(devices, "ben", exclude=["results"])
+    await devices.promote("ben")
+    await edit(ana, results="only on this device", plan="tuesday")
+    await arrives(directory_of(ben) / "plan", "tuesday")
+    await ana.stop()
+    await edit(ben, plan="monday")
+    await ben.rm(f"{SHARE}@2")
+    await ana.start()
+    await eventually(lambda: ana.log(SHARE), lambda versions: versions[-1].seeders == 1)
 
 
 async def test_deleting_a_top_level_folder_spares_a_skipped_edit(devices: Devices, ana: Device) -> None:
@@ -268,10 +308,12 @@ async def test_a_device_that_was_behind_does_not_republish_older_work(devices: D
     await eventually(lambda: ben.log(SHARE), lambda versions: versions[-1].seeders == 2)
 
 
-async def test_pruning_after_a_restore_does_not_block_lost_work(
-    devices: Devices, ana: Device, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("how", ["pruned", "withdrawn"])
+async def test_removing_a_version_after_a_restore_does_not_block_lost_work(
+    devices: Devices, ana: Device, monkeypatch: pytest.MonkeyPatch, how: str
 ) -> None:
-    monkeypatch.setattr(limits, "AUTOMATIC_VERSIONS_KEPT", 1)
+    if how == "pruned":
+        monkeypatch.setattr(limits, "AUTOMATIC_VERSIONS_KEPT", 1)
     ben = await start_syncing(devices, "ben")
     await ana.stop()
     snapshot = devices.trackers.snapshot()
@@ -281,8 +323,11 @@ async def test_pruning_after_a_restore_does_not_block_lost_work(
     await ana.start()
     await edit(ana, plan="tuesday")
     await edit(ana, plan="wednesday")
+    if how == "withdrawn":
+        await ana.rm(f"{SHARE}@1")
     await ben.start()
     await arrives(directory_of(ana) / "results", "lost")
+    assert read(directory_of(ana))["plan"] == b"wednesday"
 
 
 async def test_lost_work_comes_back_if_nobody_has_the_restored_head(devices: Devices, ana: Device) -> None:
