@@ -14,7 +14,7 @@ from typing import Final
 
 from cluster.api.durable_files import sync_open_folder
 from peer.home.records import PathIssue, WorkingCopy
-from peer.paths import conflict_original_path, outermost_paths, with_ancestors
+from peer.paths import outermost_paths, with_ancestors
 from peer.storage import sqlite_files
 from peer.storage.atomic import PROCESS_UMASK, Tree, rename_new
 from peer.storage.index import Index, Row
@@ -113,28 +113,24 @@ def follow_remote_moves(
     return followed
 
 
-def drop_superseded_conflicts(
+def drop_superseded_files(
     index: Index, copy: WorkingCopy, rows: dict[str, Row], wanted: next_version.Tree, look: DiskInspector
 ) -> list[str]:
-    """Mark as deleted the new conflict copies of files that the user has since replaced, and return their paths.
+    """Mark as deleted the relocated files whose originals the user has since replaced, and return their paths.
 
-    A merge of manifests makes such copies, although their content may no longer exist on any device. Each gets a
+    A merge relocates files without having their content, which may no longer exist on any device. Each gets a
     row without a file, in the index and in `rows`. The caller must hold the working copy's lock.
     """
+    originals = {
+        row.content: path for path, row in rows.items() if not has_same_content(row, wanted.get(path))
+    }
     superseded = {}
     for path in wanted.keys() - rows.keys():
-        original = conflict_original_path(path) or path
-        row, entry = rows.get(original), wanted[path]
-        # If the version still has the file under its original name, the conflict copy is some user's own duplicate.
-        if (
-            row
-            and row.is_file
-            and has_same_content(row, entry)
-            and not has_same_content(row, wanted.get(original))
-        ):
+        entry = wanted[path]
+        if entry.source_stamp is not None and (original := originals.get(entry.content)):
             found = look(original, entry)
-            if (found is None or found.content != row.content) and look(path, entry) is None:
-                superseded[path] = row
+            if (found is None or found.content != entry.content) and look(path, entry) is None:
+                superseded[path] = rows[original]
     if superseded:
         index.apply_row_changes(copy, superseded)
         rows |= superseded

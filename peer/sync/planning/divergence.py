@@ -33,6 +33,10 @@ class Side(NamedTuple):
     lineage: Lineage
     label: str  # Names the conflict copies of its entries; see `conflict_label`.
 
+    def has_seen(self, stamp: int, other: Side) -> bool:
+        """Whether this side includes the stamp of an entry of `other`. Stamp 0 stands for the first version."""
+        return (stamp or other.lineage.ranges[0][0]) in self.lineage
+
 
 def surviving_entries(path: str, ours: Side, theirs: Side) -> list[tuple[Entry, Side]]:
     """Return the entries that survive at a path, with their sides. If there are two, the first keeps the name."""
@@ -41,7 +45,7 @@ def surviving_entries(path: str, ours: Side, theirs: Side) -> list[tuple[Entry, 
         entry, _ = side.manifest.entry_at(path)
         if entry is None:
             continue
-        if (entry.stamp or side.lineage.ranges[0][0]) not in other.lineage:
+        if not other.has_seen(entry.stamp, side):
             new.append((entry, side))
         elif side.lineage.revert_stamp and side.lineage.revert_stamp not in other.lineage:
             restored.append((entry, side))
@@ -62,6 +66,8 @@ def merge_folders(ours: Side, theirs: Side, stamp: int) -> Manifest:
     """
     paths = sorted(ours.manifest.changed_paths(theirs.manifest))
     survivors = {path: surviving_entries(path, ours, theirs) for path in paths}
+    _drop_superseded(survivors, ours, theirs)
+    _drop_superseded(survivors, theirs, ours)
     _follow_moves(survivors, ours, theirs, stamp)
     paths = sorted(survivors)
     parents = set(with_ancestors(parent_of(path) for path in paths if survivors[path]))
@@ -77,8 +83,25 @@ def merge_folders(ours: Side, theirs: Side, stamp: int) -> Manifest:
             elif not isinstance(entry, FolderEntry):
                 names = (conflict_copy_path(path, side.label, number) for number in count(1))
                 name = next(filter(is_free, names))
-                changes[name] = replace(entry, path=name, stamp=stamp)
+                changes[name] = _relocated(entry, name, stamp)
     return ours.manifest.edited(changes, ours.manifest.busy or theirs.manifest.busy)
+
+
+def _relocated(entry: Entry, path: str, stamp: int) -> Entry:
+    if isinstance(entry, FileEntry):
+        entry = replace(entry, source_stamp=entry.stamp)
+    return replace(entry, path=path, stamp=stamp)
+
+
+def _drop_superseded(survivors: dict[str, list[tuple[Entry, Side]]], side: Side, other: Side) -> None:
+    """Drop the files that a merge has relocated on `side`, and that `other` has replaced or deleted at their old paths."""
+    kept = {file.file_hash for file in map(other.manifest.find, survivors) if file}
+    for path, entries in survivors.items():
+        file = side.manifest.find(path)
+        if file is None or file.source_stamp is None or file.file_hash in kept:
+            continue
+        if other.has_seen(file.source_stamp, side) and not other.has_seen(file.stamp, side):
+            entries[:] = [survivor for survivor in entries if survivor[1] is other]
 
 
 def _follow_moves(
@@ -99,7 +122,7 @@ def _follow_moves(
                 del survivors[path][0]
                 rivals = survivors.setdefault(destination, [])
                 if all(content_of(rival) != content_of(entry) for rival, _ in rivals):
-                    rivals.append((replace(entry, path=destination, stamp=stamp), side))
+                    rivals.append((_relocated(entry, destination, stamp), side))
 
 
 def _only_in(side: Side, other: Side, paths: list[str]) -> Identities:

@@ -13,6 +13,8 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final, TypeAlias
 
+from msgspec.structs import replace
+
 from peer.manifest import (
     BUSY_PATHS_MAX,
     BusyPath,
@@ -118,7 +120,7 @@ def carry_along(
                 destination = conflict_copy_path(destination, conflict_label)  # Both sides have changed it.
             if parent_of(destination) not in tree or not _can_add(tree, destination, entry):
                 continue
-            tree[destination] = entry
+            tree[destination] = replace(entry, source_stamp=entry.stamp)
             carried.add(destination)
         vacated.append(path)
     updates |= _remove_entries(tree, rows, dict.fromkeys(vacated))
@@ -204,7 +206,14 @@ def _manifest_entries(tree: Tree) -> Iterator[Entry]:
     for path, item in tree.items():
         relative = path_in_share(path)
         if item.is_file:
-            yield FileEntry(relative, item.size_bytes, item.content, item.executable, item.mtime_ns)
+            yield FileEntry(
+                relative,
+                item.size_bytes,
+                item.content,
+                item.executable,
+                item.mtime_ns,
+                source_stamp=item.source_stamp,
+            )
         elif (target := item.link_target) is not None:
             yield LinkEntry(relative, target)
         elif relative and path not in parents:

@@ -51,7 +51,7 @@ from peer.storage.update import DiskInspector, recover
 from peer.sync import errors
 from peer.sync.follow_moves import (
     awaiting_local_moves,
-    drop_superseded_conflicts,
+    drop_superseded_files,
     follow_remote_moves,
     local_moves,
 )
@@ -136,8 +136,6 @@ class Merger:
                 on_read,
                 reads_all=bool(job.request) and not job.outdated_plans,
             )
-            if job.is_two_way:
-                job.followed += drop_superseded_conflicts(store.index, copy, rows, wanted, look)
             plan_with = partial(
                 make_plan,
                 wanted,
@@ -150,6 +148,8 @@ class Merger:
             )
             blocked = skipped_paths(job, wanted, rows)
             blocked |= self._follow_moves(job, rows, wanted, blocked)
+            if job.is_two_way:
+                job.followed += drop_superseded_files(store.index, copy, rows, wanted, look)
             plan = plan_with(blocked=blocked)
             obstacles = unwritable_paths(job, plan)
             if protected := self._guards.exposing_paths(job, plan) | obstacles:

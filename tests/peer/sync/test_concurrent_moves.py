@@ -129,6 +129,30 @@ async def test_changes_follow_a_move_in_a_version_that_was_skipped(devices: Devi
     await arrives(anas / conflict_copy, "edited")
 
 
+@pytest.mark.parametrize("is_published", [False, True])
+async def test_nobody_waits_for_a_carried_file_that_its_author_has_deleted(
+    devices: Devices, tmp_path: Path, is_published: bool
+) -> None:
+    ana, ben, anas, bens = await devices.add("ana"), await devices.add("ben"), tmp_path / "a", tmp_path / "b"
+    write(anas, {"drafts/text": "text", "drafts/film": "too large for a snapshot" * 50_000})
+    await ana.sync.add("boats/work", anas, allow_mass_deletion=True)
+    await ben.sync.add("boats/work", bens, exclude=["drafts/film"])
+    await ben.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
+    await ana.stop()
+    (bens / "drafts").rename(bens / "final")
+    await until_version(ben, 2)
+    (anas / "drafts/film").unlink()
+    if is_published:  # The deletion skips the move, so the two versions are merged.
+        await ben.stop()
+        await ana.start()
+        await until_version(ana, 3)
+        await ben.start()
+    else:
+        await ana.start(timings=fast(unavailable_seconds=30))
+    await arrives(anas / "final/text", "text")
+    await eventually(lambda: ana.file_paths("boats/work"), lambda found: found == ["final/text"])
+
+
 @pytest.mark.parametrize("loses_response", [False, True])
 async def test_a_move_carries_the_entries_that_the_mover_lacks(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, loses_response: bool

@@ -72,6 +72,19 @@ def test_a_revert_survives_a_concurrent_change(good: Tree, bad: Tree) -> None:
     assert merge_folders(concurrent, revert, 4).has_content_of(version(good | {"new": "1"}).manifest)
 
 
+@given(nested_trees, nested_trees, nested_trees, nested_trees)
+def test_a_revert_loses_no_edit_on_either_side(good: Tree, bad: Tree, ours: Tree, theirs: Tree) -> None:
+    first = version(good)
+    revert = first._replace(lineage=Lineage(((0, 2),), revert_stamp=2))
+    edits = {}
+    for side, tree, parent in (("ours", ours, good), ("theirs", theirs, bad)):
+        edits[side] = {path: side + path for path in tree if tree[path] != parent.get(path)}
+    one = version(ours | edits["ours"], revert, 3)
+    two = version(theirs | edits["theirs"], version(bad, first, 1), 4)
+    kept = {file.file_hash for file in merge_folders(one, two, 5).files}
+    assert {blake3_digest(edit.encode()) for side in edits.values() for edit in side.values()} <= kept
+
+
 def test_stamps_and_merges_rebuild_only_the_changed_pages() -> None:
     tree = {f"{number:04}": "1" for number in range(3000)}
     base = version(tree, version({}), 1)
