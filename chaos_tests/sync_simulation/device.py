@@ -13,6 +13,7 @@ from cluster.api import types as t
 from peer.daemon.lifecycle import Daemon
 from peer.rpc.dispatch import dispatch
 from peer.settings import Timings
+from peer.sync.planning.situation import RunHook
 from trimaran.errors import TrimaranError
 from trimaran.reports import SyncFolder, SyncMode
 from trimaran.settings import HomeOptions
@@ -61,6 +62,12 @@ class Device:
     @property
     def is_online(self) -> bool:
         return self.is_running and self.address not in NETWORK.offline
+
+    @property
+    def is_deploying(self) -> bool:
+        """Whether the daemon takes every change for the output of its hook, because files do not record their writers."""
+        engine = self._daemon.running_engine if self.process.is_alive else None
+        return engine is not None and any(isinstance(live.step, RunHook) for live in engine.sync.copies)
 
     def syncs(self, path: str) -> bool:
         """Whether a path in the folder is neither secret nor excluded."""

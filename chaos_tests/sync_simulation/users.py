@@ -34,7 +34,9 @@ class Users:
         self.last_saved = "a"  # The shared path that other devices are most likely to be updating.
 
     def edit(self, device: Device) -> None:
-        """Make one random change."""
+        """Make one random change, unless a hook is running."""
+        if device.is_deploying:
+            return
         tree, choose = self._contents.on_disk(device.folder), self._random.choice
         if device.publishes and self._random.random() < 0.25:
             own = f"{OWN_PREFIX}{device.name}/"
@@ -70,8 +72,8 @@ class Users:
                 self.save(device, choose(names + files))
 
     def save(self, device: Device, path: str, *, is_large: bool = False) -> None:
-        """Write new content, either in place or as a new file. Do nothing if a parent is a file."""
-        if not _can_create(device, self._contents.on_disk(device.folder), path):
+        """Write new content, either in place or as a new file. Do nothing if a parent is a file, or during a hook."""
+        if device.is_deploying or not _can_create(device, self._contents.on_disk(device.folder), path):
             return
         is_large = is_large or self._random.random() < self._large_rate
         file = device.folder / path
