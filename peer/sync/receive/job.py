@@ -54,7 +54,6 @@ class UpdateJob:
 
     live: LiveCopy
     version: t.FileView
-    head: t.FileView | None
     policy: Policy
     selection: Selection
     folder: FolderConfig | None = None

@@ -68,9 +68,7 @@ class Receiver:
             if not live.is_saved and await self._copies.vacate(self._copies.others_within(live)):
                 raise errors.target_exists(copy, [])
         try:
-            await self._run(
-                UpdateJob(live, version, situation.head, step.policy, folder.selection, folder=folder)
-            )
+            await self._run(UpdateJob(live, version, step.policy, folder.selection, folder=folder))
         except TrimaranError as error:
             if error.code != "directory-missing" or not live.is_saved:
                 raise
@@ -86,7 +84,7 @@ class Receiver:
         folder, selection = self._copies.synced_folder(live.copy), request.selection
         if folder is not None and folder.receives and not selection.has_patterns and not situation.exclusion:
             selection = folder.selection
-        job = UpdateJob(live, version, head, policy, selection, request=request)
+        job = UpdateJob(live, version, policy, selection, request=request)
         try:
             await self._run(job)
         except TrimaranError as error:
