@@ -148,5 +148,9 @@ class Device:
         view = engine.agent.views.by_name(GROUP) if engine else None
         return view.by_name(NAME) if view else None
 
+    def base(self) -> t.FileView | None:
+        engine = self._daemon.running_engine
+        return next((live.copy.base for live in engine.sync.copies), None) if engine else None
+
     def has_manifest(self, version: t.FileView) -> bool:
         return self._daemon.home.manifest_file(version.manifest_id).exists()

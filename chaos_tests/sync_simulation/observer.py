@@ -38,6 +38,7 @@ class Observer:
         self._oracle = oracle
         self._trace = trace
         self._versions: dict[int, t.FileView] = {}  # By number, including those that are no longer listed.
+        self._withdrawn: set[int] = set()  # Version numbers.
         self._deployed: dict[Device, t.FileView] = {}
         self._hook_runs: dict[Path, hook_process.Run] = {}  # By state file.
         self._last_read: dict[Device, Tree] = {}
@@ -75,6 +76,7 @@ class Observer:
 
     def withdrawn(self, version: t.FileView) -> None:
         self._trace.event("tracker", "withdraws", f"@{version.version}")
+        self._withdrawn.add(version.version)
         listed = [self._contents.in_version(other) for other in self._tracker.history]
         tree, head = self._contents.in_version(version), self._tracker.history[-1]
         self._oracle.withdrew(tree, listed)
@@ -153,12 +155,26 @@ class Observer:
                     return f"{pair[0].name} and {pair[1].name} differ at {path}"
             return ""
 
-        await self._wait("no liveness", obstacle)
+        if not (problem := await self._wait(obstacle)):
+            return
+        if any(self._has_nothing_to_build_on(device, pair) for device in pair):
+            self._trace.deferred_violation = f"blocked by a withdrawal: {problem}"
+        else:
+            self._trace.fail("no liveness", problem)
+
+    def _has_nothing_to_build_on(self, device: Device, online: list[Device]) -> bool:
+        """Whether a device's base was withdrawn, and no online device has the manifest of a later version."""
+        base = device.base()
+        if base is None or base.version not in self._withdrawn:
+            return False
+        later = [version for version in self._tracker.history if version.version >= base.version]
+        return not any(other.has_manifest(version) for other in online for version in later)
 
     async def expect_convergence(self) -> None:
         """Wait until all devices have the head and say so, and then check the result."""
-        await self._wait("no convergence", self._obstacle_to_convergence)
-        if self._tracker.history:
+        if problem := await self._wait(self._obstacle_to_convergence):
+            self._trace.fail("no convergence", problem)
+        else:
             head = self._contents.in_version(self._tracker.history[-1])
             self._oracle.check_final(head, {device: self.read(device) for device in self._devices})
 
@@ -185,17 +201,19 @@ class Observer:
             return "new versions keep appearing"
         return "the head has busy paths" if head.is_busy else ""
 
-    async def _wait(self, rule: str, find_obstacle: Callable[[], Awaitable[str]]) -> None:
+    async def _wait(self, find_obstacle: Callable[[], Awaitable[str]]) -> str:
+        """Wait until there is no obstacle. Return the one that remains after `PATIENCE_SECONDS`, or ""."""
         started_at = LOOP.now
         while obstacle := await find_obstacle():
             if LOOP.now - started_at > PATIENCE_SECONDS:
                 for device in self._devices:
                     if status := await device.status():
                         self._trace.note(device.name, "  status:", _summary(status))
-                self._trace.fail(rule, obstacle)
+                break
             await asyncio.sleep(1 + (LOOP.now - started_at) / 5)
             for device in self._devices:
                 await self.check_status(device)
+        return obstacle
 
 
 def _is_edited(device: Device, path: str) -> bool:
