@@ -48,7 +48,7 @@ NOISE = blake3(b"noise").digest(MIB)
 
 
 def file(path: object, size_bytes: object = 5, file_hash: object = HASH) -> list[object]:
-    return [path, size_bytes, file_hash, False, 0, 0]
+    return [path, size_bytes, file_hash, False, 0, 0, None]
 
 
 def forged(**changes: object) -> bytes:
@@ -99,7 +99,7 @@ def test_the_cut_points_of_huge_files_are_pinned(size_bytes: int, first: int) ->
 def test_the_id_is_pinned_and_does_not_depend_on_the_order() -> None:
     content: Content = {"b/ü.sh": b"text", "a": b"", "film": NOISE, "z": None, "y": None, "link": "b"}
     manifest = Shared(content).manifest
-    assert manifest.id == "b755223224c246669bca8b1f6e6353afa45a0e23be0887aaf3d2a269bbf13aa1"
+    assert manifest.id == "1f7b7f735079c0baba31652f286ba6db45df701bf6b2c8e70269e91ed3465fe7"
     assert manifest.id == blake3(zstd.decompress(manifest.encode_root())).hexdigest()
     assert manifest.id == Manifest.of("folder", reversed(manifest.files), ["z", "y"], manifest.links).id
 
