@@ -36,6 +36,7 @@ class Oracle:
         self._writes: defaultdict[Placed, list[Write]] = defaultdict(list)
         self._seen: defaultdict[str, set[Write]] = defaultdict(set)  # By user.
         self._moves: list[tuple[str, str]] = []  # The source and target of each directory move.
+        self._renames: list[tuple[str, str, str]] = []  # The user, source and target of every rename or move.
         self._live: dict[int, Device] = {}  # The edits that no user has discarded, and where they were saved.
         self._removed: defaultdict[Placed, set[str]] = defaultdict(set)  # Who has replaced or deleted a file.
         self._existed: set[Placed] = set()  # In any version or two-way folder.
@@ -70,8 +71,10 @@ class Oracle:
             if path.startswith(OWN_PREFIX):
                 self._own[path] = after.get(path)
 
-    def moved_directory(self, source: str, target: str) -> None:
-        self._moves.append((source, target))
+    def renamed(self, device: Device, source: str, target: str, *, is_directory: bool) -> None:
+        self._renames.append((device.name, source, target))
+        if is_directory:
+            self._moves.append((source, target))
 
     def reverted(self, before: Tree, after: Tree) -> None:
         """Record that a user has deliberately replaced one version's tree with another."""
@@ -144,7 +147,18 @@ class Oracle:
 
     def _removers(self, path: str, entry: Entry) -> set[str]:
         """Return the users who have removed a file, unless a user has also written it a second time."""
-        return self._removed[path, entry] if (path, entry) not in self._rewritten else set()
+        removers = self._removed[path, entry]
+        for user, source, target in self._renames:
+            # An edit that follows another user's rename is written to the target by that user.
+            origin = source + path.removeprefix(target), entry
+            if (
+                user not in removers
+                and is_within(path, target)
+                and self._writes[origin]
+                and not self._removed[origin]
+            ):
+                return set()
+        return removers if (path, entry) not in self._rewritten else set()
 
     def _writes_of(self, edit: int) -> list[Write]:
         return [

@@ -92,8 +92,8 @@ class Users:
         if overlap(source, target) or is_exposing or not _can_create(device, tree, target):
             return
         is_directory = tree[source] == DIRECTORY
-        if is_directory and device.publishes:
-            self._oracle.moved_directory(source, target)
+        if device.publishes:
+            self._oracle.renamed(device, source, target, is_directory=is_directory)
         with self._changing(device, "moves directory" if is_directory else "renames", source, target):
             _delete(device, target)
             (device.folder / target).parent.mkdir(parents=True, exist_ok=True)
