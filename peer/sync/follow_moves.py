@@ -60,11 +60,15 @@ def follow_remote_moves(
     local: LocalState,
     rows: dict[str, Row],
     wanted: next_version.Tree,
+    awaited: Mapping[str, bytes],
     *,
     is_protected: Callable[[str], bool],
     conflict_label: str,
 ) -> list[str]:
     """Rename the edited and new files that the version `wanted` has moved, and return their new paths.
+
+    `awaited` has the next hash of the files whose update has not arrived. They move too, so that the user keeps the
+    old content until then.
 
     Only publishable files move, so private ones stay where their patterns apply. No file moves from or to a path that
     `is_protected`. An edited file gets its row at the new path, in the index and in `rows`. After a crash in between,
@@ -73,7 +77,7 @@ def follow_remote_moves(
     # Directories have no size. Neither have empty files, which are all alike.
     moves = detect_moves(
         {
-            path: row.content if row.signature.size_bytes else None
+            path: awaited.get(path, row.content) if row.signature.size_bytes else None
             for path, row in rows.items()
             if path not in wanted
         },
@@ -83,9 +87,10 @@ def follow_remote_moves(
             if path not in rows
         },
     )
+    outdated = {path: rows[path].signature for path in awaited if moves.get(path)}
     followed, moved_rows = [], {}
     with Tree(copy.folder) as sources, Tree(copy.folder) as targets:
-        for path, signature in local.changed_files.items():
+        for path, signature in (outdated | local.changed_files).items():
             destination = destination_of(path, moves, conflict_label)
             if destination == path or is_protected(path) or is_protected(destination):
                 continue

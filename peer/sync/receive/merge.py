@@ -18,7 +18,7 @@ from pathlib import Path
 
 from cluster.api.device import device_name
 from peer.download.errors import bad_manifest
-from peer.home.records import FolderConfig, PathIssue
+from peer.home.records import FolderConfig, PathIssue, WorkingCopy
 from peer.manifest import Manifest, ManifestError
 from peer.paths import (
     conflict_label,
@@ -194,7 +194,10 @@ class Merger:
     ) -> dict[str, PathIssue]:
         """Apply the version's moves to the local changes, and return the paths that must wait for a local move."""
         copy, local, index = job.copy, job.live.local, self._store.index
-        if job.folder is None or not job.is_two_way or not local.observation.changes:
+        if job.folder is None or not job.is_two_way:
+            return {}
+        awaited = self._awaited_content(copy, {path: rows[path] for path in rows.keys() - wanted.keys()})
+        if not (local.observation.changes or awaited):
             return {}
         private_paths = private_paths_of(self._store, copy, job.folder)
 
@@ -204,9 +207,20 @@ class Merger:
 
         label = conflict_label(device_name(), time.time())
         job.followed += follow_remote_moves(
-            index, copy, local, rows, wanted, is_protected=is_protected, conflict_label=label
+            index, copy, local, rows, wanted, awaited, is_protected=is_protected, conflict_label=label
         )
         return awaiting_local_moves(local_moves(index, copy, local.observation.changes), rows, wanted)
+
+    def _awaited_content(self, copy: WorkingCopy, rows: Mapping[str, Row]) -> dict[str, bytes]:
+        """Return the hash in the base of each of these files that still has the content of an earlier version."""
+        if copy.is_complete or copy.base is None or not (base := self._store.manifest(copy.base.manifest_id)):
+            return {}
+        return {
+            path: entry.file_hash
+            for path, row in rows.items()
+            if row.is_file and row.scope is ContentScope.GROUP and row.status is FileStatus.UNCHANGED
+            if (entry := base.find(path_in_share(path))) and entry.file_hash != row.content
+        }
 
     def _changes_to_revert(self, job: UpdateJob, tree: atomic.Tree, wanted: Tree) -> LocalChanges:
         """Return what a mirror needs to revert local changes: the untracked paths and the hook's output.

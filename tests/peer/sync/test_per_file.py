@@ -214,3 +214,21 @@ async def test_the_files_of_a_renamed_directory_are_not_hashed_again(
     await arrives(team.bens / "2026/a", photo)
     await arrives(team.bens / "2026/index", "new")
     assert {call.args[1] for call in hashing.call_args_list} == {len("new")}
+
+
+@pytest.mark.parametrize(("old", "new", "path"), [("shoot", "2026", "2026/raw"), ("shoot/raw", "cut", "cut")])
+async def test_a_file_that_moves_during_its_update_stays_available(
+    team: Team, old: str, new: str, path: str
+) -> None:
+    write(team.anas, {"shoot/raw": "first take"})
+    await arrives(team.bens / "shoot/raw", "first take")
+    await team.ana.limit(upload=SLOW_BYTES_PER_SECOND)
+    write(team.anas, {"shoot/raw": (video := os.urandom(VIDEO_BYTES))})
+    await until_downloading(team.ben)
+    (team.anas / old).rename(team.anas / new)
+    await until(lambda: not (team.bens / old).exists())
+    assert (team.bens / path).read_text() == "first take"
+    await team.ana.limit(upload=0)
+    await arrives(team.bens / path, video)
+    report = await team.ben.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
+    assert not report.conflicts
