@@ -64,7 +64,8 @@ class ShortageError(NoSpaceError):
 
 
 def disk_almost_full(lacking_bytes: int) -> TrimaranError:
-    return ShortageError("there is not enough disk space", "no-space", lacking_bytes)
+    message = f"there is not enough disk space; free some, for example with `{command_line('trash empty')}`"
+    return ShortageError(message, "no-space", lacking_bytes)
 
 
 def home_almost_full() -> TrimaranError:
