@@ -20,7 +20,7 @@ from peer.sharing.held import load_offered
 from peer.storage.staging import Staging
 from peer.storage.store import Store
 from peer.storage.update import Updater
-from testkit.files import arrives, disk_space, write
+from testkit.files import arrives, disk_space, names, write
 from testkit.peers.devices import Devices, fast
 from testkit.peers.fake_seeder import FakeSeeder, fake_seeder
 from testkit.waiting import eventually, until
@@ -296,7 +296,7 @@ async def test_directories_and_links_do_not_use_up_the_free_space_reserve(
         await ben.sync.add("boats/links", crew / "links", mode="receive-only")
         report = await ben.until_sync(lambda report: report.sync_state in ("blocked", "up-to-date"))
     assert report.reason_code == "no-space"
-    assert not (crew / "links").exists()
+    assert not names(crew / "links")
 
 
 @pytest.mark.parametrize("content", ["small files", "identical files"])
