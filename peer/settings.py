@@ -11,13 +11,14 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final, Literal, TypeAlias
 
-from msgspec import Struct, field
+from msgspec import field
 
 from cluster.api.network.addresses import host_and_port
 from trimaran.errors import usage_error
 from trimaran.hints import command_line
 from trimaran.reports import Limits
 from trimaran.settings import HomeOptions
+from trimaran.structs import FrozenStruct
 from trimaran.values import parse_urls
 
 ANY_ADDRESS: Final = "0.0.0.0:0"  # All IPv4 interfaces, and a port that the kernel chooses.
@@ -26,7 +27,7 @@ ANY_ADDRESS: Final = "0.0.0.0:0"  # All IPv4 interfaces, and a port that the ker
 Compress: TypeAlias = Literal["auto", "always", "never"]
 
 
-class PublicLinkAddress(Struct, frozen=True, kw_only=True):
+class PublicLinkAddress(FrozenStruct):
     """Where public links are served. Saved in the home by field name, so a new field needs a default."""
 
     listen: str = ""  # HOST:PORT. If empty, all addresses and a free port, which is then reused.
@@ -35,7 +36,7 @@ class PublicLinkAddress(Struct, frozen=True, kw_only=True):
     key: str = ""  # The path of the private key. If empty, the certificate's file contains it.
 
 
-class Timings(Struct, frozen=True, kw_only=True):
+class Timings(FrozenStruct):
     """The daemon's intervals and timeouts that tests change. Users cannot configure them."""
 
     debounce_seconds: float = 0.2  # File system events within this time cause one scan.
@@ -65,7 +66,7 @@ class Timings(Struct, frozen=True, kw_only=True):
 DEFAULT_TIMINGS = Timings()  # Chaos tests replace it in the daemons that they start.
 
 
-class PeerSettings(Struct, frozen=True, kw_only=True):
+class PeerSettings(FrozenStruct):
     """The parsed settings of one home."""
 
     home: Path

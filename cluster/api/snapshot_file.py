@@ -19,6 +19,8 @@ from pathlib import Path
 
 import msgspec
 
+from trimaran.structs import FrozenStruct
+
 _MAGIC_PREFIX = b"trimaran snapshot "
 MAGIC = _MAGIC_PREFIX + b"5\n"
 DESCRIPTION_BYTES_MAX = 1 << 20
@@ -30,7 +32,7 @@ class SnapshotFileError(Exception):
     """The file is not a snapshot, has an unsupported version, or is corrupt."""
 
 
-class SnapshotDescription(msgspec.Struct, frozen=True, kw_only=True):
+class SnapshotDescription(FrozenStruct):
     """The metadata at the start of a snapshot file."""
 
     cluster_id: str

@@ -27,6 +27,8 @@ from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 from msgspec import Struct
 
+from trimaran.structs import FrozenStruct
+
 ALGORITHM = "EdDSA"
 TOKEN_CHARS_MAX = 2_048
 SKEW_MS = 60_000  # The tolerated clock skew between trackers and peers.
@@ -77,7 +79,7 @@ class VerifyingKey(Struct, frozen=True):
             raise ValueError("the installed OpenSSL does not support Ed25519") from error
 
 
-class Claims(Struct, frozen=True, kw_only=True):
+class Claims(FrozenStruct):
     """The claims of an access token.
 
     `epoch` is the revision at which the user became a member, or a later one if the user's tokens have been
@@ -95,7 +97,7 @@ class Claims(Struct, frozen=True, kw_only=True):
     group_id: int = 0
 
 
-class SessionClaims(Struct, frozen=True, kw_only=True):
+class SessionClaims(FrozenStruct):
     """The claims of a session. A password change increases the user's `epoch`, which revokes older sessions."""
 
     user: str

@@ -39,6 +39,7 @@ from cluster.consensus import NodeInfo
 from cluster.node.errors import ConfigError, DataFormatError
 from state_machine.commands import ClaimTracker
 from trimaran.hints import command_line
+from trimaran.structs import FrozenStruct
 
 # The format of everything in a data directory, including the meaning of the commands in its log. A log of another
 # format must never be replayed, because the same commands could produce a different state.
@@ -108,7 +109,7 @@ def check_data_format(folder: DataFolder) -> None:
         )
 
 
-class ClusterIdentity(msgspec.Struct, frozen=True, kw_only=True):
+class ClusterIdentity(FrozenStruct):
     """The content of `cluster.json`: the cluster id, and the initial members that the node contacts."""
 
     format: int = DATA_FORMAT

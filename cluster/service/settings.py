@@ -13,10 +13,10 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from msgspec import Struct
+from trimaran.structs import FrozenStruct
 
 
-class ServiceSettings(Struct, frozen=True, kw_only=True):
+class ServiceSettings(FrozenStruct):
     """The tunable limits and timeouts of `Service`. A name ends with its unit, or with `_max` for a limit."""
 
     cluster_id: str

@@ -31,7 +31,6 @@ from collections.abc import Container, Iterable, Sequence
 from pathlib import Path
 
 import msgspec
-from msgspec import Struct
 
 from cluster.api.durable_files import write_durably
 from peer.manifest import Manifest
@@ -41,6 +40,7 @@ from trimaran.errors import ConflictError, UsageError
 from trimaran.home import STATE_FILE, check_home_format, has_tracker
 from trimaran.key_directories import make_key_directory
 from trimaran.ownership import reject_foreign_home
+from trimaran.structs import FrozenStruct
 
 KEY_FILE = "peer.key"
 ACCOUNT_FILE = "account.json"
@@ -163,7 +163,7 @@ class Home:
 _CLUSTER_FILE = "cluster.json"
 
 
-class HomeCluster(Struct, frozen=True, kw_only=True):
+class HomeCluster(FrozenStruct):
     """The content of `cluster.json`: the home's user, and the addresses of all trackers of its cluster.
 
     Clients fall back to these addresses when the configured trackers are unreachable. The file survives a logout. It

@@ -11,6 +11,7 @@ from enum import Enum, auto
 from msgspec import Struct
 
 from cluster.api import types as t
+from trimaran.structs import FrozenStruct
 
 
 class StoredVersion(Struct, kw_only=True):
@@ -38,7 +39,7 @@ class StoredVersion(Struct, kw_only=True):
         return (self.version_id, self.manifest_id) == (listed.version_id, listed.manifest_id)
 
 
-class LocalShareState(Struct, frozen=True, kw_only=True):
+class LocalShareState(FrozenStruct):
     """What a replica has of a share."""
 
     exists: bool = False  # The replica has a record of the share.

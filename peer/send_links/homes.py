@@ -28,6 +28,7 @@ from msgspec.structs import replace
 from cluster.api.durable_files import write_durably
 from peer.home.home import Home, HomeInUseError
 from peer.send_links.link import SECRET_BYTES, SendLink
+from trimaran.structs import FrozenStruct
 
 UNUSED_SECONDS: Final = 30 * 86_400.0  # A home that has not been opened for this long is deleted.
 # An unlocked home for piping that is older than this was left by a killed process.
@@ -35,7 +36,7 @@ STARTING_SECONDS: Final = 60.0
 _FILE: Final = "link.json"
 
 
-class SendLinkHome(Struct, frozen=True, kw_only=True):
+class SendLinkHome(FrozenStruct):
     """The home of a send link, with the link's secret and the sender's listen port (0 until it has one)."""
 
     folder: Path

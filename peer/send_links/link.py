@@ -28,6 +28,7 @@ from cluster.api.network.addresses import host_and_port
 from peer.paths import PathError, check_name
 from state_machine import limits
 from state_machine.commands.files import FileSize
+from trimaran.structs import FrozenStruct
 
 SCHEME: Final = "trimaran:"
 SECRET_BYTES: Final = 16
@@ -37,7 +38,7 @@ _CODE: Final = re.compile(r"[A-Za-z0-9_-]{70,4000}")
 _COPY_AGAIN: Final = "Copy the whole link. If it is still rejected, ask the sender for it again."
 
 
-class SendLink(Struct, frozen=True, kw_only=True):
+class SendLink(FrozenStruct):
     """A parsed send link. `str` returns its text, which contains the secret."""
 
     name: str

@@ -14,7 +14,6 @@ import ssl
 from collections.abc import Sequence
 from typing import Final
 
-from msgspec import Struct
 from msgspec.structs import replace
 
 from cluster.api import certificates
@@ -33,12 +32,13 @@ from peer.settings import PeerSettings
 from peer.swarm.connection import SwarmConnection
 from peer.tracker.saved_permissions import clear_saved_permissions
 from peer.tracker.trackers import Trackers
+from trimaran.structs import FrozenStruct
 
 # The most peers whose progress is remembered. A holder of the link can create any number of them.
 RECEIVERS_MAX: Final = 1024
 
 
-class Receiver(Struct, frozen=True, kw_only=True):
+class Receiver(FrozenStruct):
     """Another peer in the link's swarm."""
 
     peer_id: str

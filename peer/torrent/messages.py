@@ -8,15 +8,14 @@ from __future__ import annotations
 
 from typing import Final
 
-from msgspec import Struct
-
 from trimaran.errors import Exit, TrimaranError
 from trimaran.reports import State
+from trimaran.structs import FrozenStruct
 
 LINE_BYTES_MAX: Final = 1 << 20
 
 
-class Download(Struct, frozen=True, kw_only=True):
+class Download(FrozenStruct):
     """The request. `source` is a magnet link, or the path of a torrent file."""
 
     source: str
@@ -26,7 +25,7 @@ class Download(Struct, frozen=True, kw_only=True):
     up_bytes_per_second: int = 0
 
 
-class Running(Struct, frozen=True, kw_only=True, tag=True):
+class Running(FrozenStruct, tag=True):
     """A progress update. `size_bytes` is 0 until the torrent's metadata has arrived."""
 
     name: str
@@ -38,7 +37,7 @@ class Running(Struct, frozen=True, kw_only=True, tag=True):
     message: str = ""
 
 
-class Complete(Struct, frozen=True, kw_only=True, tag=True):
+class Complete(FrozenStruct, tag=True):
     """The download is complete, verified and durable."""
 
     path: str
@@ -47,7 +46,7 @@ class Complete(Struct, frozen=True, kw_only=True, tag=True):
     received_bytes: int
 
 
-class Failed(Struct, frozen=True, kw_only=True, tag=True):
+class Failed(FrozenStruct, tag=True):
     """A serialized `TrimaranError`. If `code` is empty, the failure was unexpected and `message` is a
     traceback.
     """

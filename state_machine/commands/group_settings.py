@@ -12,17 +12,18 @@ from __future__ import annotations
 
 from typing import Annotated
 
-from msgspec import Meta, Struct
+from msgspec import Meta
 
 from state_machine import limits
 from state_machine.schema.fields import EDITORS, InRequest
 from state_machine.schema.operations import Done, Operation, Route
 from state_machine.schema.timestamps import Milliseconds
+from trimaran.structs import FrozenStruct
 
 from .base import Command
 
 
-class GroupSettings(Struct, frozen=True, kw_only=True, gc=False):
+class GroupSettings(FrozenStruct, gc=False):
     """The settings of a group. The owner may change all settings, and admins may change `replication_factor`.
 
     - `public_links`: whether members may create public links to files. Turning it off revokes the existing

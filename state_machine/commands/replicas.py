@@ -64,7 +64,7 @@ Claims = Annotated[tuple[tuple[FileName, Version], ...], _BATCH]
 Removals = Annotated[tuple[tuple[Number, bool], ...], _BATCH]
 
 
-class ClaimsResponse(ApiResponse, frozen=True, kw_only=True):
+class ClaimsResponse(ApiResponse):
     """The file names whose claim or release was granted.
 
     The `deferred` names were not evaluated, because the request exceeded its work budget. Send them again.

@@ -51,6 +51,8 @@ import msgspec
 from msgspec import Meta, Struct
 from msgspec.structs import FieldInfo
 
+from trimaran.structs import FrozenStruct
+
 from .fields import InRequest, Number, matching
 
 BODY_BYTES_MAX: Final = 32 << 10  # The default. A route can raise it.
@@ -84,7 +86,7 @@ _Cursor = Annotated[
 ]
 
 
-class ApiResponse(Struct, frozen=True, kw_only=True):
+class ApiResponse(FrozenStruct):
     """Base of all responses. Identifies the responding node, and the revision of its state."""
 
     node: str = ""
@@ -93,7 +95,7 @@ class ApiResponse(Struct, frozen=True, kw_only=True):
     revision: int = 0
 
 
-class Page(ApiResponse, frozen=True, kw_only=True):
+class Page(ApiResponse):
     """Base of the responses with a list that can grow. To continue it, send `next` as the query parameter `cursor`.
 
     `TrackerClient` returns all pages as one: it joins their lists, takes the other fields from the first page, and sets
@@ -104,7 +106,7 @@ class Page(ApiResponse, frozen=True, kw_only=True):
     last_revision: int = 0  # 0 unless pages were joined.
 
 
-class Done(ApiResponse, frozen=True, kw_only=True):
+class Done(ApiResponse):
     """The request was executed."""
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Literal
 
-from msgspec import Struct
+from trimaran.structs import FrozenStruct
 
 Role = Literal["owner", "admin", "member", "reader"]
 
@@ -20,18 +20,18 @@ Kind = Literal["file", "folder"]
 OnNote = Callable[[str], None]  # Receives a human-readable message.
 
 
-class Done(Struct, frozen=True, kw_only=True):
+class Done(FrozenStruct):
     """The result of a change that returns no other data."""
 
     # The revision of the trackers' state. None if the change is local and no tracker is reachable.
     revision: int | None
 
 
-class InvitesRevoked(Done, frozen=True, kw_only=True):
+class InvitesRevoked(Done):
     invites_revoked: int
 
 
-class Device(Struct, frozen=True, kw_only=True):
+class Device(FrozenStruct):
     """A user's device. One physical machine can have several, one for each home."""
 
     peer_id: str

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from typing import Literal
 
-from msgspec import Struct
+from trimaran.structs import FrozenStruct
 
 from .common import Role
 from .files import (
@@ -25,14 +25,14 @@ from .replicas import RedundancyStatus
 from .sync import SyncFolder
 
 
-class LoginResult(Struct, frozen=True, kw_only=True):
+class LoginResult(FrozenStruct):
     """The result of `whoami`, `login` and `register`."""
 
     user: str
     peer_id: str
 
 
-class OwnDevice(Struct, frozen=True, kw_only=True):
+class OwnDevice(FrozenStruct):
     """One of the user's devices."""
 
     peer_id: str
@@ -49,7 +49,7 @@ class OwnDevice(Struct, frozen=True, kw_only=True):
     is_removed: bool = False  # The device is listed, to operators, only because it still has that key.
 
 
-class LostDevice(Struct, frozen=True, kw_only=True):
+class LostDevice(FrozenStruct):
     """The result of declaring a device lost."""
 
     user: str
@@ -65,7 +65,7 @@ class LostDevice(Struct, frozen=True, kw_only=True):
     warnings: list[str]  # What is left to do or to check, in whole sentences.
 
 
-class ResidualAccess(Struct, frozen=True, kw_only=True):
+class ResidualAccess(FrozenStruct):
     """The access that a removed device may still have."""
 
     unconfirmed: UnconfirmedPeers  # The peers in all your groups that have not confirmed the removal.
@@ -73,7 +73,7 @@ class ResidualAccess(Struct, frozen=True, kw_only=True):
     trackers: dict[str, str]
 
 
-class Tracker(Struct, frozen=True, kw_only=True):
+class Tracker(FrozenStruct):
     """One node of the tracker cluster."""
 
     id: str
@@ -84,7 +84,7 @@ class Tracker(Struct, frozen=True, kw_only=True):
     committed: int
 
 
-class Trackers(Struct, frozen=True, kw_only=True):
+class Trackers(FrozenStruct):
     quorum: bool  # Whether a majority is reachable, so that changes are possible.
     leader: str | None
     term: int  # The Raft term, which increases with every election.
@@ -92,18 +92,18 @@ class Trackers(Struct, frozen=True, kw_only=True):
     nodes: list[Tracker]
 
 
-class SavedAccount(Struct, frozen=True, kw_only=True):
+class SavedAccount(FrozenStruct):
     user: str | None  # None if nobody is logged in.
     # Whether the home stores a random password from `start` or `join`, which the user does not know.
     has_stored_password: bool
 
 
-class TrackerCount(Struct, frozen=True, kw_only=True):
+class TrackerCount(FrozenStruct):
     answering: int
     all: int
 
 
-class PendingRequest(Struct, frozen=True, kw_only=True):
+class PendingRequest(FrozenStruct):
     """A request to join a group of which you are an admin."""
 
     group: str
@@ -111,7 +111,7 @@ class PendingRequest(Struct, frozen=True, kw_only=True):
     role: Literal["member", "reader"]
 
 
-class Status(Struct, frozen=True, kw_only=True):
+class Status(FrozenStruct):
     """The status of this device.
 
     `pid`, `since` and `page` (the web UI's URL) are None while the daemon is not serving. `groups` and `trackers` are
@@ -141,7 +141,7 @@ class Status(Struct, frozen=True, kw_only=True):
     synced_folders: list[SyncFolder] = []  # The synced folders, with their failed hooks and skipped shares.
 
 
-class StartResult(Struct, frozen=True, kw_only=True):
+class StartResult(FrozenStruct):
     """The result of `start`."""
 
     user: str
@@ -154,7 +154,7 @@ class StartResult(Struct, frozen=True, kw_only=True):
     login_file: str | None = None  # The service file that `at_login` installed.
 
 
-class NewTracker(Struct, frozen=True, kw_only=True):
+class NewTracker(FrozenStruct):
     """The tracker that `join` created for a tracker invite."""
 
     tracker: str  # The node id.
@@ -164,7 +164,7 @@ class NewTracker(Struct, frozen=True, kw_only=True):
     health: str
 
 
-class JoinResult(Struct, frozen=True, kw_only=True):
+class JoinResult(FrozenStruct):
     """The result of `join`.
 
     A group invite sets `group` and the fields that describe it. A device invite sets only `user`, `device` and

@@ -10,12 +10,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from msgspec import Struct, field
+from msgspec import field
+
+from trimaran.structs import FrozenStruct
 
 from .common import Kind
 
 
-class PublicLinkInfo(Struct, frozen=True, kw_only=True):
+class PublicLinkInfo(FrozenStruct):
     """A public link: a URL at which anyone can download one share of a group."""
 
     link_id: str = field(name="id")
@@ -35,7 +37,7 @@ class PublicLinkInfo(Struct, frozen=True, kw_only=True):
     info_hash: str | None = None  # The torrent's info hash, in hex.
 
 
-class SendResult(Struct, frozen=True, kw_only=True):
+class SendResult(FrozenStruct):
     """A send link, and the content that it serves."""
 
     link: str
@@ -52,7 +54,7 @@ class SendResult(Struct, frozen=True, kw_only=True):
     ]  # The CLI options that were inherited from the previous `send` of this path.
 
 
-class TorrentResult(Struct, frozen=True, kw_only=True):
+class TorrentResult(FrozenStruct):
     path: str
     size_bytes: int
     verified: bool
@@ -61,7 +63,7 @@ class TorrentResult(Struct, frozen=True, kw_only=True):
     info_hash: str
 
 
-class Discovery(Struct, frozen=True, kw_only=True):
+class Discovery(FrozenStruct):
     """The peer discovery mechanisms that a send link uses in addition to its addresses."""
 
     lan: bool = False  # Search the local network. Requires the extra `lan`.

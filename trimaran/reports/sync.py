@@ -11,9 +11,8 @@ from __future__ import annotations
 
 from typing import Final, Literal
 
-from msgspec import Struct
-
 from trimaran.hints import command_line, shell_line
+from trimaran.structs import FrozenStruct
 
 from .common import Device
 from .transfers import (
@@ -24,7 +23,7 @@ from .transfers import (
 SyncMode = Literal["two-way", "receive-only", "mirror", "send-only"]
 
 
-class FolderOptions(Struct, frozen=True, kw_only=True):
+class FolderOptions(FrozenStruct):
     """The options that a shared or synced path keeps until they are changed. Patterns are as in `.gitignore`."""
 
     include: tuple[str, ...] = ()  # If this is not empty, only the matching paths are synced.
@@ -84,7 +83,7 @@ OPTION_FLAGS: Final = {
 }
 
 
-class SkippedShare(Struct, frozen=True, kw_only=True):
+class SkippedShare(FrozenStruct):
     """A share that a synced folder or a replica skips. `code` is stable, and `reason` is human-readable.
 
     Codes are those of errors (such as "no-space", "over-quota" and "target-exists"), those of `Progress.reason_code`, and
@@ -101,7 +100,7 @@ class SkippedShare(Struct, frozen=True, kw_only=True):
     since: str | None = None  # When the version was shared. None if `is_intentional`.
 
 
-class SyncFolder(FolderOptions, frozen=True, kw_only=True):
+class SyncFolder(FolderOptions):
     """A synced folder: its options, how many shares are up to date or pending, and which are skipped."""
 
     group: str
@@ -135,7 +134,7 @@ class SyncFolder(FolderOptions, frozen=True, kw_only=True):
     unlisted_reason: str = ""  # Why `rollout` does not list this device.
 
 
-class DeviceSyncStatus(Device, frozen=True, kw_only=True):
+class DeviceSyncStatus(Device):
     """The sync status of one device in a rollout. `reason` is untrusted text from that device."""
 
     sync_status: Literal["done", "fetching", "failed", "unwanted", "offline"]
@@ -153,7 +152,7 @@ class DeviceSyncStatus(Device, frozen=True, kw_only=True):
         return f"{sync_status}: {self.reason}" if self.reason else sync_status
 
 
-class Rollout(Struct, frozen=True, kw_only=True):
+class Rollout(FrozenStruct):
     """The progress of one version across the syncing devices.
 
     `devices` lists at most 100 devices, starting with those that need attention. The counts include all devices.

@@ -21,7 +21,7 @@ from state_machine.schema.views import FileResponse, FileView, RemovedView
 WithCopies = Annotated[bool, Meta(description="Count the copies of each version")]
 
 
-class FilesResponse(Page, frozen=True, kw_only=True):
+class FilesResponse(Page):
     """One page of a group's files, ordered by `file_id`, which is stable across renames.
 
     `era` changes when the cluster is restored from a snapshot.
@@ -48,7 +48,7 @@ class ShowFile(Operation[FileResponse]):
     version: OptionalVersion = None
 
 
-class VersionsResponse(Page, frozen=True, kw_only=True):
+class VersionsResponse(Page):
     """One page of a file's retained versions, oldest first. The last version is the current one."""
 
     versions: list[FileView]
@@ -66,7 +66,7 @@ class ListVersions(Operation[VersionsResponse]):
     ] = 0
 
 
-class RemovedFilesResponse(Page, frozen=True, kw_only=True):
+class RemovedFilesResponse(Page):
     """One page of removed files. Admins see all of them, and members see the files removed since they joined.
 
     `era` changes when the cluster is restored from a snapshot.

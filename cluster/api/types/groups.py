@@ -18,7 +18,7 @@ from state_machine.schema.operations import ApiResponse, Operation, Page, Route
 from state_machine.schema.views import GroupView, JoinRequestView, LogView, MemberView
 
 
-class GroupsResponse(Page, frozen=True, kw_only=True):
+class GroupsResponse(Page):
     groups: list[GroupView]
 
 
@@ -31,7 +31,7 @@ class ListGroups(Operation[GroupsResponse]):
     )
 
 
-class GroupResponse(Page, frozen=True, kw_only=True):
+class GroupResponse(Page):
     """A group with one page of its members. Access keys are neither listed nor counted.
 
     For a non-member, `role` is null and `members` is empty, but `member_count` is still set. Only the owner
@@ -60,7 +60,7 @@ class ListMembers(Operation[GroupResponse]):
     group: str
 
 
-class GroupSettingsResponse(ApiResponse, frozen=True, kw_only=True):
+class GroupSettingsResponse(ApiResponse):
     settings: GroupSettings
 
 
@@ -71,7 +71,7 @@ class ShowGroupSettings(Operation[GroupSettingsResponse]):
     group: str
 
 
-class JoinRequestsResponse(Page, frozen=True, kw_only=True):
+class JoinRequestsResponse(Page):
     requests: list[JoinRequestView]
 
 
@@ -82,7 +82,7 @@ class ListJoinRequests(Operation[JoinRequestsResponse]):
     group: str
 
 
-class AuditLogResponse(Page, frozen=True, kw_only=True):
+class AuditLogResponse(Page):
     entries: list[LogView]
 
 

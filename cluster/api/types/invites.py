@@ -19,7 +19,7 @@ from __future__ import annotations
 
 from typing import Annotated, Literal
 
-from msgspec import Meta, Struct
+from msgspec import Meta
 
 from state_machine.schema.fields import (
     Address,
@@ -36,6 +36,7 @@ from state_machine.schema.fields import (
 from state_machine.schema.invites import AccountGrant, GroupGrant, InviteType, KeyGrant, UserInviteType
 from state_machine.schema.operations import Access, ApiResponse, Body, Done, Operation, Page, Route
 from state_machine.schema.views import InvitesRevokedResponse
+from trimaran.structs import FrozenStruct
 
 from .nodes import AddNodeBody
 from .users import SessionResponse
@@ -65,7 +66,7 @@ class TrackerGrantBody(Body, frozen=True, kw_only=True, tag="tracker"):
     peer_id: PeerId | None = None
 
 
-class InviteView(Struct, frozen=True, kw_only=True):
+class InviteView(FrozenStruct):
     """An invite, with the fields of its grant. The id of an access key is its name.
 
     `used` counts the redemptions, and `uses` is their limit. `user` is the name under which an access key or
@@ -94,14 +95,14 @@ class InviteView(Struct, frozen=True, kw_only=True):
     node: str = ""
 
 
-class InviteResponse(ApiResponse, frozen=True, kw_only=True):
+class InviteResponse(ApiResponse):
     """A new invite. `makes_accounts` is true for a group invite that people without an account can redeem."""
 
     invite: InviteView
     makes_accounts: bool = False
 
 
-class InvitesResponse(Page, frozen=True, kw_only=True):
+class InvitesResponse(Page):
     """The invites that can be redeemed, oldest first. Expired access keys and used tracker invites are listed too."""
 
     invites: list[InviteView]
@@ -169,7 +170,7 @@ class RecoverUser(Operation[InviteResponse]):
 # --- redeeming ----------------------------------------------------------------------------------
 
 
-class GroupEntryResponse(ApiResponse, frozen=True, kw_only=True):
+class GroupEntryResponse(ApiResponse):
     """The result of redeeming a group invite.
 
     If `asked` is true, a join request now awaits an admin's approval. Otherwise the user is a member.
@@ -223,7 +224,7 @@ class KeySessionBody(Body, frozen=True, kw_only=True):
     name: DeviceName
 
 
-class KeySessionResponse(SessionResponse, frozen=True, kw_only=True):
+class KeySessionResponse(SessionResponse):
     """A session that is valid only for this peer, which is now bound to the access key."""
 
     certificate_pem: str  # The peer's certificate, followed by its issuer's. Empty in an insecure cluster.
@@ -254,7 +255,7 @@ class JoinBody(Body, frozen=True, kw_only=True, omit_defaults=True):
     account: NewAccount | None = None  # An account to register atomically with the join.
 
 
-class JoinNodeResponse(ApiResponse, frozen=True, kw_only=True):
+class JoinNodeResponse(ApiResponse):
     """The certificates and the list of members that a new node needs to join the cluster."""
 
     cluster_id: str

@@ -11,13 +11,14 @@ from __future__ import annotations
 
 from typing import Annotated, Literal
 
-from msgspec import Meta, Struct
+from msgspec import Meta
 
 from state_machine.schema.fields import Address, NodeId
 from state_machine.schema.operations import Access, ApiResponse, Body, Done, Operation, Route
+from trimaran.structs import FrozenStruct
 
 
-class NodeView(Struct, frozen=True, kw_only=True):
+class NodeView(FrozenStruct):
     """One member of the cluster, as the responding node sees it."""
 
     id: str
@@ -30,7 +31,7 @@ class NodeView(Struct, frozen=True, kw_only=True):
     key_fingerprint: str = ""  # Lets peers recognize the node after its address has changed.
 
 
-class StatusResponse(ApiResponse, frozen=True, kw_only=True):
+class StatusResponse(ApiResponse):
     """The state of the responding node, and its view of the cluster."""
 
     cluster_id: str
@@ -72,7 +73,7 @@ class AddNodeBody(Body, frozen=True, kw_only=True):
     key_fingerprint: str
 
 
-class RemoveNodeResponse(Done, frozen=True, kw_only=True):
+class RemoveNodeResponse(Done):
     """`revoked_operators` names the operators whose keys were stored in the removed node's data directory."""
 
     revoked_operators: list[str] = []
@@ -107,7 +108,7 @@ class ShowCa(Operation[bytes]):
     """Show the certificate of the cluster's CA, in PEM."""
 
 
-class CaKeyResponse(ApiResponse, frozen=True, kw_only=True):
+class CaKeyResponse(ApiResponse):
     key_pem: str  # The CA's private key, followed by its certificates.
     # How long the signing keys of removed nodes stay valid. Publish the CA only afterwards.
     wait_seconds: int = 0

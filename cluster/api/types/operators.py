@@ -10,17 +10,18 @@ from __future__ import annotations
 
 from typing import Annotated, Literal
 
-from msgspec import Meta, Struct
+from msgspec import Meta
 
 from state_machine.commands.users import Registration
 from state_machine.schema.fields import Number, Password
 from state_machine.schema.operations import Access, ApiResponse, Done, Operation, Page, Route
 from state_machine.schema.views import FileView, LogView, OwnPeerView, UserView
+from trimaran.structs import FrozenStruct
 
 from .groups import GroupsResponse
 
 
-class OperatorResponse(ApiResponse, frozen=True, kw_only=True):
+class OperatorResponse(ApiResponse):
     certificate_pem: str
     key: str  # The hex SHA-256 of the operator's public key.
     expires_at_ms: int
@@ -36,7 +37,7 @@ class CreateOperator(Operation[OperatorResponse]):
     node_id: str = ""
 
 
-class OperatorView(Struct, frozen=True, kw_only=True):
+class OperatorView(FrozenStruct):
     key: str
     name: str
     node_id: str  # The node that stores the operator's private key. Empty if the key is stored elsewhere.
@@ -45,7 +46,7 @@ class OperatorView(Struct, frozen=True, kw_only=True):
     revoked_at_ms: int | None
 
 
-class OperatorsResponse(ApiResponse, frozen=True, kw_only=True):
+class OperatorsResponse(ApiResponse):
     operators: list[OperatorView]
 
 
@@ -54,7 +55,7 @@ class ListOperators(Operation[OperatorsResponse]):
     """List the operators."""
 
 
-class OperatorActionView(Struct, frozen=True, kw_only=True):
+class OperatorActionView(FrozenStruct):
     """An entry in the operator audit log.
 
     `outcome` is null while the action runs, or if its result is unknown.
@@ -69,7 +70,7 @@ class OperatorActionView(Struct, frozen=True, kw_only=True):
     outcome: Literal["done", "rejected"] | None = None
 
 
-class OperatorsLogResponse(Page, frozen=True, kw_only=True):
+class OperatorsLogResponse(Page):
     entries: list[OperatorActionView]  # Newest first.
 
 
@@ -80,7 +81,7 @@ class OperatorsLog(Operation[OperatorsLogResponse]):
     limit: Annotated[Number | None, Meta(description="The maximum number of entries, newest first")] = None
 
 
-class QuotasResponse(ApiResponse, frozen=True, kw_only=True):
+class QuotasResponse(ApiResponse):
     quotas: dict[str, int]
     registration: Registration
 
@@ -98,7 +99,7 @@ class ResetPassword(Operation[Done]):
     new_password: Password
 
 
-class UsersResponse(Page, frozen=True, kw_only=True):
+class UsersResponse(Page):
     users: list[UserView]  # Sorted by name.
 
 
@@ -107,11 +108,11 @@ class ListUsers(Operation[UsersResponse]):
     """List the users."""
 
 
-class GroupLogView(LogView, frozen=True, kw_only=True):
+class GroupLogView(LogView):
     group: str
 
 
-class UserExportResponse(Page, frozen=True, kw_only=True):
+class UserExportResponse(Page):
     """One page of the data that the cluster stores about a user.
 
     `files` and `logs` cover the user's current groups: the versions that the user shared, and the audit log

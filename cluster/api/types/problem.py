@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from typing import Literal
 
-from msgspec import Struct
+from trimaran.structs import FrozenStruct
 
 
-class Problem(Struct, frozen=True, kw_only=True):
+class Problem(FrozenStruct):
     """An error response, sent as `application/problem+json` (RFC 9457).
 
     `outcome` is "definite" if the request certainly had no effect, and "indefinite" if it may have taken

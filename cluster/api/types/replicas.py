@@ -35,7 +35,7 @@ from state_machine.schema.views import (
 )
 
 
-class CopiesResponse(Page, frozen=True, kw_only=True):
+class CopiesResponse(Page):
     """The copy counts of a version, and one page of the peers that have all of it."""
 
     copies: CopyCount
@@ -51,7 +51,7 @@ class ListCopies(Operation[CopiesResponse]):
     version: OptionalVersion = None
 
 
-class ReplicasResponse(ApiResponse, frozen=True, kw_only=True):
+class ReplicasResponse(ApiResponse):
     """The replicas of a group.
 
     `copies` is the configured replication factor. `wanted` is the effective target, which is lower while the
@@ -70,7 +70,7 @@ class ListReplicas(Operation[ReplicasResponse]):
     group: str
 
 
-class RiskResponse(ReplicasResponse, frozen=True, kw_only=True):
+class RiskResponse(ReplicasResponse):
     """The redundancy of a group's files.
 
     `files` counts all files. `at_risk` counts the files whose current version the loss of one device could
@@ -96,7 +96,7 @@ class ShowRisk(Operation[RiskResponse]):
     group: str
 
 
-class LastCopiesResponse(ApiResponse, frozen=True, kw_only=True):
+class LastCopiesResponse(ApiResponse):
     """The data that exists only on the peer given by `on`, or by default only on the caller's peers.
 
     `files` counts current versions, and `names` lists the first of them.
@@ -116,7 +116,7 @@ class CountLastCopies(Operation[LastCopiesResponse]):
     on: Annotated[str | None, Meta(description="The id of a peer; default: all peers of the caller")] = None
 
 
-class AssignmentsResponse(ApiResponse, frozen=True, kw_only=True):
+class AssignmentsResponse(ApiResponse):
     """A replica's assignments for the first `answered` requested names. Unknown names have no assignment.
 
     `era` changes when the cluster is restored from a snapshot. A replica's claim on a version expires after
@@ -187,7 +187,7 @@ class SyncReport(Body, frozen=True, kw_only=True):
     spans: Annotated[list[SyncSpan], Meta(max_length=limits.SYNC_SPANS_MAX)] = []
 
 
-class SyncReportResponse(ApiResponse, frozen=True, kw_only=True):
+class SyncReportResponse(ApiResponse):
     """If `accepted` is false, send the report again with this response's `revision` as `after_revision`."""
 
     accepted: bool

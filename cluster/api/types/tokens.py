@@ -11,15 +11,14 @@ without an account. Docstrings appear in the API reference.
 
 from __future__ import annotations
 
-from msgspec import Struct
-
 from state_machine.commands import GroupSettings
 from state_machine.schema.fields import PeerId, Version
 from state_machine.schema.operations import ApiResponse, Done, Operation, Page, Route
 from state_machine.schema.views import UnconfirmedPeer
+from trimaran.structs import FrozenStruct
 
 
-class TokenResponse(ApiResponse, frozen=True, kw_only=True):
+class TokenResponse(ApiResponse):
     token: str
     epoch: int  # A revocation with a higher epoch invalidates the token.
     issued_at_ms: int
@@ -37,7 +36,7 @@ class IssueToken(Operation[TokenResponse]):
     peer_id: PeerId
 
 
-class SigningKeyView(Struct, frozen=True, kw_only=True):
+class SigningKeyView(FrozenStruct):
     key_id: str
     node_id: str
     public_key: str  # The raw Ed25519 key, in base64url without padding.
@@ -45,7 +44,7 @@ class SigningKeyView(Struct, frozen=True, kw_only=True):
     valid_until_ms: int | None
 
 
-class SigningKeysResponse(ApiResponse, frozen=True, kw_only=True):
+class SigningKeysResponse(ApiResponse):
     keys: list[SigningKeyView]
 
 
@@ -54,7 +53,7 @@ class ListSigningKeys(Operation[SigningKeysResponse]):
     """List the public keys that verify sessions and tokens."""
 
 
-class RevocationView(Struct, frozen=True, kw_only=True):
+class RevocationView(FrozenStruct):
     """Revokes the group's tokens that have an epoch below `epoch`.
 
     `user` restricts the revocation to that user's tokens, and `manifest_id` restricts it to one version of a
@@ -67,7 +66,7 @@ class RevocationView(Struct, frozen=True, kw_only=True):
     epoch: int
 
 
-class RevocationsResponse(Page, frozen=True, kw_only=True):
+class RevocationsResponse(Page):
     """One page of revocations.
 
     Includes the group's `settings`, because disabling `public_links` revokes links. `group_id` distinguishes
@@ -96,7 +95,7 @@ class AcknowledgeRevocations(Operation[Done]):
     epoch: Version
 
 
-class UnconfirmedPeersResponse(ApiResponse, frozen=True, kw_only=True):
+class UnconfirmedPeersResponse(ApiResponse):
     """The peers that may still accept the user's revoked tokens, because they have not confirmed the
     revocation.
 

@@ -12,7 +12,7 @@ from state_machine.schema.fields import AnyPassword, Password, UserName
 from state_machine.schema.operations import Access, ApiResponse, Done, Operation, Route
 
 
-class RegisterResponse(ApiResponse, frozen=True, kw_only=True):
+class RegisterResponse(ApiResponse):
     user: str
 
 
@@ -25,7 +25,7 @@ class Register(Operation[RegisterResponse]):
     invite: str = ""  # The secret of an account invite.
 
 
-class SessionResponse(ApiResponse, frozen=True, kw_only=True):
+class SessionResponse(ApiResponse):
     user: str
     session: str  # The bearer token for the Authorization header.
     expires_at: str
@@ -45,7 +45,7 @@ class Logout(Operation[Done]):
     """Sign out."""
 
 
-class WhoamiResponse(ApiResponse, frozen=True, kw_only=True):
+class WhoamiResponse(ApiResponse):
     user: str
 
 

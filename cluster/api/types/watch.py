@@ -10,13 +10,14 @@ from __future__ import annotations
 
 from typing import Annotated, Any
 
-from msgspec import Meta, Struct
+from msgspec import Meta
 
 from state_machine.schema.fields import Number
 from state_machine.schema.operations import Operation, Route
+from trimaran.structs import FrozenStruct
 
 
-class WatchEvent(Struct, frozen=True, kw_only=True):
+class WatchEvent(FrozenStruct):
     """A change to the resource at `path`.
 
     `type`, such as "member.removed", determines the shape of `value`.
@@ -27,7 +28,7 @@ class WatchEvent(Struct, frozen=True, kw_only=True):
     value: Any
 
 
-class WatchMessage(Struct, frozen=True, kw_only=True):
+class WatchMessage(FrozenStruct):
     """The data of one server-sent event: the events of one revision that the caller may see.
 
     A lagging client also gets messages with revision 0, whose `ahead` field delivers revocations early. The

@@ -12,8 +12,6 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Literal
 
-from msgspec import Struct
-
 from peer.home.records import WorkingCopy
 from peer.paths import conflict_original_path
 from peer.rpc.host import Host
@@ -22,9 +20,10 @@ from peer.storage.trash import Trash
 from peer.sync.state.copies import LiveCopy
 from trimaran.errors import NotFoundError
 from trimaran.reports import Conflict, SkippedShare, SyncFolder
+from trimaran.structs import FrozenStruct
 
 
-class SyncIssue(Struct, frozen=True, kw_only=True):
+class SyncIssue(FrozenStruct):
     """A conflict or a skipped share, and the action that the web UI can offer for it."""
 
     name: str  # The name of the share.
