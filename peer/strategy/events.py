@@ -25,11 +25,16 @@ signed, expiring permission to download from a group, which each request carries
 from __future__ import annotations
 
 from enum import Enum
-from typing import TypeAlias
+from typing import TypeAlias, dataclass_transform
 
 from msgspec import Struct
 
 from peer.bitfield import PieceSet
+
+
+@dataclass_transform(frozen_default=True)
+class _Message(Struct, frozen=True, gc=False):
+    """Base of all events and actions. They form no reference cycles, so the garbage collector skips them."""
 
 
 class Failure(Enum):
@@ -68,7 +73,7 @@ class WaitReason(Enum):
 # ---- Events, from the driver to the scheduler ----
 
 
-class PeerJoined(Struct, frozen=True, gc=False):
+class PeerJoined(_Message):
     """A tracker or peer exchange (PEX) reported a peer. The event may repeat, for example with new addresses."""
 
     peer_id: str
@@ -78,13 +83,13 @@ class PeerJoined(Struct, frozen=True, gc=False):
     named_by: str = ""  # The user whose peer reported this unverified peer.
 
 
-class PeerLeft(Struct, frozen=True, gc=False):
+class PeerLeft(_Message):
     """The trackers no longer list a peer."""
 
     peer_id: str
 
 
-class Connected(Struct, frozen=True, gc=False):
+class Connected(_Message):
     """An incoming or outgoing connection is open, and the peer has sent its bitfield."""
 
     peer_id: str
@@ -92,7 +97,7 @@ class Connected(Struct, frozen=True, gc=False):
     addresses: tuple[str, ...] = ()  # As advertised by the peer itself.
 
 
-class Disconnected(Struct, frozen=True, gc=False):
+class Disconnected(_Message):
     """A connection closed, or could not be opened after `Connect`."""
 
     peer_id: str
@@ -100,41 +105,41 @@ class Disconnected(Struct, frozen=True, gc=False):
     leaving: bool = False  # The peer left the swarm gracefully, so it is neither blamed nor retried.
 
 
-class Have(Struct, frozen=True, gc=False):
+class Have(_Message):
     """A connected peer announced new pieces."""
 
     peer_id: str
     pieces: PieceSet
 
 
-class PieceStarted(Struct, frozen=True, gc=False):
+class PieceStarted(_Message):
     """The first bytes of a response arrived. `index` is the piece that the peer is sending."""
 
     request: int
     index: int
 
 
-class BytesArrived(Struct, frozen=True, gc=False):
+class BytesArrived(_Message):
     """More bytes of a piece arrived. Report this about every 100 ms."""
 
     request: int
     count: int
 
 
-class PieceArrived(Struct, frozen=True, gc=False):
+class PieceArrived(_Message):
     """A piece arrived completely. The driver checks its hash now."""
 
     request: int
 
 
-class PieceVerified(Struct, frozen=True, gc=False):
+class PieceVerified(_Message):
     """All chunks of the piece have the right hash, and are written."""
 
     request: int
     index: int
 
 
-class PieceCorrupt(Struct, frozen=True, gc=False):
+class PieceCorrupt(_Message):
     """A chunk of the piece failed verification. Senders verify what they send, so an honest peer never causes
     this.
     """
@@ -142,7 +147,7 @@ class PieceCorrupt(Struct, frozen=True, gc=False):
     request: int
 
 
-class PieceFailed(Struct, frozen=True, gc=False):
+class PieceFailed(_Message):
     """A request ended without a piece."""
 
     request: int
@@ -150,7 +155,7 @@ class PieceFailed(Struct, frozen=True, gc=False):
     retry_after_seconds: float = 0.0
 
 
-class BudgetChanged(Struct, frozen=True, gc=False):
+class BudgetChanged(_Message):
     """The download's limits changed. The scheduler needs the rate to tell our own throttling from a stalled
     peer.
     """
@@ -159,7 +164,7 @@ class BudgetChanged(Struct, frozen=True, gc=False):
     bytes_per_second: float = 0.0  # The local download limit. 0 means unlimited.
 
 
-class Wanted(Struct, frozen=True, gc=False):
+class Wanted(_Message):
     """Streaming readers need exactly these pieces, in this order. A piece may be needed again for other
     chunks.
     """
@@ -167,19 +172,19 @@ class Wanted(Struct, frozen=True, gc=False):
     pieces: tuple[int, ...]
 
 
-class TrackersUnreachable(Struct, frozen=True, gc=False):
+class TrackersUnreachable(_Message):
     """No tracker is reachable."""
 
 
-class TrackersReachable(Struct, frozen=True, gc=False):
+class TrackersReachable(_Message):
     """A tracker is reachable again."""
 
 
-class TokenExpired(Struct, frozen=True, gc=False):
+class TokenExpired(_Message):
     """The token expired and could not be renewed. No piece can be requested."""
 
 
-class TokenRenewed(Struct, frozen=True, gc=False):
+class TokenRenewed(_Message):
     """There is a new valid token."""
 
 
@@ -207,14 +212,14 @@ Event: TypeAlias = (
 # ---- Actions, from the scheduler to the driver ----
 
 
-class Connect(Struct, frozen=True, gc=False):
+class Connect(_Message):
     """Open a connection to a peer. The result is reported as `Connected` or `Disconnected`."""
 
     peer_id: str
     addresses: tuple[str, ...]
 
 
-class DropPeer(Struct, frozen=True, gc=False):
+class DropPeer(_Message):
     """Close the connection to a peer."""
 
     peer_id: str
@@ -222,7 +227,7 @@ class DropPeer(Struct, frozen=True, gc=False):
     banned: bool = False  # It sent a corrupt piece, so this swarm neither accepts nor serves it.
 
 
-class RequestPiece(Struct, frozen=True, gc=False):
+class RequestPiece(_Message):
     """Request a piece from a peer."""
 
     request: int
@@ -231,7 +236,7 @@ class RequestPiece(Struct, frozen=True, gc=False):
     length_bytes: int
 
 
-class RequestNext(Struct, frozen=True, gc=False):
+class RequestNext(_Message):
     """Request a piece that the peer chooses from `want`."""
 
     request: int
@@ -239,30 +244,30 @@ class RequestNext(Struct, frozen=True, gc=False):
     want: PieceSet
 
 
-class CancelRequest(Struct, frozen=True, gc=False):
+class CancelRequest(_Message):
     """End a request, and free its buffer."""
 
     request: int
 
 
-class PushHave(Struct, frozen=True, gc=False):
+class PushHave(_Message):
     """Announce new pieces to every connected peer."""
 
     pieces: PieceSet
 
 
-class ReportPeer(Struct, frozen=True, gc=False):
+class ReportPeer(_Message):
     """Report a peer to the trackers as soon as a tracker is reachable."""
 
     peer_id: str
     fault: Fault
 
 
-class FindPeers(Struct, frozen=True, gc=False):
+class FindPeers(_Message):
     """Ask the trackers for the swarm's peers. The results arrive as `PeerJoined`."""
 
 
-class Done(Struct, frozen=True, gc=False):
+class Done(_Message):
     """Every piece is verified. The scheduler emits this action once."""
 
 

@@ -32,7 +32,7 @@ LISTED_MAX: Final = 500  # Entries per response.
 READ_MAX: Final = 50_000  # Entries of a local folder that are scanned.
 
 
-class BrowseArguments(Body, frozen=True):
+class BrowseArguments(Body):
     shared: str
     recursive: bool = False
     search: str = ""
@@ -42,12 +42,12 @@ class BrowseArguments(Body, frozen=True):
     limit: Annotated[int, Meta(ge=0, le=LISTED_MAX)] = LISTED_MAX
 
 
-class DiffArguments(Body, frozen=True):
+class DiffArguments(Body):
     shared: str
     other: str | None = None
 
 
-class LocalArguments(Body, frozen=True):
+class LocalArguments(Body):
     path: str = ""  # Absolute, or relative to the user's home directory.
     search: str = ""
     with_files: bool = False

@@ -50,14 +50,14 @@ POLL_SECONDS: Final = 0.5  # How often a job checks whether an earlier download 
 _SHOWN_BY_THE_TRANSFER: Final = frozenset({"cancelled", "unfinished", "peer-stopped"})
 
 
-class Get(Body, frozen=True):
+class Get(Body):
     """A request to download the share `GROUP/NAME`."""
 
     shared: str
     only: tuple[str, ...] = ()  # Patterns that select files of a folder. Empty means all files.
 
 
-class Agree(Body, frozen=True):
+class Agree(Body):
     """The user's confirmation of a prompt."""
 
     shared: str

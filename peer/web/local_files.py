@@ -30,27 +30,27 @@ from trimaran.values import parse_shared_name
 LISTED_MAX: Final = 200
 
 
-class ListArguments(Body, frozen=True):
+class ListArguments(Body):
     group: str
     search: str = ""
 
 
-class GroupArguments(Body, frozen=True):
+class GroupArguments(Body):
     group: str
 
 
-class TrashedArguments(Body, frozen=True):
+class TrashedArguments(Body):
     id: str
     beside: bool = False  # Restore into a new folder next to the share instead of the original path.
 
 
-class PathArguments(Body, frozen=True):
+class PathArguments(Body):
     group: str
     name: str
     path: str = ""  # Relative to the share.
 
 
-class ResolveArguments(Body, frozen=True):
+class ResolveArguments(Body):
     group: str
     name: str
     path: str  # As in the `unsynced/GROUP` document.

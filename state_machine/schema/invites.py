@@ -11,7 +11,7 @@ existing account. An *operator* administers the cluster with a certificate from 
 
 from __future__ import annotations
 
-from typing import Annotated, ClassVar, Final, Generic, Literal, TypeVar
+from typing import Annotated, ClassVar, Final, Generic, Literal, TypeVar, dataclass_transform
 
 from msgspec import Meta, Struct
 
@@ -38,6 +38,7 @@ _Name = Annotated[str, Meta(max_length=1024)]
 _Count = Annotated[int, Meta(ge=0, le=2**31)]
 
 
+@dataclass_transform(frozen_default=True)
 class Grant(Struct, frozen=True, gc=False, forbid_unknown_fields=True):
     """Base of all grants. Invites are stored and counted by scope: the type of their grant, and its subject."""
 
@@ -55,7 +56,7 @@ class Grant(Struct, frozen=True, gc=False, forbid_unknown_fields=True):
         return f"{cls.type}/{subject}"
 
 
-class GroupGrant(Grant, frozen=True, gc=False, tag="group"):
+class GroupGrant(Grant, tag="group"):
     """Lets `uses` people join a group. With `ask`, they only request to join. With `read_only`, they become readers."""
 
     type = "group"
@@ -74,7 +75,7 @@ class GroupGrant(Grant, frozen=True, gc=False, tag="group"):
         return self.group
 
 
-class KeyGrant(Grant, frozen=True, gc=False, tag="key"):
+class KeyGrant(Grant, tag="key"):
     """An access key, with which any number of devices sign in to a group. Without `write`, they are readers."""
 
     type = "key"
@@ -90,7 +91,7 @@ class KeyGrant(Grant, frozen=True, gc=False, tag="key"):
         return self.group
 
 
-class DeviceGrant(Grant, frozen=True, gc=False, tag="device"):
+class DeviceGrant(Grant, tag="device"):
     """Lets one more device sign in as a user."""
 
     type = "device"
@@ -110,7 +111,7 @@ class DeviceGrant(Grant, frozen=True, gc=False, tag="device"):
         return self.user
 
 
-class AccountGrant(Grant, frozen=True, gc=False, tag="account"):
+class AccountGrant(Grant, tag="account"):
     """Lets one person register an account while registration is by invite only."""
 
     type = "account"
@@ -127,7 +128,7 @@ class InvitedNode(Struct, frozen=True, array_like=True, gc=False):
     key_fingerprint: str
 
 
-class TrackerGrant(Grant, frozen=True, gc=False, tag="tracker"):
+class TrackerGrant(Grant, tag="tracker"):
     """Lets one node join the cluster. The node receives the private key of the cluster's CA."""
 
     type = "tracker"

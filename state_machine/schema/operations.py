@@ -61,6 +61,7 @@ BODY_BYTES_MAX: Final = 32 << 10  # The default. A route can raise it.
 SUPPLIED_FIELDS: Final = frozenset({"actor", "at_ms", "token_expiry_ms", "stale_after_ms"})
 
 
+@dataclass_transform(frozen_default=True)
 class Body(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Base of all request bodies. An unknown field is an error."""
 

@@ -45,7 +45,7 @@ _Lifetime = Annotated[int, Meta(ge=1)] | None
 ClusterInviteType = Literal["account", "tracker"]
 
 
-class DeviceGrantBody(Body, frozen=True, kw_only=True, tag="device"):
+class DeviceGrantBody(Body, kw_only=True, tag="device"):
     """Lets one more device sign in as the caller.
 
     `peer_id` is the inviting device. `is_for_copy` marks an invite that a clone of that device's home redeems
@@ -56,7 +56,7 @@ class DeviceGrantBody(Body, frozen=True, kw_only=True, tag="device"):
     is_for_copy: bool = False
 
 
-class TrackerGrantBody(Body, frozen=True, kw_only=True, tag="tracker"):
+class TrackerGrantBody(Body, kw_only=True, tag="tracker"):
     """Lets one node join the cluster. `only_for` restricts the invite to a node id and a Raft address.
 
     With `peer_id`, the invite approves that device's request to run a tracker, and must have the request's hash.
@@ -199,7 +199,7 @@ class RegisterWithInvite(Operation[GroupEntryResponse]):
     password: Password
 
 
-class NewDeviceBody(Body, frozen=True, kw_only=True):
+class NewDeviceBody(Body, kw_only=True):
     """A new device. It then signs in with its own password, which must have at least 128 random bits."""
 
     user: UserName
@@ -217,7 +217,7 @@ class RedeemDeviceInvite(Operation[Done]):
     body: NewDeviceBody
 
 
-class KeySessionBody(Body, frozen=True, kw_only=True):
+class KeySessionBody(Body, kw_only=True):
     secret: InviteSecret
     peer_id: PeerId
     csr_pem: CertificateRequest  # Proves that the caller has the peer's key.
@@ -238,12 +238,12 @@ class LoginWithKey(Operation[KeySessionResponse]):
     body: KeySessionBody
 
 
-class NewAccount(Body, frozen=True, kw_only=True):
+class NewAccount(Body, kw_only=True):
     user: UserName
     password: Password
 
 
-class JoinBody(Body, frozen=True, kw_only=True, omit_defaults=True):
+class JoinBody(Body, kw_only=True, omit_defaults=True):
     """Sent by `tracker init --join`. The secret of the invite authenticates the request."""
 
     id: NodeId

@@ -66,7 +66,7 @@ class ListNodes(Operation[StatusResponse]):
     """List the nodes."""
 
 
-class AddNodeBody(Body, frozen=True, kw_only=True):
+class AddNodeBody(Body, kw_only=True):
     id: NodeId
     raft: Address
     http: Address

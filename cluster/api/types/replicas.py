@@ -155,7 +155,7 @@ SYNC_STATUS = Literal["done", "fetching", "failed", "unwanted"]
 
 # `SyncNote`, `SyncSpan` and `SyncReport` are the JSON forms of the compact structs with the same names in
 # `state_machine.schema.sync_reports`. A new field must be added to both.
-class SyncNote(Body, frozen=True, kw_only=True):
+class SyncNote(Body, kw_only=True):
     """The sync status of one file. `reason` explains that status."""
 
     name: FileName
@@ -163,7 +163,7 @@ class SyncNote(Body, frozen=True, kw_only=True):
     reason: Message = ""
 
 
-class SyncSpan(Body, frozen=True, kw_only=True):
+class SyncSpan(Body, kw_only=True):
     """The sync status of all files in a range of `file_id`, except the files that have a note."""
 
     first_file_id: Revision
@@ -171,7 +171,7 @@ class SyncSpan(Body, frozen=True, kw_only=True):
     sync_status: SYNC_STATUS
 
 
-class SyncReport(Body, frozen=True, kw_only=True):
+class SyncReport(Body, kw_only=True):
     """A device's sync status for the files that its group had at `seen_revision`.
 
     The status of a file comes from its entry in `notes`, or else from `spans`, or else from `others` and
