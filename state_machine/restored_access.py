@@ -83,8 +83,7 @@ def _revoke_user(state: State, user: str, peer_id: str, now_ms: int, draft: Draf
         if device.user == user and not (peer_id and device.peer_id in state.peers):
             _revoke_tracker(state, node_id, draft)
     # This also ends the sessions that the old cluster issued after the state was saved.
-    account = state.users.get(user)
-    assert account is not None
+    account = state.users[user]
     state.users.put(user, replace(account, session_epoch=account.session_epoch + REVISIONS_AHEAD))
 
 

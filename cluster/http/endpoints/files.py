@@ -19,14 +19,13 @@ from cluster.service.service import Service
 from state_machine import queries
 from state_machine.errors import Error, RuleError
 from state_machine.rules.content.files import file_view, find_file, find_version
-from state_machine.rules.content.history import group_row
 
 
 @handler
 async def list_files(service: Service, request: Request, args: t.ListFiles) -> t.FilesResponse:
     """Return one page of the group's files, oldest first. A client can watch from the returned revision."""
     state, group, revision = service.state, args.group, service.machine.revision
-    era = group_row(state, group).restored_floor
+    era = state.groups[group].restored_floor
     files, cursor = paginate(
         service,
         request,

@@ -26,7 +26,6 @@ from state_machine import commands as c
 from state_machine import queries, redundancy
 from state_machine.redundancy import NAMES_SHOWN_MAX
 from state_machine.rules.content.files import find_version
-from state_machine.rules.content.history import group_row
 from state_machine.rules.content.removed_files import may_see_removed
 from state_machine.state.meter import METER
 from state_machine.state.rows import RemovedFile, swarm_key
@@ -60,7 +59,7 @@ async def list_copies(service: Service, request: Request, args: t.ListCopies) ->
 async def show_risk(service: Service, request: Request, args: t.ShowRisk) -> t.RiskResponse:
     """Assess the group's redundancy by scanning the versions of all its files."""
     replicas = await list_replicas(service, request, t.ListReplicas(args.group))
-    risk = redundancy.RiskAssessment(group_row(service.state, args.group).replicated_since_ms)
+    risk = redundancy.RiskAssessment(service.state.groups[args.group].replicated_since_ms)
     async for copy_counter, name, history in file_histories(service, args.group, request):
         risk.add(copy_counter, name, history)
     return t.RiskResponse(
@@ -134,7 +133,7 @@ async def list_assignments(
     return t.AssignmentsResponse(
         assignments=assignments,
         answered=answered,
-        era=group_row(state, group).restored_floor,
+        era=state.groups[group].restored_floor,
         patience_seconds=copy_counter.claim_timeout_ms / 1000,
         silence_seconds=service.settings.silence_seconds,
     )
@@ -164,4 +163,4 @@ async def list_removed(service: Service, request: Request, args: t.ListRemoved) 
 
     rows = state.removed_files.rows(group).items()
     files, cursor = paginate(service, request, rows, key=lambda item: (int(item[0]), ""), view=view)
-    return t.RemovedFilesResponse(files=files, era=group_row(state, group).restored_floor, next=cursor)
+    return t.RemovedFilesResponse(files=files, era=state.groups[group].restored_floor, next=cursor)

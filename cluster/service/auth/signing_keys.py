@@ -52,9 +52,7 @@ class KeyRing(Mapping[str, VerifyingKey]):
         self._machine = machine
 
     def __getitem__(self, key_id: str) -> VerifyingKey:
-        row = self._machine.state.signing_keys.get(key_id)
-        if row is None:
-            raise KeyError(key_id)
+        row = self._machine.state.signing_keys[key_id]
         return VerifyingKey(key_id, row.public_key, row.valid_until_ms)
 
     def __iter__(self) -> Iterator[str]:

@@ -24,22 +24,15 @@ from msgspec.structs import replace
 from state_machine import limits
 from state_machine.errors import Error, RuleError
 from state_machine.limits import DAY_MS, HOUR_MS
-from state_machine.state.rows import File, Group, author_key, file_key, swarm_key
+from state_machine.state.rows import File, author_key, file_key, swarm_key
 from state_machine.state.state import State
-
-
-def group_row(state: State, group: str) -> Group:
-    row = state.groups.get(group)
-    assert row is not None, "a group with a member exists"
-    return row
-
 
 # --- numbers ------------------------------------------------------------------------------------
 
 
 def last_version_number(state: State, group: str, name: str) -> int:
     """Return the highest version number that this name may ever have had."""
-    row, file = group_row(state, group), state.files.get(group, name)
+    row, file = state.groups[group], state.files.get(group, name)
     if file is not None:
         return max(file.number, row.restored_floor)
     return max(state.last_numbers.get(group, name) or 0, row.number_floor, row.restored_floor)
@@ -60,7 +53,7 @@ def mark_name_unused(state: State, group: str, name: str, number: int) -> None:
     floor = sorted(remembered.values())[len(remembered) // 2]
     for forgotten in [old_name for old_name, last in remembered.items() if last <= floor]:
         state.last_numbers.drop(group, forgotten)
-    row = group_row(state, group)
+    row = state.groups[group]
     state.groups.put(group, replace(row, number_floor=max(row.number_floor, floor)))
 
 

@@ -34,8 +34,7 @@ def may_see_removed(state: State, group: str, user: str, key: str, row: RemovedF
     The name itself may be sensitive, so members who joined after the removal see the file only if they are
     admins or store it.
     """
-    member = state.members.get(group, user)
-    assert member is not None
+    member = state.members.rows(group)[user]
     if member.is_admin or member.epoch <= int(key):
         return True
     own_peers = state.peers_by_user.get(user, ())

@@ -37,7 +37,7 @@ def publish_version(state: State, command: PublishVersion, draft: Draft) -> Any:
     _check_message(command.message)
     before = state.files.get(group, name)
     new = files.new_file(command, draft.revision)
-    era = history.group_row(state, group).restored_floor
+    era = state.groups[group].restored_floor
     head = before.lineage if before else None
     successor = next_lineage(era, head, [head] if head else [])
     claimed = command.lineage or successor
@@ -101,7 +101,7 @@ def _check_replace(state: State, command: PublishVersion, before: File, actor: M
 
 
 def _may_replace(state: State, group: str, file: File, user: str, member: Member) -> bool:
-    group_editors = history.group_row(state, group).settings.editors
+    group_editors = state.groups[group].settings.editors
     return "all" in (file.editors, group_editors) or _is_maintainer(state, group, file, user, member)
 
 
@@ -117,7 +117,7 @@ def _is_maintainer(state: State, group: str, file: File, user: str, member: Memb
 def _add_version(state: State, draft: Draft, group: str, name: str, new: File, actor: Member) -> File:
     """Make `new` the current version, and return it with its number. Raises `RuleError` if the history is full."""
     before = state.files.get(group, name)
-    era = history.group_row(state, group).restored_floor
+    era = state.groups[group].restored_floor
     new = replace(new, number=history.last_version_number(state, group, name) + 1, era=era)
     # Closing a gap would discard the changes in it, so a publisher that needs too many has to wait instead.
     if len(new.lineage.ranges) > limits.LINEAGE_RANGES_MAX and (
@@ -171,7 +171,7 @@ def revert_file(state: State, command: RevertFile, draft: Draft) -> Any:
     if not state.swarm_count(swarm_key(group, name, version.manifest_id)).seeders:
         raise RuleError(Error.VERSION_UNAVAILABLE, group=group, name=name, version=version.number)
 
-    era = history.group_row(state, group).restored_floor
+    era = state.groups[group].restored_floor
     lineage = next_lineage(era, current.lineage, [current.lineage, version.lineage])
     new = replace(
         version,

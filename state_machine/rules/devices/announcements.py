@@ -329,8 +329,7 @@ def _apply_plan(state: State, draft: Draft, peer_id: str, plan: AnnouncementPlan
     if plan.ends_lease:
         end_lease(state, peer_id, at_ms)
         return
-    peer = state.peers.get(peer_id)
-    assert peer is not None
+    peer = state.peers[peer_id]
     if plan.addresses is not None or plan.whole is not None or plan.machine is not None:
         peer = replace(
             peer,

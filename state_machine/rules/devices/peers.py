@@ -72,7 +72,7 @@ def put_peer(state: State, command: PutPeer, draft: Draft) -> None:
         return
     users_peers = state.peers_by_user.get(user, ())
     if len(users_peers) >= limits.PEERS_PER_USER_MAX:
-        oldest_first = sorted(users_peers, key=lambda other: (_bound_revision(state, other), other))
+        oldest_first = sorted(users_peers, key=lambda other: (state.peers[other].bound_revision, other))
         unused = next((other for other in oldest_first if _is_evictable(state, other)), None)
         if unused is None:
             raise RuleError(Error.TOO_MANY_PEERS, user=user, limit=limits.PEERS_PER_USER_MAX)
@@ -152,8 +152,7 @@ def remove_peer(state: State, command: RemovePeer, draft: Draft) -> None:
 
 def _remove_with_clones(state: State, draft: Draft, peer_id: str, command: RemovePeer) -> None:
     """Remove a peer and, recursively, its clones. Revoking a password that they store also revokes its sessions."""
-    peer, user = state.peers.get(peer_id), state.users.get(command.actor)
-    assert peer is not None and user is not None
+    peer, user = state.peers[peer_id], state.users[command.actor]
     forget_peer(state, draft, peer_id)
     _reparent_children(state, peer_id, peer)
     if peer.stores_account_password:
@@ -207,18 +206,11 @@ def _is_evictable(state: State, peer_id: str) -> bool:
 
     A device with a password must stay listed, so that its user can remove it after a theft.
     """
-    peer = state.peers.get(peer_id)
-    assert peer is not None
+    peer = state.peers[peer_id]
     if peer_id in state.leases or peer.password_hash or peer.stores_account_password:
         return False
     # The index lists the groups in which the peer is a replica or reports a sync status.
     return not any(state.replicas.get(group, peer_id) for group in state.role_groups_by_peer.get(peer_id, ()))
-
-
-def _bound_revision(state: State, peer_id: str) -> int:
-    peer = state.peers.get(peer_id)
-    assert peer is not None
-    return peer.bound_revision
 
 
 @rule

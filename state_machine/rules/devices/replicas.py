@@ -21,7 +21,6 @@ from state_machine.copies import CopyCounter
 from state_machine.draft import Draft, WorkBudget
 from state_machine.errors import Error, RuleError
 from state_machine.rules.audit_log import log_action
-from state_machine.rules.content.history import group_row
 from state_machine.rules.content.removed_files import record_holder
 from state_machine.rules.permissions import require_admin, require_member, require_trusted_member
 from state_machine.rules.registry import rule
@@ -81,7 +80,7 @@ def _accept(state: State, draft: Draft, command: PutReplica | AcceptReplica, rep
         raise RuleError(Error.TOO_MANY_REPLICAS, group=group, limit=limits.REPLICAS_PER_GROUP_MAX)
     state.replicas.put(group, command.peer_id, replace(replica, accepted_by=command.actor))
     # 0 means that this is the group's first accepted replica.
-    if not (row := group_row(state, group)).replicated_since_ms:
+    if not (row := state.groups[group]).replicated_since_ms:
         state.groups.put(group, replace(row, replicated_since_ms=command.at_ms))
     emit_replicas_changed(draft, group)
     log_action(state, draft, group, command.at_ms, command.actor, "accept_replica", peer_id=command.peer_id)
