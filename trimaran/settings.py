@@ -183,17 +183,6 @@ class HomeOptions:
                 reject_foreign_owner(Path(entry.value))
         return options.reloaded()
 
-    def environment(self) -> dict[str, str]:
-        """Return the environment variables that give another `trimaran` process the same home and settings."""
-        values = {key: entry.value for key, entry in self.overrides.items()}
-        values |= {
-            "home": str(self.home_folder),
-            "trackers": self.trackers,
-            "ca": str(self.ca_file or ""),
-            "insecure": as_text(self.insecure),
-        }
-        return {environment_variable(key): value for key, value in values.items()}
-
 
 def load_home_options(home: Path) -> HomeOptions:
     """Return the options that a home's own `config.toml` gives."""

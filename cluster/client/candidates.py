@@ -89,6 +89,10 @@ class Candidates:
         first_round = max(CONNECT_TIMEOUT_SECONDS_MIN, CONNECT_TIMEOUT_FACTOR * min(self._recent_seconds))
         return backoff_seconds(round_number, first_round, CONNECT_TIMEOUT_SECONDS_MAX)
 
+    def round_pause_seconds(self, failed_rounds: int) -> float:
+        """Return how long to wait before trying all trackers again."""
+        return backoff_seconds(failed_rounds, ROUND_SECONDS, ROUND_SECONDS_MAX, self._jitter)
+
     def urls(self) -> list[str]:
         return list(self._by_url)
 

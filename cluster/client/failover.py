@@ -25,16 +25,14 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import random
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from cluster.api.network.backoff import backoff_seconds
 from cluster.api.tasks import cancel_and_wait
 from cluster.api.tracker_health import NO_QUORUM
 from cluster.api.types import Problem
-from cluster.client.candidates import ROUND_SECONDS, ROUND_SECONDS_MAX, Candidates
+from cluster.client.candidates import Candidates
 from cluster.client.errors import ApiProblem, TrackerError, Unavailable, UnknownOutcome
 from cluster.client.http_exchange import (
     AttemptResult,
@@ -103,14 +101,11 @@ class Failover:
         self,
         exchange: Exchange,
         candidates: Candidates,
-        *,
         clock: Callable[[], float],
-        jitter: random.Random,
     ) -> None:
         self._exchange = exchange
         self._candidates = candidates
         self._clock = clock
-        self._jitter = jitter
 
     async def call(self, request: Request, deadline_seconds: float) -> object:
         """Return the decoded response, or raise `TrackerError` no later than the deadline."""
@@ -121,7 +116,7 @@ class Failover:
             if response is not None:
                 return response.value
             pause = max(
-                backoff_seconds(call.rounds, ROUND_SECONDS, ROUND_SECONDS_MAX, self._jitter),
+                self._candidates.round_pause_seconds(call.rounds),
                 call.retry_after_seconds,
             )
             call.retry_after_seconds = 0.0

@@ -115,7 +115,6 @@ class TrackerPool:
         self._insecure = insecure
         self._on_discovered = on_discovered
         self._clock = clock
-        self._jitter = jitter
         self._candidates = Candidates(urls, jitter)
         self._set_discovered(discovered)
         is_encrypted = any(url.startswith("https:") for url in urls)
@@ -135,7 +134,7 @@ class TrackerPool:
         # the first attempt may have taken effect, so only `Failover` retries.
         self._http._retry_connection = False
         self._exchange = Exchange(self._http)
-        self._failover = Failover(self._exchange, self._candidates, clock=clock, jitter=jitter)
+        self._failover = Failover(self._exchange, self._candidates, clock)
         # A discovery is a call of `status`, which passes its response to `update_from_status`. `_discover` awaits one and
         # ignores its errors, and `_start_discovery` runs that in the background.
         # -inf makes the first successful call start a discovery. `close` sets inf, which means never.
@@ -266,13 +265,7 @@ class TrackerPool:
         `request` builds the request that resumes after a given revision. A tracker that sends no heartbeat or
         event for `silence_seconds` counts as failed.
         """
-        watch = WatchStream(
-            self._exchange,
-            self._candidates,
-            clock=self._clock,
-            jitter=self._jitter,
-            silence_seconds=silence_seconds,
-        )
+        watch = WatchStream(self._exchange, self._candidates, self._clock, silence_seconds)
         async with aclosing(watch.messages(request, since)) as stream:
             async for item in stream:
                 # Key events signal membership changes. A new node first adds its signing key, and may soon be

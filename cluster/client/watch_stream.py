@@ -20,7 +20,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import random
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator
 from dataclasses import dataclass
 
@@ -29,10 +28,9 @@ import msgspec
 import orjson
 from yarl import URL
 
-from cluster.api.network.backoff import backoff_seconds
 from cluster.api.problems import HISTORY_GONE
 from cluster.api.types import Problem, WatchMessage
-from cluster.client.candidates import ROUND_SECONDS, ROUND_SECONDS_MAX, Candidates
+from cluster.client.candidates import Candidates
 from cluster.client.errors import ApiProblem, HistoryGone
 from cluster.client.http_exchange import (
     Exchange,
@@ -141,16 +139,13 @@ class WatchStream:
         self,
         exchange: Exchange,
         candidates: Candidates,
-        *,
         clock: Callable[[], float],
-        jitter: random.Random,
         silence_seconds: float = HEARTBEAT_TIMEOUT_SECONDS,
     ) -> None:
         """`candidates` ranks the trackers by their recent failures. `clock` returns monotonic seconds."""
         self._exchange = exchange
         self._candidates = candidates
         self._clock = clock
-        self._jitter = jitter
         self._silence_seconds = silence_seconds
         self._revision = 0  # The resume point: the latest message revision or event id.
         self._has_heartbeat = False  # Whether the current connection has delivered a heartbeat.
@@ -194,9 +189,7 @@ class WatchStream:
                     break
             else:  # No tracker sent a heartbeat in this round.
                 failed_rounds += 1
-                await asyncio.sleep(
-                    backoff_seconds(failed_rounds, ROUND_SECONDS, ROUND_SECONDS_MAX, self._jitter)
-                )
+                await asyncio.sleep(self._candidates.round_pause_seconds(failed_rounds))
 
     def _is_final(self, problem: Problem, rejected_by: set[str]) -> bool:
         """Return whether a rejection ends the watch. `rejected_by` includes the node that sent it."""

@@ -26,7 +26,7 @@ from state_machine.errors import create_or_join_hint
 from state_machine.rules.permissions import require_admin
 from state_machine.rules.tracker_owners import is_uninvited
 from state_machine.schema.operations import ReadQuery
-from state_machine.state.rows import Member, peer_of_session
+from state_machine.state.rows import peer_of_session
 from trimaran.hints import command_line
 
 
@@ -47,13 +47,12 @@ async def authorize(service: Service, request: Request) -> None:
         require_admin(service.state, request.group, request.user)
 
 
-def require_member(service: Service, request: Request) -> Member:
-    """Return the caller's membership in the request's group, or raise `ProblemError`.
+def require_member(service: Service, request: Request) -> None:
+    """Raise `ProblemError` unless the caller is a member of the request's group.
 
     A group that does not exist gives the same error, so that non-members cannot probe for group names.
     """
-    membership = queries.membership(service.state, request.group, request.user)
-    if membership is None:
+    if queries.membership(service.state, request.group, request.user) is None:
         if service.state.join_requests.get(request.group, request.user) is not None:
             hint = "You have asked to join; an admin of the group must accept."
         else:
@@ -61,7 +60,6 @@ def require_member(service: Service, request: Request) -> Member:
         raise ProblemError(
             kinds.DENIED, f"{request.user!r} is not a member of group {request.group!r}.", hint=hint
         )
-    return membership
 
 
 async def require_own_peer(service: Service, request: Request, peer_id: str) -> None:

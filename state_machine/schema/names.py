@@ -104,6 +104,6 @@ def file_name_bytes(name: str) -> int:
 
 def uuid7_ms(request_id: str) -> int | None:
     """Return the timestamp of a UUIDv7 (RFC 9562, section 5.7), or None if the text is not a canonical UUIDv7."""
-    if len(request_id) != limits.REQUEST_ID_CHARS or _UUID7.fullmatch(request_id) is None:
+    if _UUID7.fullmatch(request_id) is None:
         return None
     return int(request_id[:8] + request_id[9:13], 16)

@@ -173,8 +173,8 @@ class IdempotencyCache:
         self._queues[request.queue].append(request)
         self.cached_bytes += request.memory_bytes
 
-    def prune(self, before_ms: int, partitions: Container[int]) -> int:
-        """Merge the watermarks of inactive callers into the global watermark, and return their number.
+    def prune(self, before_ms: int, partitions: Container[int]) -> None:
+        """Merge the watermarks of inactive callers into the global watermark.
 
         The global watermark affects every caller, so it stays at least `REQUEST_WATERMARK_RETENTION_MS` behind
         `before_ms`.
@@ -189,7 +189,6 @@ class IdempotencyCache:
         for caller, watermark_ms in old:
             self.watermarks.drop(caller)
             self.floor_ms = max(self.floor_ms, watermark_ms)
-        return len(old)
 
     def freeze(self) -> tuple[Iterable[CachedOutcome], tuple[dict[str, int], ...]]:
         """Return a snapshot of the requests and of the shards of `watermarks`. It shares the full chunks."""

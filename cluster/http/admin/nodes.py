@@ -11,7 +11,6 @@ from __future__ import annotations
 import asyncio
 import hashlib
 from collections.abc import Awaitable
-from typing import TypeVar
 
 from aiohttp import web
 
@@ -25,8 +24,6 @@ from cluster.service.problems import ProblemError
 from cluster.service.request import Request
 from cluster.service.service import Service
 from trimaran.hints import command_line
-
-_Result = TypeVar("_Result")
 
 
 def _device_id_in_cluster(service: Service) -> str:
@@ -84,10 +81,10 @@ async def show_ca(service: Service, request: Request, _: t.ShowCa) -> web.Respon
     return web.Response(text=service.authority.ca_pem(), content_type="application/x-pem-file")
 
 
-async def _change_membership(change: Awaitable[_Result]) -> _Result:
+async def _change_membership(change: Awaitable[object]) -> None:
     """Await a membership change or leadership transfer, and convert its errors to `ProblemError`."""
     try:
-        return await change
+        await change
     except MembershipUnknownError as error:
         raise ProblemError(
             kinds.OUTCOME_UNKNOWN,

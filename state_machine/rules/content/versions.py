@@ -102,10 +102,10 @@ def _check_replace(state: State, command: PublishVersion, before: File, actor: M
 
 def _may_replace(state: State, group: str, file: File, user: str, member: Member) -> bool:
     group_editors = state.groups[group].settings.editors
-    return "all" in (file.editors, group_editors) or _is_maintainer(state, group, file, user, member)
+    return "all" in (file.editors, group_editors) or _is_maintainer(file, user, member)
 
 
-def _is_maintainer(state: State, group: str, file: File, user: str, member: Member) -> bool:
+def _is_maintainer(file: File, user: str, member: Member) -> bool:
     """Return whether the user is the file's owner, an admin or an access key.
 
     A key with write access may replace any file, so that a rotated key can continue the files of its
@@ -132,7 +132,7 @@ def _add_version(state: State, draft: Draft, group: str, name: str, new: File, a
             files.put_current_version(state, group, name, new),
         )
         return new
-    manages = _is_maintainer(state, group, before, new.shared_by, actor)
+    manages = _is_maintainer(before, new.shared_by, actor)
     # A change of kind displaces the whole working copy on every syncing device, which goes beyond editing.
     if new.kind != before.kind and not manages:
         raise RuleError(Error.CANNOT_CHANGE_KIND, name=name, owner=before.owner)

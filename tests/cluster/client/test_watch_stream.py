@@ -116,7 +116,7 @@ async def test_keeps_retrying_while_all_trackers_are_down(
     tracker: StartTracker, client: MakeClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     pauses = Mock(return_value=0.01)  # Called after each round in which every tracker failed.
-    monkeypatch.setattr("cluster.client.watch_stream.backoff_seconds", pauses)
+    monkeypatch.setattr("cluster.client.candidates.Candidates.round_pause_seconds", pauses)
     only = await tracker(stream(range(1, 3), then="beat"))
     await only.stop()
 
