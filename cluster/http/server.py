@@ -68,7 +68,7 @@ def make_runner(service: Service) -> web.ServerRunner:
         lingering_time=2.0,
         auto_decompress=False,  # The dispatcher rejects compressed bodies, which could be zip bombs.
     )
-    service.on_cleanup(server.close_silent)
+    service.cleanup_callbacks.append(server.close_silent)
     return web.ServerRunner(server, handle_signals=False, shutdown_timeout=5.0)
 
 

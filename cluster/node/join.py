@@ -65,25 +65,22 @@ class NodeAuthority:
         names: Sequence[str] = (),
     ) -> None:
         self._folder = folder
-        self._names = names
+        self.names = list(names)
         self._cluster_id = cluster_id
         self.consensus = consensus
         self._peer_authority: PeerAuthority | None = None
         self._peer_client_context: ssl.SSLContext | None = None
-        self._ca_pem = folder.ca.read_text()
+        self.ca_pem = folder.ca.read_text()
         self._authorities = self._read_authorities()
 
     def reload(self) -> None:
         """Reload the certificates after a renewal or a CA rotation."""
         self._peer_client_context = None
-        self._ca_pem = self._folder.ca.read_text()
+        self.ca_pem = self._folder.ca.read_text()
         self._authorities = self._read_authorities()
         self._peer_authority = PeerAuthority.load(
             self._folder.peer_authority, self._folder.peer_authority_key
         )
-
-    def ca_pem(self) -> str:
-        return self._ca_pem
 
     def new_cas(self) -> list[str]:
         """Return the key fingerprint of each CA that a rotation has created, newest first.
@@ -97,9 +94,6 @@ class NodeAuthority:
         """Return the key fingerprint of the CA in `ca.pem`, or None if that is the cluster's first CA."""
         key = certificates.key_fingerprint(self._authorities[0].public_key())
         return key if key in self.new_cas() else None
-
-    def names(self) -> list[str]:
-        return list(self._names)
 
     def authenticated_operator(self, connection: SSLInfo) -> Operator | None:
         return tls.authenticated_operator(connection, *self._authorities)
@@ -115,13 +109,9 @@ class NodeAuthority:
         first, and finally the cluster's first CA. The published CA's key then appears twice.
         """
         chain = certificates.parse_certificates(self._folder.certificate.read_bytes())[1:]
-        return [certificates.parse_certificate(self._ca_pem), *chain]
+        return [certificates.parse_certificate(self.ca_pem), *chain]
 
-    async def certify_operator(self, csr_pem: str, name: str) -> tuple[str, str, int]:
-        """Return an operator's PEM certificate chain, key fingerprint, and expiry in Unix epoch ms."""
-        return await asyncio.to_thread(self._certify_operator, csr_pem, name)
-
-    def _certify_operator(self, csr_pem: str, name: str) -> tuple[str, str, int]:
+    def certify_operator(self, csr_pem: str, name: str) -> tuple[str, str, int]:
         authority = tls.load_cluster_authority(self._folder)
         try:
             pem = authority.issue_operator(csr_pem, name)

@@ -152,7 +152,7 @@ async def open_node(config: NodeConfig, on_fatal: Callable[[str], None]) -> Asyn
         authority,
         claim=load_tracker_owner(folder),
     )
-    service.metrics.register(FolderMetrics(folder))
+    service.metrics.registry.register(FolderMetrics(folder))
     # The hub sends each change to the event streams. When a snapshot replaces the state, it closes them, and
     # the new state is excluded from garbage collection. Subscribe before Raft starts to apply entries.
     machine.subscribe(

@@ -45,17 +45,16 @@ class Operator:
 class Authority(Protocol):
     """Issues certificates for peers, operators and nodes. The async methods do their work in a thread."""
 
-    def ca_pem(self) -> str:
-        """Return the certificate of the cluster's CA in PEM format."""
+    # The certificate of the cluster's CA in PEM format.
+    ca_pem: str
+    # The additional host names under which clients reach this node.
+    names: list[str]
 
     def new_cas(self) -> list[str]:
         """Return the hex SHA-256 key fingerprint of each CA from the rotations that this node took part in."""
 
     def published_new_ca(self) -> str | None:
         """Return the entry of `new_cas` that clients are told to trust, or None before the first rotation."""
-
-    def names(self) -> list[str]:
-        """Return the additional host names under which clients reach this node."""
 
     def authenticated_operator(self, connection: SSLInfo) -> Operator | None:
         """Return the operator named in a verified client certificate, or None for any other client.
@@ -66,8 +65,8 @@ class Authority(Protocol):
     def node_key_fingerprint(self, connection: SSLInfo) -> str | None:
         """Return the hex SHA-256 of the key in a verified node certificate, or None for any other client."""
 
-    async def certify_operator(self, csr_pem: str, name: str) -> tuple[str, str, int]:
-        """Issue an operator certificate. Raises `AuthorityError`.
+    def certify_operator(self, csr_pem: str, name: str) -> tuple[str, str, int]:
+        """Issue an operator certificate. Blocks, and raises `AuthorityError`.
 
         Returns the certificate in PEM format, the hex SHA-256 of its key, and its expiry in Unix epoch ms.
         """

@@ -12,7 +12,6 @@ from functools import cache
 
 from prometheus_client import CollectorRegistry, Counter, Histogram, ProcessCollector, generate_latest
 from prometheus_client.core import GaugeMetricFamily, Metric
-from prometheus_client.registry import Collector
 
 _LATENCY_BUCKETS = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
 
@@ -20,45 +19,46 @@ _LATENCY_BUCKETS = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0
 class Metrics:
     """The metrics of one node.
 
-    Each instance has its own registry, because tests run several nodes per process.
+    Each instance has its own registry, because tests run several nodes per process. Its collectors run in a
+    worker thread on every scrape.
     """
 
     def __init__(self) -> None:
-        self._registry = CollectorRegistry()
+        self.registry = CollectorRegistry()
         requests = Counter(
-            "trimaran_http_requests", "HTTP requests handled", ["route", "status"], registry=self._registry
+            "trimaran_http_requests", "HTTP requests handled", ["route", "status"], registry=self.registry
         )
         seconds = Histogram(
             "trimaran_http_request_seconds",
             "HTTP request latency, from receiving the headers to sending the response",
             ["route"],
             buckets=_LATENCY_BUCKETS,
-            registry=self._registry,
+            registry=self.registry,
         )
         proposals = Counter(
-            "trimaran_proposals", "Raft proposals by result", ["result"], registry=self._registry
+            "trimaran_proposals", "Raft proposals by result", ["result"], registry=self.registry
         )
-        self._internal_errors = Counter(
+        self.internal_errors = Counter(
             "trimaran_apply_errors",
             "Commands that failed with an internal error on this node, and were rolled back",
-            registry=self._registry,
+            registry=self.registry,
         )
-        self._divergences = Counter(
+        self.divergences = Counter(
             "trimaran_state_divergences",
             "Times this node's state diverged from the majority's and was reloaded from a snapshot",
-            registry=self._registry,
+            registry=self.registry,
         )
         # `labels` validates its arguments under a lock, which costs more than the increment itself.
         self._requests = cache(requests.labels)
         self._request_seconds = cache(seconds.labels)
         self._proposals = cache(proposals.labels)
-        self._log_writes = Histogram(
+        self.log_writes = Histogram(
             "trimaran_log_write_seconds",
             "Latency of Raft log writes, including the sync to disk",
             buckets=_LATENCY_BUCKETS,
-            registry=self._registry,
+            registry=self.registry,
         )
-        ProcessCollector(registry=self._registry)  # Exports memory, file descriptors and CPU time on Linux.
+        ProcessCollector(registry=self.registry)  # Exports memory, file descriptors and CPU time on Linux.
 
     def record_request(self, route: str, status: int, seconds: float) -> None:
         """Record a finished HTTP request. `route` is the route's name, which keeps the label set small."""
@@ -69,22 +69,9 @@ class Metrics:
         """Count a Raft proposal. `result` is "applied", "rule_error", "rejected" or "unknown"."""
         self._proposals(result).inc()
 
-    def record_internal_error(self) -> None:
-        self._internal_errors.inc()
-
-    def record_divergence(self) -> None:
-        self._divergences.inc()
-
-    def record_log_write(self, seconds: float) -> None:
-        self._log_writes.observe(seconds)
-
-    def register(self, collector: Collector) -> None:
-        """Add a collector. Its `collect` method runs in a worker thread on every scrape."""
-        self._registry.register(collector)
-
     def render(self) -> bytes:
         """Return all metrics in the Prometheus text format. Blocks, because collectors may read files."""
-        return generate_latest(self._registry)
+        return generate_latest(self.registry)
 
 
 def gauge(name: str, description: str, value: float) -> Metric:

@@ -70,7 +70,7 @@ class Home:
         self.next_identity = self.folder / "next-identity"
         self.state_file = self.folder / STATE_FILE
         self.manifests = self.folder / "manifests"
-        self._manifest_folder = ManifestFolder(self.manifests)
+        self.manifest_folder = ManifestFolder(self.manifests)
         self._lock: int | None = None  # The descriptor of the lock file, while it is locked.
         self._lock_count = 0
         try:
@@ -124,7 +124,7 @@ class Home:
 
     def save_manifest(self, manifest: Manifest) -> None:
         """Write a manifest durably. Blocks. Raises `OSError`."""
-        self._manifest_folder.save(manifest)
+        self.manifest_folder.save(manifest)
 
     def touch_manifest(self, manifest: Manifest) -> None:
         """Touch a saved manifest so that it is not deleted as unused, or save it again. Blocks. Raises `OSError`."""
@@ -135,11 +135,7 @@ class Home:
 
     def load_manifest(self, manifest_id: str) -> Manifest | None:
         """Return a saved manifest, or None if it is missing or corrupt. Blocks."""
-        return self._manifest_folder.load(manifest_id, is_checked=True)
-
-    def count_manifest_pages(self, manifest_id: str) -> int:
-        """Return the number of full pages of a saved manifest, or 0 if it is missing or corrupt. Blocks."""
-        return self._manifest_folder.count_pages(manifest_id)
+        return self.manifest_folder.load(manifest_id, is_checked=True)
 
     def expire_manifests(self, manifest_ids: Iterable[str]) -> None:
         """Let `delete_unused_manifests` delete these manifests even if they are young. Blocks."""
@@ -157,7 +153,7 @@ class Home:
             with contextlib.suppress(FileNotFoundError):  # A temporary file may have been renamed meanwhile.
                 if file.suffix != PAGE_SUFFIX and file.name not in needed and file.stat().st_mtime < oldest:
                     file.unlink()
-        self._manifest_folder.delete_unused_pages()
+        self.manifest_folder.delete_unused_pages()
 
 
 _CLUSTER_FILE = "cluster.json"

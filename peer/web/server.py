@@ -127,7 +127,7 @@ class WebUiServer:
             stream.force_close()
 
     async def stop(self) -> None:
-        await self._actions.stop()
+        await self._actions.downloads.stop()
         tasks = list(self._reader_tasks)
         self._stop_readers()
         await asyncio.gather(*tasks, return_exceptions=True)

@@ -66,8 +66,8 @@ async def status(service: Service, request: Request, args: t.Status | t.ListNode
         state_digest=digest.value if digest else 0,
         state_digest_at_ms=digest.at_ms if digest else 0,
         clock_ahead_ms=service.consensus.clock_ahead_ms(),
-        ca_pem=service.authority.ca_pem() if service.authority is not None else "",
-        names=service.authority.names() if service.authority is not None else [],
+        ca_pem=service.authority.ca_pem if service.authority is not None else "",
+        names=service.authority.names if service.authority is not None else [],
         addresses=service.addresses,
         machine=_device_id_in_cluster(service),
     )
@@ -78,7 +78,7 @@ async def show_ca(service: Service, request: Request, _: t.ShowCa) -> web.Respon
     """Return the CA certificate. A new client verifies it against the key hash that it already has."""
     if service.authority is None:
         raise ProblemError(kinds.NOT_FOUND, "This cluster runs without certificates (--insecure).")
-    return web.Response(text=service.authority.ca_pem(), content_type="application/x-pem-file")
+    return web.Response(text=service.authority.ca_pem, content_type="application/x-pem-file")
 
 
 async def _change_membership(change: Awaitable[object]) -> None:

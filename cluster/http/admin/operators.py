@@ -14,6 +14,7 @@ local program is an operator. An `Operator` with an empty key is such a program 
 
 from __future__ import annotations
 
+import asyncio
 import ipaddress
 import logging
 from collections.abc import Awaitable, Callable
@@ -176,7 +177,9 @@ async def create_operator(service: Service, request: Request, args: t.CreateOper
             kinds.UNSUPPORTED,
             "This cluster runs without certificates (--insecure), so every program on a node's host is an operator.",
         )
-    pem, key, expires_ms = await service.authority.certify_operator(args.csr_pem, args.name)
+    pem, key, expires_ms = await asyncio.to_thread(
+        service.authority.certify_operator, args.csr_pem, args.name
+    )
     await service.write_idempotent(PutOperator(key, args.name, args.node_id, service.wall_ms(), expires_ms))
     return t.OperatorResponse(certificate_pem=pem, key=key, expires_at_ms=expires_ms)
 

@@ -102,8 +102,10 @@ async def watch(service: Service, request: Request, _: t.Watch) -> web.StreamRes
     heartbeat_rounds = _heartbeat_rounds(service, request)
     # Apply every committed write first, so that the session check below cannot miss a revocation.
     await service.barrier()
-    if since is not None:
-        await _wait_for_revision(service, since)
+    # After the read barrier, this node has every committed revision. A higher revision can only come from
+    # before the cluster was restored from a backup, so the error tells the client to list the resources again.
+    if since is not None and not await service.wait_for_revision(since, service.settings.watch_ahead_seconds):
+        raise _history_gone(service, since)
     if request.http_request.transport is None:
         raise ConnectionResetError("the client has disconnected")
     sink = StreamSink(request.http_request.transport)
@@ -167,16 +169,6 @@ def _since(request: Request) -> int | None:
         return int(last_event_id)
     since: int | None = request.query.since
     return since
-
-
-async def _wait_for_revision(service: Service, since: int) -> None:
-    """Wait until this node has applied revision `since`. Raises `ProblemError` on timeout.
-
-    After the read barrier, this node has every committed revision. A higher revision can only come from
-    before the cluster was restored from a backup, so the error tells the client to list the resources again.
-    """
-    if not await service.wait_for_revision(since, service.settings.watch_ahead_seconds):
-        raise _history_gone(service, since)
 
 
 def _history_gone(service: Service, since: int) -> ProblemError:

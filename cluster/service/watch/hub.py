@@ -161,7 +161,8 @@ class WatchHub:
         self.ended_stream_counts: dict[str, int] = dict.fromkeys(
             _HINTS, 0
         )  # Metric: streams closed by the hub, by reason.
-        self._on_revision: Callable[[], None] = lambda: None
+        # Called after each applied change and each restored snapshot.
+        self.on_revision_change: Callable[[], None] = lambda: None
 
     def __len__(self) -> int:
         return len(self._watchers)
@@ -170,10 +171,6 @@ class WatchHub:
     def floor(self) -> int:
         """The history has every event after this revision."""
         return self._history.floor
-
-    def on_revision_change(self, callback: Callable[[], None]) -> None:
-        """Set the single callback that runs after each new revision."""
-        self._on_revision = callback
 
     # --- history --------------------------------------------------------------------------------
 
@@ -194,12 +191,12 @@ class WatchHub:
                     "the events of revision %s could not be delivered; closing all streams", change.revision
                 )
                 self._reset_history()
-        self._on_revision()
+        self.on_revision_change()
 
     def on_snapshot_restored(self) -> None:
         """Close all streams after a snapshot has replaced the state, because the skipped events are unknown."""
         self._reset_history()
-        self._on_revision()
+        self.on_revision_change()
 
     def invalidate(self) -> None:
         """Close all streams because this node's state has diverged.
