@@ -26,9 +26,7 @@ _TIME = re.compile(r"(\d{1,9})([smhdw])")
 _TIME_UNITS = {"s": 1, "m": 60, "h": 3600, "d": 86_400, "w": 7 * 86_400}
 _SIZE = re.compile(r"(\d{1,9}(?:\.\d{1,9})?)\s*([kmgt]?)(?:i?b)?", re.IGNORECASE)
 _SIZE_UNITS = _RATE_UNITS | {"t": 1 << 40}
-_BOOLEANS = dict.fromkeys(("1", "true", "yes", "on"), True) | dict.fromkeys(
-    ("0", "false", "no", "off"), False
-)
+BOOLEANS = dict.fromkeys(("1", "true", "yes", "on"), True) | dict.fromkeys(("0", "false", "no", "off"), False)
 _VERSION = re.compile(r"(.+)@([1-9][0-9]{0,17})")
 
 
@@ -123,9 +121,9 @@ def parse_port(text: str) -> int:
 
 
 def parse_boolean(text: str) -> bool:
-    if text.lower() not in _BOOLEANS:
+    if text.lower() not in BOOLEANS:
         raise usage_error(f"“{text}” is neither true nor false.", "Write true or false.")
-    return _BOOLEANS[text.lower()]
+    return BOOLEANS[text.lower()]
 
 
 def parse_compression(text: str) -> str:

@@ -50,7 +50,7 @@ class CertificateAuthority:
         key: ec.EllipticCurvePrivateKey,
         chain: Sequence[x509.Certificate] = (),
     ) -> None:
-        if certificates.spki(certificate.public_key()) != certificates.spki(key.public_key()):
+        if certificate.public_key() != key.public_key():
             raise CertificateError("the CA certificate does not match the CA key")
         self.certificate = certificate
         self.key = key

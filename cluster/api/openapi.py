@@ -7,7 +7,6 @@ administrator with a client certificate), or the holder of an invite, whose secr
 
 from __future__ import annotations
 
-import re
 from typing import Any
 
 import msgspec
@@ -18,7 +17,6 @@ from state_machine.schema.invites import UserInviteType
 from state_machine.schema.names import UUID7_PATTERN
 from state_machine.schema.operations import Access, Route
 
-_PARAMETER = re.compile(r"\{(\w+)\}")
 _REF = "#/components/schemas/{name}"
 # The type of each path parameter, by its name in any route. Other names are documented as plain strings.
 _PATH_TYPES: dict[str, Any] = {
@@ -134,7 +132,7 @@ def _parameters(route: Route) -> list[dict[str, Any]]:
             "required": True,
             "schema": _path_schema(route, name),
         }
-        for name in _PARAMETER.findall(route.path)
+        for name in route.path_type.__struct_fields__
     ]
     parameters += [
         {"name": name, "in": "query", "required": False, "schema": schema, "description": description}

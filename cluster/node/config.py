@@ -33,24 +33,15 @@ from cluster.node.data_folder import DataFolder, check_data_format
 from cluster.node.errors import ConfigError
 from cluster.raft.settings import RaftSettings
 from cluster.service.settings import ServiceSettings
+from trimaran.values import BOOLEANS
 
 PREFIX = "TRIMARAN_"
 LOG_LEVELS = ("debug", "info", "warning", "error")
 _HOST = re.compile(r"[0-9A-Za-z_.:-]{1,253}")
 _NODE_ID = re.compile(r"[a-z0-9][a-z0-9-]{0,62}")
 # The top-level keys that `node.toml` may contain. A new setting also needs a field in `NodeConfig`, parsing
-# in `_build_config`, and a line in `render_node_toml`. Without an entry in `_DEFAULTS`, a setting is required.
-_SETTINGS = (
-    "node_id",
-    "http",
-    "raft",
-    "insecure",
-    "http_listen",
-    "raft_listen",
-    "log_level",
-    "name",
-    "peers",
-)
+# in `_build_config`, and a line in `render_node_toml`.
+_REQUIRED = ("node_id", "http", "raft")
 _DEFAULTS = {
     "insecure": False,
     "log_level": "info",
@@ -66,9 +57,6 @@ _TABLES = {"service": ServiceSettings, "raft_settings": RaftSettings}
 # Fields of the settings tables that the node fills in itself, and that operators cannot override.
 _SET_BY_NODE = frozenset(
     {"cluster_id", "data_dir", "insecure", "version", "node", "founders", "may_create", "peers"}
-)
-_BOOLEANS = dict.fromkeys(("1", "true", "yes", "on"), True) | dict.fromkeys(
-    ("", "0", "false", "no", "off"), False
 )
 
 
@@ -275,7 +263,7 @@ def _read_toml(path: Path) -> dict[str, Any]:
     except (tomllib.TOMLDecodeError, UnicodeDecodeError) as error:
         raise ConfigError(f"{path} is not TOML: {error}") from error
     for key in table:
-        if key not in (*_SETTINGS, *_TABLES):
+        if key not in (*_REQUIRED, *_DEFAULTS, *_TABLES):
             raise ConfigError(f"{path} contains the unknown setting {key!r}", field=key)
     return table
 
@@ -346,7 +334,7 @@ def _parse_peers(text: str, source: str) -> tuple[tuple[str, str], ...]:
 
 
 def _parse_boolean(value: Any, source: str, *, field: str) -> bool:
-    boolean = value if isinstance(value, bool) else _BOOLEANS.get(str(value).lower())
+    boolean = BOOLEANS.get(str(value).lower() or "false")
     if boolean is None:
         raise ConfigError(f"{source}: {value!r} is neither true nor false", field=field)
     return boolean

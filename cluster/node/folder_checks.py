@@ -121,7 +121,7 @@ def _check_keys(folder: DataFolder) -> Finding:
             actual_key = certificates.load_key(key).public_key()
         except CertificateError as error:
             return Finding("keys", Severity.BROKEN, str(error), "Restore the file from a backup.")
-        if certificates.spki(certified_key) != certificates.spki(actual_key):
+        if certified_key != actual_key:
             return Finding(
                 "keys",
                 Severity.BROKEN,

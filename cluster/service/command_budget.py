@@ -20,9 +20,9 @@ import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Final
-from weakref import WeakValueDictionary
 
 from cluster.api import problems as kinds
+from cluster.api.tasks import KeyedLocks
 from cluster.service.problems import ProblemError
 from cluster.service.rate_limits import ROWS_BURST_SECONDS, RateLimit, creator_quota, resolve_quota_owner
 from cluster.service.settings import ServiceSettings
@@ -78,7 +78,7 @@ class CommandBudget:
         self._per_key = bucket(settings.key_rows_per_second)
         self._per_creator = bucket(creator_quota(settings.key_rows_per_second))
         # Each account's queue is a lock, which is fair. It disappears once nobody holds or awaits it.
-        self._queues: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        self._queues = KeyedLocks()
 
     def charge(self, user: str, command_type: type[c.Command], accesses: int) -> None:
         """Charge a user or access key for an applied command, in row accesses as counted by `METER`.
@@ -109,7 +109,7 @@ class CommandBudget:
             for account, bucket in accounts:
                 try:
                     async with asyncio.timeout_at(deadline):
-                        await held.enter_async_context(self._queues.setdefault(account, asyncio.Lock()))
+                        await held.enter_async_context(self._queues(account))
                 except TimeoutError:
                     raise _overloaded(1.0) from None
                 if debt_seconds := bucket.charge_after(account, 0):

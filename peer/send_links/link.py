@@ -12,7 +12,6 @@ not a signature.
 
 from __future__ import annotations
 
-import base64
 import hashlib
 import re
 import unicodedata
@@ -20,6 +19,7 @@ from typing import Annotated, Final, Literal
 from urllib.parse import quote, unquote
 
 import msgspec
+from jwt.utils import base64url_decode, base64url_encode
 from msgspec import Meta, Struct
 
 from cluster.api.decoding import DECODE_ERRORS
@@ -61,7 +61,7 @@ class SendLink(FrozenStruct):
             self.dht,
         )
         body = bytes([_VERSION]) + msgspec.msgpack.encode(content)
-        code = base64.urlsafe_b64encode(body + _checksum(self.name, body)).decode().rstrip("=")
+        code = base64url_encode(body + _checksum(self.name, body)).decode()
         return f"{SCHEME}{quote(self.name, safe='')}/{code}"
 
 
@@ -83,7 +83,7 @@ def parse_send_link(text: str) -> SendLink:
     if not text.startswith(SCHEME) or not name or _CODE.fullmatch(code) is None:
         raise LinkError("That is not a complete send link.", _COPY_AGAIN)
     try:
-        decoded = base64.urlsafe_b64decode(code + "=" * (-len(code) % 4))
+        decoded = base64url_decode(code)
     except ValueError:  # The length is not valid for base64.
         decoded = b""
     body, checksum = decoded[:-_CHECKSUM_BYTES], decoded[-_CHECKSUM_BYTES:]

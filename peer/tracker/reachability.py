@@ -24,6 +24,7 @@ from cluster.client.errors import TrackerError
 from peer.settings import Timings
 from peer.swarm.cluster_clock import ClusterClock
 from peer.tracker.announcer import Announcer
+from peer.tracker.local_addresses import is_loopback
 from peer.tracker.relay_client import RelayClient
 from peer.tracker.trackers import Trackers
 
@@ -121,17 +122,9 @@ def _is_private(url: str) -> bool:
         return False
 
 
-def _is_loopback(url: str) -> bool:
-    host = urlsplit(url).hostname or ""
-    try:
-        return ip_address(host).is_loopback
-    except ValueError:  # The host is a name, not an IP address.
-        return host == "localhost"
-
-
 def _describe(checks: list[t.AddressCheck], relay: RelayClient) -> str:
     reached = [check.address for check in checks if check.result == "reached"]
-    if reached and all(map(_is_loopback, reached)):
+    if reached and all(is_loopback(urlsplit(url).hostname or "") for url in reached):
         return f"Only peers on this device can reach this one at {', '.join(reached)}."
     if reached:
         where = " in the same network" if all(map(_is_private, reached)) else ""

@@ -13,7 +13,6 @@ sudo. Only a program of the OS user can create a code, so a token that is stolen
 
 from __future__ import annotations
 
-import hashlib
 import os
 import secrets
 import socket
@@ -23,6 +22,8 @@ import time
 from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
+
+from cluster.api.invite_links import hash_secret
 
 CODE_SECONDS: Final = 600.0
 TOKEN_SECONDS: Final = 30 * 86_400.0
@@ -58,7 +59,7 @@ class WebUiAuth:
         code = secrets.token_urlsafe(16)
         if operator_until is None:
             operator_until = now + OPERATOR_SECONDS
-        self._codes[_hash(code)] = _Validity(now + CODE_SECONDS, operator_until)
+        self._codes[hash_secret(code)] = _Validity(now + CODE_SECONDS, operator_until)
         return code
 
     def exchange_code(self, code: str) -> str | None:
@@ -67,21 +68,21 @@ class WebUiAuth:
         When there are more than `TOKENS_MAX` tokens, the oldest is revoked.
         """
         now = time.time()
-        validity = self._codes.pop(_hash(code), _Validity())
+        validity = self._codes.pop(hash_secret(code), _Validity())
         if validity.expiry < now:
             return None
         token = secrets.token_urlsafe(32)
-        self._tokens[_hash(token)] = validity._replace(expiry=now + TOKEN_SECONDS)
+        self._tokens[hash_secret(token)] = validity._replace(expiry=now + TOKEN_SECONDS)
         if len(self._tokens) > TOKENS_MAX:
             del self._tokens[next(iter(self._tokens))]
         return token
 
     def is_valid(self, token: str) -> bool:
-        return time.time() < self._tokens.get(_hash(token), _Validity()).expiry
+        return time.time() < self._tokens.get(hash_secret(token), _Validity()).expiry
 
     def operator_until(self, token: str) -> float:
         """Return the Unix time until which a token may act as an operator."""
-        return self._tokens.get(_hash(token), _Validity()).operator_until
+        return self._tokens.get(hash_secret(token), _Validity()).operator_until
 
     def revoke_credentials(self) -> None:
         """Revoke all codes and tokens."""
@@ -117,7 +118,3 @@ def _proc_address(prefix: bytes, host: str, port: int) -> str:
     address = socket.inet_pton(socket.AF_INET6, host) if ":" in host else prefix + socket.inet_aton(host)
     words = struct.iter_unpack("=I", address)
     return "".join(f"{word:08X}" for (word,) in words) + f":{port:04X}"
-
-
-def _hash(secret: str) -> str:
-    return hashlib.sha256(secret.encode(errors="replace")).hexdigest()

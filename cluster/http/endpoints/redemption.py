@@ -28,7 +28,7 @@ from cluster.http.handlers import handler
 from cluster.service.auth.sessions import key_inactive_error
 from cluster.service.authority import Authority
 from cluster.service.peers.key_peers import key_session_id
-from cluster.service.problems import ProblemError, command_rejected
+from cluster.service.problems import ProblemError
 from cluster.service.request import Request
 from cluster.service.service import Service
 from state_machine.commands import (
@@ -38,8 +38,7 @@ from state_machine.commands import (
     RedeemTrackerInvite,
     RegisterWithInvite,
 )
-from state_machine.errors import Error
-from state_machine.outcomes import RuleRejection
+from state_machine.errors import Error, RuleError
 from state_machine.schema.invites import DeviceGrant, InvitedNode, KeyGrant, TrackerGrant
 
 
@@ -166,11 +165,11 @@ async def join_node(service: Service, request: Request, args: t.JoinNode) -> t.J
     # entries.
     invite = service.state.invites_in_scope(TrackerGrant).get(secret_hash)
     if invite is None:
-        raise command_rejected(RuleRejection(Error.INVITE_INVALID))
+        raise RuleError(Error.INVITE_INVALID)
     # An invite that a node created is void once that node has been removed. An operator has no node id.
     issuing_node = invite.issuer.node_id if invite.issuer else None
     if issuing_node is not None and issuing_node not in service.members():
-        raise command_rejected(RuleRejection(Error.INVITE_INVALID))
+        raise RuleError(Error.INVITE_INVALID)
     response = await authority.certify_node(body)
     account = None
     if body.account is not None:

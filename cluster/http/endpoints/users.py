@@ -88,7 +88,7 @@ async def login(service: Service, request: Request, args: t.Login) -> t.SessionR
     Nothing is written, because the state records only revocations.
     """
     await service.barrier()
-    state = service.machine.state
+    state = service.state
     # Read the epoch together with the hash. If the password changes during the check below, the new session
     # has the old epoch, and is therefore revoked.
     password_hash, epoch = queries.password_hash(state, args.user), queries.session_epoch(state, args.user)
@@ -131,7 +131,7 @@ def signed_session(service: Service, user: str, session_id: str, epoch: int) -> 
 
 def cap_at_key_expiry(service: Service, user: str, expires_ms: int) -> int:
     """Cap the expiry of a session or token at the expiry of the access key, if `user` is one."""
-    key = service.machine.state.access_key(user)
+    key = service.state.access_key(user)
     return min(expires_ms, key.expires_ms) if key else expires_ms
 
 
@@ -139,7 +139,7 @@ def session_expiry_ms(service: Service, user: str) -> int:
     """Return the expiry for a session that is issued now, in Unix epoch ms."""
     # A session must expire after the user's session floor, which can be far in the future after a clock
     # error. Session times have a resolution of whole seconds.
-    above_floor_ms = queries.session_floor_ms(service.machine.state, user) + 1000
+    above_floor_ms = queries.session_floor_ms(service.state, user) + 1000
     return max(service.wall_ms() + round(service.settings.session_seconds * 1000), above_floor_ms)
 
 
@@ -149,7 +149,7 @@ def last_session_expiry_ms(service: Service, user: str) -> int:
     This holds even if this node's clock is behind: no key signs for longer than `signing_key_seconds`, so the
     age of the newest key bounds when the sessions were issued.
     """
-    signing_keys = service.machine.state.signing_keys
+    signing_keys = service.state.signing_keys
     newest_key_added_ms = max((key.added_ms for _, key in signing_keys.items()), default=0)
     # That key's last session is issued at the end of its signing period, and then lasts a full lifetime.
     seconds = service.settings.signing_key_seconds + service.settings.session_seconds
@@ -222,7 +222,7 @@ async def change_password(service: Service, request: Request, args: t.ChangePass
     id if the request differs or the result has been evicted since.
     """
     await service.barrier()
-    state = service.machine.state
+    state = service.state
     is_retry = state.requests.find(request_key(request.user, request.request_id)) is not None
     if not is_retry:
         if not service.sessions.is_valid(request.session):
@@ -256,7 +256,7 @@ async def _may_change_password(service: Service, request: Request, password: str
     A device's own password cannot replace a password that the user chose, because the user needs the chosen
     password to recover from a stolen device.
     """
-    state, user = service.machine.state, request.user
+    state, user = service.state, request.user
     if queries.peer_with_password(state, user, hash_secret(password)):
         return not queries.has_chosen_password(state, user)
     return await check_password(service, request, user, password, queries.password_hash(state, user))

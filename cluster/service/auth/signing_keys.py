@@ -23,12 +23,6 @@ from pathlib import Path
 from typing import Final
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
-from cryptography.hazmat.primitives.serialization import (
-    Encoding,
-    NoEncryption,
-    PrivateFormat,
-    PublicFormat,
-)
 
 from cluster.api.durable_files import write_durably
 from cluster.api.tokens import Claims, SessionClaims, VerifyingKey, sign_session, sign_token
@@ -117,7 +111,7 @@ class NodeKeys:
         published = self._machine.state.signing_keys
         for key_id, private in list(self._private.items()):
             if published.get(key_id) is None:
-                public = private.public_key().public_bytes(Encoding.Raw, PublicFormat.Raw)
+                public = private.public_key().public_bytes_raw()
                 if not await self._propose(PutSigningKey(key_id, self._node_id, public, now_ms)):
                     return
         active = {
@@ -163,7 +157,7 @@ class NodeKeys:
     def _create(self) -> None:
         key_id = f"{self._node_id}-{secrets.token_hex(6)}"
         private = Ed25519PrivateKey.generate()
-        raw = private.private_bytes(Encoding.Raw, PrivateFormat.Raw, NoEncryption())
+        raw = private.private_bytes_raw()
         write_durably(self._path(key_id), raw, mode=0o600)
         self._private[key_id] = private
         log.info("created a signing key: %s", key_id)

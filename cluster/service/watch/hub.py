@@ -198,18 +198,9 @@ class WatchHub:
         self._reset_history()
         self.on_revision_change()
 
-    def invalidate(self) -> None:
-        """Close all streams because this node's state has diverged.
-
-        Clients must not resume them elsewhere.
-        """
-        for watcher in list(self._watchers):
-            self.end_stream(watcher, "diverged")
-
     def _reset_history(self) -> None:
         self._history = WatchHistory(self._settings, self._machine.revision)
-        for watcher in list(self._watchers):
-            self.end_stream(watcher, "history-lost")
+        self.end_all_streams("history-lost")
 
     # --- watchers -------------------------------------------------------------------------------
 
@@ -338,9 +329,10 @@ class WatchHub:
             if now_ms >= watcher.session.expires_at_ms or not is_valid(watcher.session):
                 self.end_stream(watcher, "session-ended")
 
-    def stop(self) -> None:
+    def end_all_streams(self, reason: CloseReason) -> None:
+        """End every stream, and tell its client why."""
         for watcher in list(self._watchers):
-            self.end_stream(watcher, "stopping")
+            self.end_stream(watcher, reason)
 
     # --- delivery -------------------------------------------------------------------------------
 
