@@ -12,7 +12,9 @@ the request cannot have taken effect, because clients report that to the user as
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import Any
 
+from cluster.api.types import Problem
 from trimaran.errors import Outcome
 from trimaran.hints import command_line
 
@@ -32,6 +34,18 @@ class ProblemType:
     @property
     def type(self) -> str:
         return f"/problems/{self.code}"
+
+    def document(self, detail: str, **fields: Any) -> Problem:
+        """Return a problem document of this type. `fields` are further fields of `Problem`, such as `hint`."""
+        return Problem(
+            type=self.type,
+            title=self.title,
+            status=self.status,
+            detail=detail,
+            outcome=self.outcome,
+            code=self.code,
+            **fields,
+        )
 
 
 UNAUTHENTICATED = ProblemType(

@@ -49,14 +49,8 @@ HEARTBEAT_TIMEOUT_SECONDS = 2.0
 _READ_SECONDS_MIN = 0.05  # The timeout of a read that starts after the heartbeat deadline.
 EVENT_BYTES_MAX = 16 << 20
 # The revisions of a diverged node do not match those of the other nodes, so its stream cannot be resumed there.
-_DIVERGED = Problem(
-    type=HISTORY_GONE.type,
-    title=HISTORY_GONE.title,
-    status=HISTORY_GONE.status,
-    detail="The state of the tracker that sent the events has diverged.",
-    outcome="definite",
-    hint=HISTORY_GONE.advice,
-    code=HISTORY_GONE.code,
+_DIVERGED = HISTORY_GONE.document(
+    "The state of the tracker that sent the events has diverged.", hint=HISTORY_GONE.advice
 )
 
 

@@ -448,7 +448,7 @@ class Dispatcher:
             headers["Allow"] = problem.allow
         return web.Response(
             status=problem.kind.status,
-            body=orjson.dumps(problem.document(self._service.response_envelope())),
+            body=msgspec.json.encode(problem.document(self._service.response_envelope())),
             content_type=PROBLEM_JSON,
             headers=headers,
         )

@@ -16,6 +16,7 @@ from cluster import consensus
 from cluster.api import problems as kinds
 from cluster.api.problems import ProblemType
 from cluster.api.tracker_health import NO_QUORUM, describe_tracker_health
+from cluster.api.types import Problem
 from state_machine.errors import Code
 from state_machine.outcomes import RuleRejection
 
@@ -47,20 +48,16 @@ class ProblemError(Exception):
         self.retry_after_seconds = retry_after_seconds
         self.allow = allow  # The value of the `Allow` header in a 405 response.
 
-    def document(self, envelope: dict[str, Any]) -> dict[str, Any]:
+    def document(self, envelope: dict[str, Any]) -> Problem:
         """Return the JSON body of the response, including the `envelope` fields that every response has."""
-        return {
-            "type": self.kind.type,
-            "title": self.kind.title,
-            "status": self.kind.status,
-            "detail": self.detail,
-            "outcome": self.kind.outcome,
-            "hint": self.hint,
-            "field": self.field,
-            "code": self.kind.code,
-            "reason": self.reason,
-            "retry_after_seconds": self.retry_after_seconds,
-        } | envelope
+        return self.kind.document(
+            self.detail,
+            hint=self.hint,
+            field=self.field,
+            reason=self.reason,
+            retry_after_seconds=self.retry_after_seconds,
+            **envelope,
+        )
 
 
 _KIND_BY_CODE: dict[Code, ProblemType] = {
@@ -76,28 +73,34 @@ _KIND_BY_CODE: dict[Code, ProblemType] = {
 }
 assert _KIND_BY_CODE.keys() == set(Code), "every state machine error maps to a problem kind"
 
-_KIND_BY_REJECTION: dict[consensus.RejectionReason, ProblemType] = {
-    consensus.RejectionReason.NO_LEADER: kinds.UNAVAILABLE,
-    consensus.RejectionReason.DISK_FULL: kinds.DISK_FULL,
-    consensus.RejectionReason.OVERLOADED: kinds.OVERLOADED,
-    consensus.RejectionReason.STOPPING: kinds.UNAVAILABLE,
-    consensus.RejectionReason.TOO_LARGE: kinds.TOO_LARGE,
-    consensus.RejectionReason.NOT_A_MEMBER: kinds.UNAVAILABLE,
-    consensus.RejectionReason.DIVERGED: kinds.UNAVAILABLE,
+_REJECTIONS = {
+    consensus.RejectionReason.NO_LEADER: (
+        kinds.UNAVAILABLE,
+        "The cluster has no leader at the moment; nothing was done.",
+    ),
+    consensus.RejectionReason.DISK_FULL: (
+        kinds.DISK_FULL,
+        "The disk of the leader, or of a majority of the nodes, is full; nothing was done.",
+    ),
+    consensus.RejectionReason.OVERLOADED: (
+        kinds.OVERLOADED,
+        "Too many changes are waiting; nothing was done.",
+    ),
+    consensus.RejectionReason.STOPPING: (kinds.UNAVAILABLE, "This node is stopping; nothing was done."),
+    consensus.RejectionReason.TOO_LARGE: (
+        kinds.TOO_LARGE,
+        "The change is too large for one Raft log entry; nothing was done.",
+    ),
+    consensus.RejectionReason.NOT_A_MEMBER: (
+        kinds.UNAVAILABLE,
+        "This node is not (or no longer) a member of the cluster; nothing was done.",
+    ),
+    consensus.RejectionReason.DIVERGED: (
+        kinds.UNAVAILABLE,
+        "This node is reloading its state from the leader; nothing was done.",
+    ),
 }
-assert _KIND_BY_REJECTION.keys() == set(consensus.RejectionReason), (
-    "every Raft rejection maps to a problem kind"
-)
-
-_DETAIL_BY_REJECTION: dict[consensus.RejectionReason, str] = {
-    consensus.RejectionReason.NO_LEADER: "The cluster has no leader at the moment; nothing was done.",
-    consensus.RejectionReason.DISK_FULL: "The disk of the leader, or of a majority of the nodes, is full; nothing was done.",
-    consensus.RejectionReason.OVERLOADED: "Too many changes are waiting; nothing was done.",
-    consensus.RejectionReason.STOPPING: "This node is stopping; nothing was done.",
-    consensus.RejectionReason.TOO_LARGE: "The change is too large for one Raft log entry; nothing was done.",
-    consensus.RejectionReason.NOT_A_MEMBER: "This node is not (or no longer) a member of the cluster; nothing was done.",
-    consensus.RejectionReason.DIVERGED: "This node is reloading its state from the leader; nothing was done.",
-}
+assert _REJECTIONS.keys() == set(consensus.RejectionReason), "every Raft rejection maps to a problem kind"
 
 
 def command_rejected(rejection: RuleRejection) -> ProblemError:
@@ -108,10 +111,8 @@ def command_rejected(rejection: RuleRejection) -> ProblemError:
 
 def proposal_rejected(rejected: consensus.Rejected) -> ProblemError:
     """Return the error for a proposal that Raft rejected, and that therefore had no effect."""
-    kind = _KIND_BY_REJECTION[rejected.rejection]
-    return ProblemError(
-        kind, _DETAIL_BY_REJECTION[rejected.rejection], retry_after_seconds=0.2 if kind.retry else None
-    )
+    kind, detail = _REJECTIONS[rejected.rejection]
+    return ProblemError(kind, detail, retry_after_seconds=0.2 if kind.retry else None)
 
 
 def outcome_unknown() -> ProblemError:

@@ -7,6 +7,7 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any
 
+import msgspec
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
@@ -76,7 +77,7 @@ def test_openapi_names_every_route_and_every_reference_resolves() -> None:
 )
 def test_a_rejection_becomes_a_problem_document(error: Error, outcome: str) -> None:
     problem = problems.command_rejected(RuleRejection(error, {"field": "secret"}, 7))
-    document = problem.document({"node": "n1", "leader": None, "term": 1, "revision": 2})
+    document = msgspec.to_builtins(problem.document({"node": "n1", "leader": None, "term": 1, "revision": 2}))
     assert (document["outcome"], document["field"], document["reason"]) == (outcome, "secret", error)
     assert set(document) == set(t.Problem.__struct_fields__)
 
