@@ -15,6 +15,21 @@ from pathlib import Path
 
 from trimaran.structs import FrozenStruct
 
+_POSITIVE_SETTINGS = (
+    "attempts_seconds",
+    "key_changes_per_second",
+    "key_rows_per_second",
+    "registrations_per_address",
+    "relay_user_bytes_per_second",
+    "relay_user_connections_max",
+    "responses_bytes_max",
+    "session_seconds",
+    "silence_seconds",
+    "token_seconds",
+    "user_changes_per_second",
+    "user_rows_per_second",
+)
+
 
 class ServiceSettings(FrozenStruct):
     """The tunable limits and timeouts of `Service`. A name ends with its unit, or with `_max` for a limit."""
@@ -88,21 +103,10 @@ class ServiceSettings(FrozenStruct):
     watch_ahead_seconds: float = 3.0  # how long a new watch waits for this node to reach its revision
 
     def __post_init__(self) -> None:
-        if min(self.registrations_per_address, self.user_changes_per_second, self.attempts_seconds) <= 0:
-            raise ValueError(
-                "registrations_per_address, user_changes_per_second and attempts_seconds must be positive"
-            )
-        if min(self.responses_bytes_max, self.user_rows_per_second) <= 0:
-            raise ValueError("responses_bytes_max and user_rows_per_second must be positive")
-        if min(self.relay_user_connections_max, self.relay_user_bytes_per_second) <= 0:
-            raise ValueError("relay_user_connections_max and relay_user_bytes_per_second must be positive")
-        if min(self.key_changes_per_second, self.key_rows_per_second) <= 0:
-            raise ValueError("key_changes_per_second and key_rows_per_second must be positive")
+        for name in _POSITIVE_SETTINGS:
+            if getattr(self, name) <= 0:
+                raise ValueError(f"{name} must be positive")
         if self.announce_seconds >= self.lease_seconds:
             raise ValueError("announce_seconds must be shorter than lease_seconds")
         if self.renew_seconds >= self.lease_seconds:
             raise ValueError("renew_seconds must be shorter than lease_seconds")
-        if self.silence_seconds <= 0:
-            raise ValueError("silence_seconds must be positive")
-        if self.token_seconds <= 0 or self.session_seconds <= 0:
-            raise ValueError("token_seconds and session_seconds must be positive")
