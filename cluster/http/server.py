@@ -38,6 +38,7 @@ from cluster.api.network.http_connection import (
     abort_connection,
 )
 from cluster.api.network.server_log import server_log
+from cluster.api.network.site import AcceptorSite
 from cluster.api.tokens import SessionClaims
 from cluster.http.dispatcher import Dispatcher
 from cluster.service.rate_limits import SLICE_BYTES
@@ -85,7 +86,7 @@ def _handshakes_max(settings: ServiceSettings) -> int:
     return min(_HANDSHAKES_MAX, max(1, connections_max(settings) // 8))
 
 
-class LimitedSite(web.BaseSite):
+class LimitedSite(AcceptorSite):
     """An aiohttp site on an existing listening socket, with limits on concurrent handshakes and their rate."""
 
     def __init__(
@@ -95,26 +96,14 @@ class LimitedSite(web.BaseSite):
         tls: ssl.SSLContext | None,
         service: Service,
     ) -> None:
-        super().__init__(runner)
+        super().__init__(
+            runner, listener, Acceptor(self._receive, pending_max=_handshakes_max(service.settings), log=log)
+        )
         settings = service.settings
         self._relay = service.relay
-        self._listener = listener
         self._pace = HandshakeRateLimiter(_HANDSHAKES_PER_SECOND)
         self._tls = tls
         self._unread_timeout_ms = round(settings.unread_seconds * 1000)
-        self._acceptor = Acceptor(self._receive, pending_max=_handshakes_max(settings), log=log)
-
-    @property
-    def name(self) -> str:
-        return str(self._listener.getsockname())
-
-    async def start(self) -> None:
-        await super().start()
-        self._acceptor.start(self._listener)
-
-    async def stop(self) -> None:
-        await self._acceptor.stop()
-        await super().stop()
 
     async def _receive(self, client: socket.socket, address: str) -> None:
         # This option makes the kernel close the connection if the client stops reading.
@@ -122,10 +111,8 @@ class LimitedSite(web.BaseSite):
             client.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, self._unread_timeout_ms)
         if self._tls is not None and await self._relay.receive(client, address):
             return
-        server = self._runner.server
-        assert server is not None
         wait_for_turn = partial(self._pace.wait_for_turn, client, client_network(address))
-        await accept_with_tls(server, client, self._tls, _HANDSHAKE_SECONDS, wait_for_turn)
+        await accept_with_tls(self._http_server, client, self._tls, _HANDSHAKE_SECONDS, wait_for_turn)
 
 
 class _Server(web.Server):

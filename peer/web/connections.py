@@ -13,6 +13,7 @@ from aiohttp import web
 
 from cluster.api.network.acceptor import Acceptor, ConnectionSlots, accept_with_tls
 from cluster.api.network.http_connection import BoundedConnection, abort_connection
+from cluster.api.network.site import AcceptorSite
 
 log = logging.getLogger("trimaran.peer.web")
 
@@ -50,31 +51,14 @@ class Connections:
 CONNECTIONS: Final = web.AppKey("connections", Connections)
 
 
-class LimitedSite(web.BaseSite):
+class LimitedSite(AcceptorSite):
     """An aiohttp site that adds its connections to the application's `CONNECTIONS`. It owns `listener`."""
 
     def __init__(self, runner: web.AppRunner, listener: socket.socket) -> None:
-        super().__init__(runner)
-        self._listener = listener
+        super().__init__(runner, listener, Acceptor(self._receive, pending_max=_PENDING_MAX, log=log))
         self._connections = runner.app[CONNECTIONS]
-        self._acceptor = Acceptor(self._receive, pending_max=_PENDING_MAX, log=log)
-
-    @property
-    def name(self) -> str:
-        return str(self._listener.getsockname())
-
-    async def start(self) -> None:
-        await super().start()
-        self._acceptor.start(self._listener)
-
-    async def stop(self) -> None:
-        await self._acceptor.stop()
-        self._listener.close()
-        await super().stop()
 
     async def _receive(self, opened: socket.socket, address: str) -> None:
-        server = self._runner.server
-        assert server is not None
-        connection = BoundedConnection(server)
+        connection = BoundedConnection(self._http_server)
         await accept_with_tls(lambda: connection, opened, tls=None, seconds=0.0)
         self._connections.add(connection)
