@@ -94,18 +94,13 @@ class _Call:
         return bool(self.failures) and all(failure.is_permanent for failure in self.failures.values())
 
 
+@dataclass(eq=False)
 class Failover:
     """Sends requests to the cluster, retrying and hedging across trackers until a deadline."""
 
-    def __init__(
-        self,
-        exchange: Exchange,
-        candidates: Candidates,
-        clock: Callable[[], float],
-    ) -> None:
-        self._exchange = exchange
-        self._candidates = candidates
-        self._clock = clock
+    _exchange: Exchange
+    _candidates: Candidates
+    _clock: Callable[[], float]
 
     async def call(self, request: Request, deadline_seconds: float) -> object:
         """Return the decoded response, or raise `TrackerError` no later than the deadline."""

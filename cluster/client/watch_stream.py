@@ -123,24 +123,19 @@ class _StreamEndedError(Exception):
     """The stream from one tracker ended, and the watch should fail over."""
 
 
+@dataclass(eq=False)
 class WatchStream:
     """One watch, which fails over between trackers and resumes from the last revision seen.
 
     The resume point is stored in the instance, so only one call of `messages` may be active at a time.
     """
 
-    def __init__(
-        self,
-        exchange: Exchange,
-        candidates: Candidates,
-        clock: Callable[[], float],
-        silence_seconds: float = HEARTBEAT_TIMEOUT_SECONDS,
-    ) -> None:
-        """`candidates` ranks the trackers by their recent failures. `clock` returns monotonic seconds."""
-        self._exchange = exchange
-        self._candidates = candidates
-        self._clock = clock
-        self._silence_seconds = silence_seconds
+    _exchange: Exchange
+    _candidates: Candidates  # Ranks the trackers by their recent failures.
+    _clock: Callable[[], float]  # Monotonic seconds.
+    _silence_seconds: float = HEARTBEAT_TIMEOUT_SECONDS
+
+    def __post_init__(self) -> None:
         self._revision = 0  # The resume point: the latest message revision or event id.
         self._has_heartbeat = False  # Whether the current connection has delivered a heartbeat.
 

@@ -19,7 +19,7 @@ import random
 import re
 from collections import defaultdict
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from itertools import islice, zip_longest
 from typing import Final
 
@@ -55,19 +55,19 @@ def is_roaming(config: NodeConfig) -> bool:
     return is_embedded and is_ip_address and config.http_listen.host == "0.0.0.0"  # noqa: S104
 
 
+@dataclass(eq=False)
 class AddressMonitor:
     """Keeps the node's advertised addresses up to date. `config` always has the current addresses.
 
     Call `refresh_addresses` once before the node starts serving, then run `monitor_addresses` as a task.
     """
 
-    def __init__(
-        self, config: NodeConfig, service: Service, authority: NodeAuthority, renewal: CertificateRenewal
-    ) -> None:
-        self.config = config
-        self._service = service
-        self._authority = authority
-        self._renewal = renewal
+    config: NodeConfig
+    _service: Service
+    _authority: NodeAuthority
+    _renewal: CertificateRenewal
+
+    def __post_init__(self) -> None:
         self._saved_contact_ms = 0
 
     async def monitor_addresses(self) -> None:

@@ -9,6 +9,7 @@ import os
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -99,6 +100,7 @@ class StoredShare:
         self.manifest_bytes = self.directory.manifest_bytes()
 
 
+@dataclass(eq=False)
 class ObjectStore:
     """Adds, verifies and removes objects. All methods block, and raise OSError.
 
@@ -106,11 +108,12 @@ class ObjectStore:
     methods.
     """
 
-    def __init__(self, folder: Path, group: GroupKey, store: Store, trash: Trash) -> None:
-        self.folder = folder
-        self._group = group
-        self._store = store
-        self._trash = trash
+    folder: Path
+    _group: GroupKey
+    _store: Store
+    _trash: Trash
+
+    def __post_init__(self) -> None:
         # The shares that have each object, by file hash. The values are tuples, so that other threads can
         # iterate over them safely.
         self.holders: dict[bytes, tuple[StoredShare, ...]] = {}

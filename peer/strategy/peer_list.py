@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Iterator
+from dataclasses import dataclass
 from typing import Final
 
 from cluster.api.network.acceptor import ConnectionSlots
@@ -55,16 +56,16 @@ def accepts_connection(*, complete: bool, leechers: int) -> bool:
     return complete or leechers < LEECHER_CONNECTIONS_ACCEPTED_MAX
 
 
+@dataclass(eq=False)
 class PeerList:
     """All known peers of one swarm. It appends the resulting driver actions to the shared `actions` list."""
 
-    def __init__(
-        self, own_peer_id: str, picker: PiecePicker, rng: random.Random, actions: list[Action]
-    ) -> None:
-        self._own_peer_id = own_peer_id
-        self._picker = picker
-        self._rng = rng
-        self._actions = actions
+    _own_peer_id: str
+    _picker: PiecePicker
+    _rng: random.Random
+    _actions: list[Action]
+
+    def __post_init__(self) -> None:
         self.sources: dict[str, SourcePeer] = {}  # Every known peer, connected or not, by id.
         self.candidates: set[str] = set()  # The peers that the planner should consider for another request.
         # These two count the sources whose `contact` is CONNECTED and CONNECTING, and must change with it.

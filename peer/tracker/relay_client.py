@@ -18,6 +18,7 @@ import logging
 import random
 import socket
 from collections.abc import Sequence
+from dataclasses import dataclass
 from typing import Any, Final, TypeAlias
 from urllib.parse import urlsplit
 
@@ -46,14 +47,16 @@ TRANSIENT_RETRY_SECONDS_MAX: Final = 5.0
 _Addresses: TypeAlias = Sequence[tuple[socket.AddressFamily, socket.SocketKind, int, str, Any]]
 
 
+@dataclass(eq=False)
 class RelayClient:
     """Maintains a relay while one is wanted. Call `stop` at shutdown. Use only from the event loop."""
 
-    def __init__(self, client: Trackers, peer_id: str, announcer: Announcer, events: TrackerEvents) -> None:
-        self._client = client
-        self._peer_id = peer_id
-        self._announcer = announcer
-        self._events = events
+    _client: Trackers
+    _peer_id: str
+    _announcer: Announcer
+    _events: TrackerEvents
+
+    def __post_init__(self) -> None:
         self._relay_task: asyncio.Task[None] | None = None
         self._connect_tasks = TaskSet()
         self._connect_slots: ConnectionSlots[asyncio.Task[None]] = ConnectionSlots(CONNECTING_MAX)

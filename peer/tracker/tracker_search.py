@@ -19,6 +19,7 @@ import asyncio
 import logging
 import random
 from contextlib import suppress
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
@@ -40,20 +41,18 @@ ASKED_PER_ROUND_MAX: Final = 8
 STATUS_SECONDS_MAX: Final = 2.0
 
 
+@dataclass(eq=False)
 class TrackerSearch:
     """Asks peers for tracker addresses, and serves the same requests from others.
 
     Use only from the event loop.
     """
 
-    def __init__(
-        self, client: TrackerClient, agent: TrackerAgent, identity: Identity, home: Path, ca: Path
-    ) -> None:
-        self._client = client
-        self._agent = agent
-        self._identity = identity
-        self._home = home
-        self._ca = ca
+    _client: TrackerClient
+    _agent: TrackerAgent
+    _identity: Identity
+    _home: Path
+    _ca: Path
 
     async def _cluster(self) -> HomeCluster:
         return await asyncio.to_thread(load_cluster, self._home) or HomeCluster(user="", trackers=())

@@ -19,6 +19,7 @@ from __future__ import annotations
 import logging
 import secrets
 from collections.abc import Awaitable, Callable, Iterator, Mapping
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
@@ -56,23 +57,18 @@ class KeyRing(Mapping[str, VerifyingKey]):
         return len(self._machine.state.signing_keys)
 
 
+@dataclass(eq=False)
 class NodeKeys:
     """This node's private signing keys, stored as `signing/KEY_ID.key` in the data directory."""
 
-    def __init__(
-        self,
-        machine: StateMachine,
-        settings: ServiceSettings,
-        node_id: str,
-        propose: Propose,
-        wall_ms: Callable[[], int],
-    ) -> None:
-        self._machine = machine
-        self._settings = settings
-        self._node_id = node_id
-        self._propose = propose
-        self._wall_ms = wall_ms
-        self._folder = settings.data_dir / KEYS_FOLDER
+    _machine: StateMachine
+    _settings: ServiceSettings
+    _node_id: str
+    _propose: Propose
+    _wall_ms: Callable[[], int]
+
+    def __post_init__(self) -> None:
+        self._folder = self._settings.data_dir / KEYS_FOLDER
         self._private: dict[str, Ed25519PrivateKey] = {}
         self._current: str | None = None  # The id of the key that signs.
 
