@@ -23,13 +23,14 @@ from array import array
 from bisect import bisect_left
 from collections import OrderedDict, deque
 from collections.abc import Callable, Hashable, Iterator, Sequence
-from typing import Final, Literal, NamedTuple, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
 from msgspec import Struct
 
 from peer.manifest import Entry, FileEntry, FolderEntry, LinkEntry, Manifest, path_of
 from peer.paths import PATH_BYTES_MAX, fold_case
 from trimaran.errors import ConflictError
+from trimaran.reports import SortKey
 from trimaran.rpc.files import LINKS_MAX
 
 LISTING_CACHE_BYTES_MAX: Final = 32 << 20  # Capacity of the listing cache. A million files take up to 8 MB.
@@ -61,7 +62,7 @@ class Order(NamedTuple):
 
     folder: str
     is_recursive: bool
-    by: Literal["name", "modified", "size"]
+    by: SortKey
     is_descending: bool
 
 

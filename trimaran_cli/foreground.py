@@ -15,12 +15,11 @@ from contextlib import suppress
 from peer.daemon.lifecycle import RETRY_SECONDS, running_daemon
 from peer.daemon.log import showing_log
 from trimaran.errors import UnavailableError
+from trimaran.reports import OnNote
 from trimaran.settings import HomeOptions
 
 
-async def run_in_foreground(
-    options: HomeOptions, begin: Callable[[], None], on_note: Callable[[str], None]
-) -> None:
+async def run_in_foreground(options: HomeOptions, begin: Callable[[], None], on_note: OnNote) -> None:
     """Run the daemon until Ctrl-C or SIGTERM, and call `begin` in a thread once it accepts calls.
 
     An error in `begin` stops the daemon. If no tracker is reachable, the daemon serves what it has, and `begin` is retried.

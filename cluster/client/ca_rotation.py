@@ -7,7 +7,6 @@ new key passes through the operator's client, and never through the Raft log.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
 
 from cluster.api.invite_links import ca_pin_from_pem
 from cluster.client.client import TrackerClient
@@ -15,9 +14,10 @@ from cluster.client.errors import Unavailable, UnknownOutcome
 from trimaran.errors import ConflictError, UnfinishedError
 from trimaran.formatting import format_parameters
 from trimaran.hints import command_line
+from trimaran.reports import OnNote
 
 
-async def rotate_ca(client: TrackerClient, on_note: Callable[[str], None]) -> tuple[str, list[str]]:
+async def rotate_ca(client: TrackerClient, on_note: OnNote) -> tuple[str, list[str]]:
     """Replace the CA on every node, and return the new CA's pin and the ids of the nodes.
 
     `client` must have an operator's certificate. Every member node receives the new key, so remove an untrusted

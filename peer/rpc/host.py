@@ -39,6 +39,7 @@ from trimaran.rpc.method import rpc_name
 from trimaran.settings import HomeOptions
 
 Count = Annotated[int, Meta(ge=0)]
+Seconds = Annotated[float, Meta(gt=0)]
 Port = Annotated[int, Meta(ge=0, le=65_535)]
 # The type of `on_data`. It waits while the client is slow to read.
 SendData = Callable[[bytes | memoryview], Awaitable[None]]

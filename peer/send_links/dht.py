@@ -24,6 +24,7 @@ from peer.bencoding import bdecode, bencode
 from peer.send_links.discovery import Found
 from peer.send_links.keys import SendLinkKeys
 from peer.tracker.local_addresses import peer_url
+from trimaran.reports import OnNote
 
 Address: TypeAlias = tuple[str, int]
 
@@ -50,7 +51,7 @@ class Dht:
     `on_note` is told whether the DHT responds: after the first lookup, and whenever that changes.
     """
 
-    def __init__(self, first_nodes: Sequence[Address], on_note: Callable[[str], None]) -> None:
+    def __init__(self, first_nodes: Sequence[Address], on_note: OnNote) -> None:
         self._first_nodes = first_nodes
         self._on_note = on_note
 

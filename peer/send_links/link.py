@@ -15,7 +15,7 @@ from __future__ import annotations
 import hashlib
 import re
 import unicodedata
-from typing import Annotated, Final, Literal
+from typing import Annotated, Final
 from urllib.parse import quote, unquote
 
 import msgspec
@@ -28,6 +28,7 @@ from cluster.api.network.addresses import host_and_port
 from peer.paths import PathError, check_name
 from state_machine import limits
 from state_machine.commands.files import FileSize
+from trimaran.reports import Kind
 from trimaran.structs import FrozenStruct
 
 SCHEME: Final = "trimaran:"
@@ -42,7 +43,7 @@ class SendLink(FrozenStruct):
     """A parsed send link. `str` returns its text, which contains the secret."""
 
     name: str
-    kind: Literal["file", "folder"]
+    kind: Kind
     size_bytes: int
     manifest_id: str
     secret: bytes

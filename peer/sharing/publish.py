@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Literal
 
 import msgspec
 
@@ -17,6 +16,7 @@ from peer.storage.store import Store
 from peer.tracker.agent import TrackerAgent
 from state_machine.commands import PublishVersion
 from state_machine.schema.lineage import Lineage
+from trimaran.reports import FileEditors
 
 
 async def publish_manifest(
@@ -30,7 +30,7 @@ async def publish_manifest(
     parent_id: int,
     message: str = "",
     is_automatic: bool = False,
-    editors: Literal["owner", "all"] = "owner",
+    editors: FileEditors = "owner",
     lineage: Lineage | None = None,
     withdrawn_revision: int | None = None,
 ) -> t.FileView:

@@ -14,7 +14,7 @@ import itertools
 import os
 from contextlib import suppress
 from pathlib import Path
-from typing import Annotated, Final, Literal
+from typing import Annotated, Final
 
 from msgspec import Meta, Struct
 from msgspec.structs import asdict
@@ -25,7 +25,7 @@ from peer.rpc.host import Host
 from peer.rpc.shares import browse, versions, working_copies
 from state_machine.schema.operations import Body
 from trimaran.errors import NotFoundError
-from trimaran.reports import Difference, Entry
+from trimaran.reports import Difference, Entry, Kind, SortKey
 
 WAIT_SECONDS_MAX: Final = 5.0  # The wait for a manifest is short, because the user sees an empty list.
 LISTED_MAX: Final = 500  # Entries per response.
@@ -36,7 +36,7 @@ class BrowseArguments(Body):
     shared: str
     recursive: bool = False
     search: str = ""
-    sort: Literal["name", "modified", "size"] = "name"
+    sort: SortKey = "name"
     descending: bool = False
     offset: Annotated[int, Meta(ge=0)] = 0
     limit: Annotated[int, Meta(ge=0, le=LISTED_MAX)] = LISTED_MAX
@@ -56,7 +56,7 @@ class LocalArguments(Body):
 class LocalEntry(Struct, frozen=True):
     name: str
     path: str
-    kind: Literal["file", "folder"]
+    kind: Kind
 
 
 async def stat(host: Host, shared: str) -> Entry:

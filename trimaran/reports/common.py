@@ -12,9 +12,10 @@ from typing import Literal
 from trimaran.structs import FrozenStruct
 
 Role = Literal["owner", "admin", "member", "reader"]
-
-
+JoinRole = Literal["member", "reader"]  # The roles that a new member can have.
 Kind = Literal["file", "folder"]
+FileEditors = Literal["owner", "all"]  # Who may publish new versions of a share.
+SortKey = Literal["name", "modified", "size"]  # How the entries of a folder are ordered.
 
 
 OnNote = Callable[[str], None]  # Receives a human-readable message.

@@ -10,11 +10,9 @@ Field names are public: they appear in `--json` and in the web UI's responses.
 
 from __future__ import annotations
 
-from typing import Literal
-
 from trimaran.structs import FrozenStruct
 
-from .common import Role
+from .common import JoinRole, Role
 from .files import (
     SharedFile,
 )
@@ -108,7 +106,7 @@ class PendingRequest(FrozenStruct):
 
     group: str
     user: str
-    role: Literal["member", "reader"]
+    role: JoinRole
 
 
 class Status(FrozenStruct):

@@ -14,7 +14,6 @@ import asyncio
 import shutil
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
-from typing import Annotated
 
 import msgspec
 
@@ -23,7 +22,7 @@ from peer.home.records import ShareRequest
 from peer.paths import check_name
 from peer.rpc.admin import groups, replication
 from peer.rpc.folders import default_parent
-from peer.rpc.host import Host, handles
+from peer.rpc.host import Host, Seconds, handles
 from peer.rpc.shares import conflicts, files
 from peer.sharing.file_rights import FilePermissions
 from peer.storage.atomic import Tree, rename_new
@@ -190,7 +189,7 @@ async def share_spooled(
     replace: bool,
     message: str,
     wait: bool,
-    timeout_seconds: Annotated[float, msgspec.Meta(gt=0)] | None,
+    timeout_seconds: Seconds | None,
     on_progress: r.OnProgress,
     on_shared: Callable[[r.ShareResult], None],
 ) -> r.ShareResult:

@@ -6,7 +6,6 @@ import asyncio
 import os
 from contextlib import suppress
 from pathlib import Path
-from typing import Literal
 
 import msgspec
 from msgspec.structs import replace
@@ -58,7 +57,7 @@ async def rename(host: Host, shared: str, new_name: str) -> r.RenamedFile:
 
 
 @handles(Sync.editors)
-async def set_editors(host: Host, shared: str, editors: Literal["owner", "all"] | None) -> t.FileView:
+async def set_editors(host: Host, shared: str, editors: r.FileEditors | None) -> t.FileView:
     group, name = parse_shared_name(shared)
     if editors is None:
         return await show_file(host, shared)

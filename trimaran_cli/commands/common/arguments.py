@@ -69,6 +69,10 @@ Exclude = Annotated[
     tuple[str, ...],
     Parameter(metavar="PATTERN", help="Ignore these files of a folder, as in a .gitignore. May be repeated."),
 ]
+AllowSecret = Annotated[
+    tuple[str, ...],
+    Parameter(metavar="PATTERN", help="Send these files although they look secret. May be repeated."),
+]
 WaitTimeout = Annotated[
     str, Parameter(metavar="TIME", help="Give up waiting after this time, like 30m, with exit code 7.")
 ]
