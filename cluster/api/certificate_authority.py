@@ -80,7 +80,7 @@ class CertificateAuthority:
         names: Sequence[x509.GeneralName],
         usages: Sequence[x509.ObjectIdentifier],
         days: float,
-        now: datetime,
+        now: datetime | None,
         constraints: x509.BasicConstraints | None = None,
         forbidden: x509.NameConstraints | None = None,
     ) -> x509.Certificate:
@@ -90,6 +90,7 @@ class CertificateAuthority:
         issue an intermediate CA, and `forbidden` to restrict the names that the intermediate may certify.
         """
         # A certificate never outlives its issuer.
+        now = now or utc_now()
         until = min(now + timedelta(days=days), self.certificate.not_valid_after_utc)
         if until <= now:
             raise CertificateError(f"the CA certificate expired at {until:%Y-%m-%d %H:%M} UTC")
@@ -137,7 +138,7 @@ class PeerAuthority(CertificateAuthority):
             names=[x509.UniformResourceIdentifier(PEER_URI + peer_id)],
             usages=(SERVER, CLIENT),
             days=PEER_DAYS,
-            now=now or utc_now(),
+            now=now,
         )
         return PeerCertificate(
             certificate_to_pem(issued) + self.pem + self.chain_pem, issued.not_valid_after_utc

@@ -148,7 +148,7 @@ class ClusterAuthority(CertificateAuthority):
             names=names,
             usages=(SERVER, CLIENT),
             days=NODE_DAYS,
-            now=now or utc_now(),
+            now=now,
         )
         return certificate_to_pem(issued) + self.chain_pem
 
@@ -160,7 +160,7 @@ class ClusterAuthority(CertificateAuthority):
             names=[x509.UniformResourceIdentifier(OPERATOR_URI + name)],
             usages=(CLIENT,),
             days=OPERATOR_DAYS,
-            now=now or utc_now(),
+            now=now,
         )
         return certificate_to_pem(issued) + self.chain_pem
 
@@ -172,7 +172,7 @@ class ClusterAuthority(CertificateAuthority):
             names=[],
             usages=(SERVER, CLIENT),
             days=PEER_AUTHORITY_DAYS,
-            now=now or utc_now(),
+            now=now,
             constraints=x509.BasicConstraints(ca=True, path_length=0),
             forbidden=_NO_HOSTS,
         )

@@ -45,20 +45,20 @@ def renew_if_due(config: NodeConfig, now: datetime) -> bool:
         return False
     authority = tls.load_cluster_authority(folder)
     if node_due:
-        _renew_node_certificate(config, authority, now)
+        issue_node_certificate(config, authority, now)
     if peers_due:
-        _renew_peer_authority(config, authority, now)
+        issue_peer_authority(config, authority, now)
     return True
 
 
-def _renew_peer_authority(config: NodeConfig, authority: tls.ClusterAuthority, now: datetime) -> None:
+def issue_peer_authority(config: NodeConfig, authority: tls.ClusterAuthority, now: datetime) -> None:
     folder = config.folder
     request = certificates.make_csr(certificates.load_key(folder.peer_authority_key), config.node_id)
     pem = authority.issue_peer_authority(request, config.node_id, now=now)
     write_durably(folder.peer_authority, pem.encode())
 
 
-def _renew_node_certificate(config: NodeConfig, authority: tls.ClusterAuthority, now: datetime) -> None:
+def issue_node_certificate(config: NodeConfig, authority: tls.ClusterAuthority, now: datetime) -> None:
     folder = config.folder
     request = certificates.make_csr(certificates.load_key(folder.key), config.node_id)
     pem = authority.issue_node(request, config.node_id, config.http_hosts, now=now)
@@ -152,8 +152,8 @@ class CertificateRenewal:
 
         def write() -> None:
             write_durably(config.folder.ca_key, authority.key_pem, mode=0o600)
-            _renew_node_certificate(config, authority, now)
-            _renew_peer_authority(config, authority, now)
+            issue_node_certificate(config, authority, now)
+            issue_peer_authority(config, authority, now)
             if publish:
                 write_durably(config.folder.ca, authority.pem.encode())
 
