@@ -13,9 +13,9 @@ the user as "nothing was done".
 
 from __future__ import annotations
 
-import asyncio
 import math
 import os
+from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
 from typing import Any, BinaryIO
 from urllib.parse import quote, urlencode
@@ -123,19 +123,25 @@ class Exchange:
     def __init__(self, http: aiohttp.ClientSession) -> None:
         self.http = http
 
+    def open(
+        self, url: str, request: Request, timeout: aiohttp.ClientTimeout
+    ) -> AbstractAsyncContextManager[aiohttp.ClientResponse]:
+        """Send `request` to the tracker at `url`, and provide its response. Redirects are never followed."""
+        return self.http.request(
+            request.route.method,
+            URL(url + request.path, encoded=True),
+            data=request.body,
+            headers=request.headers(),
+            timeout=timeout,
+            allow_redirects=False,
+        )
+
     async def send(
         self, url: str, request: Request, *, connect_seconds: float, total_seconds: float
     ) -> AttemptResult:
         """Send the request to the tracker at `url`. Network errors and timeouts are returned as `Failed`."""
         try:
-            async with self.http.request(
-                request.route.method,
-                URL(url + request.path, encoded=True),
-                data=request.body,
-                headers=request.headers(),
-                timeout=exact_timeout(total_seconds, connect_seconds),
-                allow_redirects=False,
-            ) as response:
+            async with self.open(url, request, exact_timeout(total_seconds, connect_seconds)) as response:
                 body = await read_body(response)
                 # `update_clock_offset` sets the offset by which new idempotency keys are dated, so the date must
                 # come from a node with a correct clock. A node with a wrong clock rejects all sessions, but
@@ -152,12 +158,7 @@ class Exchange:
         """Stream the response body into `file`, replacing its content. There is no overall timeout."""
         timeout = aiohttp.ClientTimeout(sock_connect=CONNECT_SECONDS, sock_read=READ_TIMEOUT_SECONDS)
         try:
-            async with self.http.get(
-                URL(url + request.path, encoded=True),
-                headers=request.headers(),
-                timeout=timeout,
-                allow_redirects=False,
-            ) as response:
+            async with self.open(url, request, timeout) as response:
                 if response.status != 200:
                     return _classify_response(
                         request, response.status, response.content_type, await read_body(response)
@@ -206,7 +207,7 @@ def classify_failure(error: Exception) -> Failed:
         )
         reason = system_message or getattr(error, "strerror", None) or str(error)
         return Failed(f"no connection ({reason})", is_indefinite=False)
-    if isinstance(error, TimeoutError | asyncio.TimeoutError):
+    if isinstance(error, TimeoutError):
         return Failed("request timed out", is_indefinite=True)
     return Failed("connection lost before the response", is_indefinite=True)
 
@@ -237,7 +238,7 @@ def _decode_response(request: Request, body: bytes) -> AttemptResult:
     if request.route.response_type is None:
         return Succeeded(body)
     try:
-        value: Any = msgspec.convert(orjson.loads(body), request.route.response_type, strict=True)
+        value: Any = msgspec.convert(orjson.loads(body), request.route.response_type)
     except (orjson.JSONDecodeError, msgspec.ValidationError):
         return Failed("malformed response", is_indefinite=True)
     return Succeeded(value)

@@ -67,10 +67,9 @@ async def _current_status(trackers: TrackerClient) -> StatusResponse:
     if first.quorum:
         return first
     for url in trackers.trackers:
-        with suppress(TrackerError):
-            status = await trackers.with_timeout(RESPONSE_SECONDS_MAX).status(at=url)
-            if status.quorum:
-                return status
+        status = await trackers.probe(url, RESPONSE_SECONDS_MAX)
+        if status and status.quorum:
+            return status
     return first
 
 

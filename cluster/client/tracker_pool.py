@@ -18,7 +18,6 @@ from typing import Any, BinaryIO
 from urllib.parse import urlsplit
 
 import aiohttp
-from yarl import URL
 
 from cluster.api.tasks import cancel_and_wait
 from cluster.api.types import Status, StatusResponse, WatchMessage
@@ -206,13 +205,7 @@ class TrackerPool:
         url = tracker_url(tracker, insecure=self._insecure)
         timeout = aiohttp.ClientTimeout(sock_connect=silence_seconds, sock_read=silence_seconds)
         try:
-            async with self._http.request(
-                request.route.method,
-                URL(url + request.path, encoded=True),
-                headers=request.headers(),
-                timeout=timeout,
-                allow_redirects=False,
-            ) as response:
+            async with self._exchange.open(url, request, timeout) as response:
                 if response.status != 200:
                     body = await read_body(response)
                     problem = parse_problem(response.status, response.content_type, body)

@@ -24,7 +24,6 @@ import orjson
 from cluster.api.durable_files import write_durably
 from cluster.api.tasks import cancel_and_wait
 from cluster.client.client import TrackerClient
-from cluster.client.errors import TrackerError
 from cluster.node.config import PREFIX, NodeConfig, load_config, parse_config
 from cluster.node.data_folder import DataFolder
 from cluster.node.errors import ConfigError, NodeConflictError, NodeError
@@ -231,9 +230,9 @@ class LocalCluster:
         url = f"https://{HOST}:{config.http_listen.port}" if is_embedded else node.http
         async with TrackerClient([url], ca=self.ca, insecure=config.insecure) as client:
             while True:
-                with suppress(TrackerError):
-                    if (await client.with_timeout(2.0).status(at=url)).ready:
-                        return
+                status = await client.probe(url, 2.0)
+                if status and status.ready:
+                    return
                 process = self._processes[node.id]
                 if process.returncode is not None:
                     raise NodeError(

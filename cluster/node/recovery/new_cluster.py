@@ -26,7 +26,6 @@ from cluster.api.certificates import CertificateError, key_fingerprint, load_cer
 from cluster.api.durable_files import write_durably
 from cluster.api.wall_clock import unix_ms
 from cluster.client.client import TrackerClient
-from cluster.client.errors import TrackerError
 from cluster.consensus import ConsensusStartError, NodeInfo
 from cluster.node.certificates.authority import ClusterAuthority, load_cluster_authority
 from cluster.node.config import NodeConfig, load_config, parse_config, service_settings
@@ -233,13 +232,9 @@ async def _reachable_nodes(config: NodeConfig, cluster_id: str, others: Sequence
     """Return the ids of the nodes in `others` that respond as members of this cluster."""
     ca = None if config.insecure else config.folder.ca
     async with TrackerClient([node.http for node in others], ca=ca, insecure=config.insecure) as client:
-
-        async def is_reachable(node: NodeInfo) -> bool:
-            try:
-                status = await client.with_timeout(RESPONSE_SECONDS_MAX).status(at=node.http)
-            except TrackerError:
-                return False
-            return (status.cluster_id, status.node) == (cluster_id, node.node_id)
-
-        results = await asyncio.gather(*(is_reachable(node) for node in others))
-    return [node.node_id for node, reachable in zip(others, results, strict=True) if reachable]
+        statuses = await asyncio.gather(*(client.probe(node.http, RESPONSE_SECONDS_MAX) for node in others))
+    return [
+        node.node_id
+        for node, status in zip(others, statuses, strict=True)
+        if status and (status.cluster_id, status.node) == (cluster_id, node.node_id)
+    ]
