@@ -16,7 +16,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
-from trimaran.errors import DeniedError, TrimaranError, UsageError
+from trimaran.errors import DeniedError, TrimaranError, usage_error
 
 _LINKS_MAX = 40  # As in Linux; see path_resolution(7).
 
@@ -94,7 +94,7 @@ def resolve_trusted_links(path: Path, on_link: Callable[[Path], object] = lambda
                 remaining[:0] = resolved.readlink().parts
                 resolved, links = resolved.parent, links + 1
         if links > _LINKS_MAX:
-            raise UsageError(f"{path} has too many levels of symbolic links. Nothing was done.", code="usage")
+            raise usage_error(f"{path} has too many levels of symbolic links. Nothing was done.")
     return Path("/", *resolved.parts[1:])  # A root that is spelled "//" would evade comparisons of paths.
 
 
@@ -125,8 +125,4 @@ def _reject_untrusted(path: Path, home: Path) -> None:
 
 
 def _not_safe(path: Path, hint: str) -> TrimaranError:
-    return UsageError(
-        f"{path} belongs to another user, so it is not safe to use. Nothing was done.",
-        code="usage",
-        hint=hint,
-    )
+    return usage_error(f"{path} belongs to another user, so it is not safe to use. Nothing was done.", hint)

@@ -134,8 +134,8 @@ def with_cluster_of(common: CommonOptions, data_dir: Path) -> CommonOptions:
             raise usage_error(f"{folder} is not a node's data folder: {error}.") from error
         ca = "" if config.insecure else str(config.folder.ca)
         # The other members let a command work while this node is down.
-        urls = ",".join(dict.fromkeys([config.http, *config.folder.member_urls()]))
-        return replace(common, trackers=urls, ca=common.ca or ca, insecure=config.insecure)
+        options = replace(common, ca=common.ca or ca, insecure=config.insecure)
+        return options.with_trackers(config.http, *config.folder.member_urls())
     own = DataFolder(data_dir)  # An operator's directory without a node lists the trackers in a file.
     if own.trackers.exists():
         urls = ",".join(own.member_urls())

@@ -13,7 +13,7 @@ from contextlib import aclosing
 from peer.errors import translate_system_error
 from peer.rpc.host import Host
 from trimaran import reports as r
-from trimaran.errors import UsageError
+from trimaran.errors import usage_error
 
 
 async def read_range(
@@ -26,9 +26,7 @@ async def read_range(
     `reads_whole_range` increases the read-ahead for callers that, unlike a browser, will probably consume the whole range.
     """
     if start < 0:
-        raise UsageError(
-            f"A read cannot start at byte {start}.", code="usage", hint="Use an offset of 0 or more."
-        )
+        raise usage_error(f"A read cannot start at byte {start}.", "Use an offset of 0 or more.")
     try:
         async with aclosing(
             (await host.engine()).readings.read(entry, start, end, reads_whole_range=reads_whole_range)

@@ -28,6 +28,7 @@ from cluster.node.recovery.saved_state import SavedState, read_node, read_snapsh
 from peer.embedded_tracker.node import recorded_data_folder
 from peer.home.account import tracker_client
 from state_machine.cluster_version import CLUSTER_VERSION_MAX
+from state_machine.limits import DAY_MS
 from state_machine.queries import table_row_counts
 from state_machine.schema.timestamps import rfc3339
 from trimaran.formatting import format_count, format_time
@@ -38,7 +39,6 @@ from trimaran_cli.operator_access import with_cluster_of
 
 from .cluster_status import REPLACE, ClusterStatus, fetch_status
 
-_DAY_MS: Final = 86_400_000
 _SNAPSHOT_DAYS: Final = 2  # An older last snapshot causes a warning.
 _CLOCK_MS: Final = 5_000  # The largest tolerated clock skew.
 _CONNECT_SECONDS: Final = 3.0
@@ -256,7 +256,7 @@ async def _check_operators_and_snapshot(client: TrackerClient, now: datetime) ->
     # `cluster snapshot` records each verified backup in the audit log, which lists the newest entry first.
     entries = (await client.operators_log()).entries
     saved_ms = next((entry.at_ms for entry in entries if entry.action == "confirm_snapshot"), None)
-    days = None if saved_ms is None else (now_ms - saved_ms) / _DAY_MS
+    days = None if saved_ms is None else (now_ms - saved_ms) / DAY_MS
     is_fine = days is not None and days < _SNAPSHOT_DAYS
     findings.append(
         Finding(
