@@ -17,4 +17,4 @@ class _KeywordOnly(StructMeta):
 
 @dataclass_transform(frozen_default=True, kw_only_default=True, field_specifiers=(field,))
 class FrozenStruct(Struct, metaclass=_KeywordOnly, frozen=True):
-    """A frozen struct with keyword-only fields, such as an RPC result or an API response."""
+    """A frozen struct with keyword-only fields, such as an RPC result."""

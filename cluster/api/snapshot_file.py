@@ -19,7 +19,7 @@ from pathlib import Path
 
 import msgspec
 
-from trimaran.structs import FrozenStruct
+from state_machine.schema.structs import FrozenStruct
 
 _MAGIC_PREFIX = b"trimaran snapshot "
 MAGIC = _MAGIC_PREFIX + b"5\n"

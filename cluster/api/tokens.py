@@ -27,7 +27,7 @@ from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 from msgspec import Struct
 
-from trimaran.structs import FrozenStruct
+from state_machine.schema.structs import FrozenStruct
 
 ALGORITHM = "EdDSA"
 TOKEN_CHARS_MAX = 2_048

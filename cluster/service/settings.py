@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from trimaran.structs import FrozenStruct
+from state_machine.schema.structs import FrozenStruct
 
 _POSITIVE_SETTINGS = (
     "attempts_seconds",

@@ -35,8 +35,8 @@ from state_machine.schema.fields import (
 )
 from state_machine.schema.invites import AccountGrant, GroupGrant, InviteType, KeyGrant, UserInviteType
 from state_machine.schema.operations import Access, ApiResponse, Body, Done, Operation, Page, Route
+from state_machine.schema.structs import FrozenStruct
 from state_machine.schema.views import InvitesRevokedResponse
-from trimaran.structs import FrozenStruct
 
 from .nodes import AddNodeBody
 from .users import SessionResponse

@@ -15,7 +15,7 @@ from msgspec import Meta
 
 from state_machine.schema.fields import Address, NodeId
 from state_machine.schema.operations import Access, ApiResponse, Body, Done, Operation, Route
-from trimaran.structs import FrozenStruct
+from state_machine.schema.structs import FrozenStruct
 
 
 class NodeView(FrozenStruct):

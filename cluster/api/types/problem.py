@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Literal
 
-from trimaran.structs import FrozenStruct
+from state_machine.schema.structs import FrozenStruct
 
 
 class Problem(FrozenStruct):

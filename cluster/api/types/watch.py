@@ -14,7 +14,7 @@ from msgspec import Meta
 
 from state_machine.schema.fields import Number
 from state_machine.schema.operations import Operation, Route
-from trimaran.structs import FrozenStruct
+from state_machine.schema.structs import FrozenStruct
 
 
 class WatchEvent(FrozenStruct):

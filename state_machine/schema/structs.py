@@ -1,0 +1,23 @@
+"""The base class of immutable structs whose fields are passed by name.
+
+The library has the same class in `trimaran.structs`, which the state machine may not import.
+"""
+
+from __future__ import annotations
+
+from typing import Any, dataclass_transform
+
+from msgspec import Struct, StructMeta, field
+
+
+class _KeywordOnly(StructMeta):
+    """Applies `kw_only` to every subclass. Unlike msgspec's other options, it is not inherited."""
+
+    def __new__(cls, *args: Any, **options: Any) -> _KeywordOnly:
+        options.setdefault("kw_only", True)
+        return super().__new__(cls, *args, **options)
+
+
+@dataclass_transform(frozen_default=True, kw_only_default=True, field_specifiers=(field,))
+class FrozenStruct(Struct, metaclass=_KeywordOnly, frozen=True):
+    """A frozen struct with keyword-only fields, such as an API response."""
