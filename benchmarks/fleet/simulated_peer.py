@@ -32,6 +32,7 @@ from peer.home.records import ShareKey
 from peer.session.accounts import AccountSession
 from peer.settings import DEFAULT_TIMINGS, PeerSettings, Timings
 from peer.sharing.listener import LimitedServer
+from peer.sharing.server import IDLE_SECONDS_MAX
 from peer.swarm.authorization import Authorizer
 from peer.swarm.cluster_clock import ClusterClock
 from peer.sync.status.reporter import GroupSyncStatus, Reporter, ShareStatus
@@ -129,7 +130,7 @@ class SimulatedPeer:
         async def say_hello(_: web.BaseRequest) -> web.Response:
             return web.json_response({"peer_id": identity.peer_id})
 
-        self._server = LimitedServer(say_hello, tls=identity.server_context())
+        self._server = LimitedServer(say_hello, tls=identity.server_context(), idle_seconds=IDLE_SECONDS_MAX)
         _, port = await self._server.listen("127.0.0.1", 0)
         self._address = f"https://127.0.0.1:{port}"
 

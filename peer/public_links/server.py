@@ -81,7 +81,6 @@ class PublicLinkServer:
         self._lock = KeyedLocks()
         self._had_links = len(self._links) > 0
         self._transfers: dict[asyncio.Transport, PublicLink] = {}  # The connections that are sending a file.
-        self._runner: web.ServerRunner | None = None
         self._http: LimitedServer | None = None
         self._start_lock = asyncio.Lock()
         self._port = 0
@@ -118,16 +117,11 @@ class PublicLinkServer:
             tls=tls,
             slots_max=CONNECTIONS_MAX,
             allows_pipelining=True,  # BitTorrent clients pipeline their requests to web seeds.
-            handler_cancellation=True,
-            access_log=None,
-            keepalive_timeout=IDLE_SECONDS_MAX,
+            idle_seconds=IDLE_SECONDS_MAX,
         )
-        runner = web.ServerRunner(http, shutdown_timeout=0.5)
-        await runner.setup()
         try:
             _, self._port = await http.listen(host.strip("[]"), int(port or 0))
         except OSError as error:
-            await runner.cleanup()
             in_use = error.errno == errno.EADDRINUSE
             raise TrimaranError(
                 f"Public links cannot be served at {address.listen}: "
@@ -136,7 +130,7 @@ class PublicLinkServer:
                 code="cannot-listen",
                 hint="Set link_listen to another address. Links that you have already sent will stop working.",
             ) from error
-        self._http, self._runner = http, runner
+        self._http = http
         if tls is not None:
             self._tasks.start(_reload_certificate(http, address))
 
@@ -159,8 +153,8 @@ class PublicLinkServer:
         self._links.on_change = lambda: None
         for transport in list(self._transfers):
             reset(transport)
-        if self._runner is not None:
-            await self._runner.cleanup()
+        if self._http is not None:
+            await self._http.close_connections()
         await self._links.stop()
 
     def _abort_invalid_transfers(self) -> None:

@@ -62,10 +62,17 @@ class LimitedServer(web.Server):
         tls: ssl.SSLContext | None,
         slots_max: int = CONNECTIONS_MAX,
         allows_pipelining: bool = False,
-        **options: Any,
+        idle_seconds: float,
     ) -> None:
         # aiohttp would otherwise decompress a body of any size, even for a rejected request.
-        super().__init__(self._handle, auto_decompress=False, logger=server_log(log.name), **options)
+        super().__init__(
+            self._handle,
+            auto_decompress=False,
+            logger=server_log(log.name),
+            access_log=None,
+            handler_cancellation=True,
+            keepalive_timeout=idle_seconds,
+        )
         self._handler = handler
         self._allows_pipelining = allows_pipelining
         self._time_slices = TimeSlices()
@@ -106,6 +113,12 @@ class LimitedServer(web.Server):
         await self._relayed_handshakes.stop()
         if self._socket is not None:
             self._socket.close()
+
+    async def close_connections(self) -> None:
+        """Close the open connections. Running handlers get half a second to finish."""
+        await asyncio.sleep(0)  # Lets the handlers of accepted requests start.
+        self.pre_shutdown()
+        await self.shutdown(0.5)
 
     def add_relayed(self, opened: socket.socket, caller: str) -> None:
         """Accept a connection that a relay forwards from the IP address `caller`."""

@@ -34,7 +34,7 @@ from cluster.api.tokens import Claims
 from peer.bitfield import BitfieldError, PieceSet, from_wire, to_wire, without
 from peer.strategy import events as ev
 from peer.swarm.address_order import answering_first
-from peer.swarm.authorization import AccessRejectedError, Authorizer
+from peer.swarm.authorization import Authorizer, RequestRejectedError
 from peer.swarm.client import Endpoint
 from peer.swarm.connection import FloodError, SwarmConnection, WebSocket, close_socket
 from peer.swarm.connection_errors import describe_connection_failure
@@ -294,7 +294,7 @@ class SwarmConnections:
         try:
             claims = self._authorizer.check(hello.token, peer_id, group)
             have = from_wire(hello.have, swarm.pieces)
-        except (AccessRejectedError, BitfieldError) as error:
+        except (RequestRejectedError, BitfieldError) as error:
             raise PeerRejectedError(str(error)) from error
         if not self._authorizer.allows(claims, swarm.manifest_id):
             raise PeerRejectedError("the peer's access was revoked")
@@ -331,7 +331,7 @@ class SwarmConnections:
         try:
             async for data in connection.received_frames():
                 self._handle(swarm, connection, decode(data))
-        except (FrameError, AccessRejectedError, ConnectionError):
+        except (FrameError, RequestRejectedError, ConnectionError):
             pass
         except FloodError:
             swarm.banned.add(peer_id)

@@ -4,7 +4,7 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from cluster.api.tokens import Claims, VerifyingKey, sign_token
-from peer.swarm.authorization import AccessRejectedError, Authorizer
+from peer.swarm.authorization import Authorizer, RequestRejectedError
 
 
 @pytest.mark.parametrize(
@@ -17,6 +17,6 @@ def test_a_token_is_for_one_peer_and_one_group(peer_id: str, group: str, code: s
     authorizer = Authorizer(wall_ms=lambda: 1000)
     authorizer.set_keys([VerifyingKey("k", key.public_key().public_bytes_raw())])
     assert authorizer.check(token, "p", "boats").user == "ben"
-    with pytest.raises(AccessRejectedError) as rejected:
+    with pytest.raises(RequestRejectedError) as rejected:
         authorizer.check(token, peer_id, group)
     assert (rejected.value.status, rejected.value.code) == (403, code)
