@@ -63,7 +63,7 @@ def begin_new_cluster(state: State, node_id: str, tokens_end_ms: int) -> None:
     # revision, `first_epoch`, exceeds the epoch of every old token, so a revocation there invalidates them
     # all. New tokens take their epoch from the membership, which therefore moves into the new era too.
     first_epoch = state.revision - state.revision % REVISIONS_AHEAD
-    for group, _ in list(state.groups.items()):
+    for group in list(state.groups):
         for user, member in list(state.members.rows(group).items()):
             state.members.put(group, user, replace(member, epoch=member.epoch + skipped))
         # Removed files are keyed by revision. Comparing the key with a member's epoch tells whether the

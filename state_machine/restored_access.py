@@ -52,7 +52,7 @@ def _entries(state: State, now_ms: int) -> Iterator[_Entry]:
     def rule_for(command: c.Command) -> Callable[[Draft], object]:
         return partial(RULES[type(command)], state, command)
 
-    for user, _ in state.users.items():
+    for user in state.users:
         yield _Entry(f"user:{user}", partial(_revoke_user, state, user, "", now_ms), user)
         for peer_id, peer in state.user_peers(user).items():
             device = peer.name or f"unnamed/{peer_id}"  # No name contains a slash.
@@ -68,7 +68,7 @@ def _entries(state: State, now_ms: int) -> Iterator[_Entry]:
         if not (operator.node_id or operator.revoked_ms):  # The operators of nodes are always revoked.
             name = f"operator:{operator.name}/{fingerprint[:16]}"
             yield _Entry(name, rule_for(c.RevokeOperator(fingerprint, now_ms)))
-    for node_id in {key.node_id.removesuffix(INHERITED_SUFFIX) for _, key in state.signing_keys.items()}:
+    for node_id in {key.node_id.removesuffix(INHERITED_SUFFIX) for key in state.signing_keys.values()}:
         yield _Entry(f"tracker:{node_id}", partial(_revoke_tracker, state, node_id))
 
 

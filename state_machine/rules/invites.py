@@ -269,7 +269,7 @@ def revoke_all_invites(state: State, command: RevokeAllInvites, draft: Draft) ->
     # A removed node that stores an operator's key still controls the cluster, and may even have run this rotation.
     in_control = {
         *command.node_ids,
-        *(row.node_id for _, row in state.operators.items() if not row.revoked_ms),
+        *(row.node_id for row in state.operators.values() if not row.revoked_ms),
     }
     state.tracker_devices.drop_where(lambda node_id, _: node_id not in in_control)
 

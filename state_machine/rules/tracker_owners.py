@@ -37,7 +37,7 @@ def claim_tracker(state: State, command: ClaimTracker, draft: Draft) -> None:
         return
     # "open" is also the default, so only the operator audit log shows that someone has chosen it. The action
     # has the name of the API operation `SetPolicy`.
-    has_explicit_policy = any(act.action == "set_policy" for _, act in state.operator_actions.items())
+    has_explicit_policy = any(act.action == "set_policy" for act in state.operator_actions.values())
     is_first_claim = len(state.tracker_owners) == 0
     if is_first_claim and not has_explicit_policy:
         state.registration = "invitation"
@@ -138,7 +138,7 @@ def _is_closed(state: State) -> bool:
 
 def _owners(state: State) -> set[str]:
     """Return the users who own a tracker, except for disabled ones."""
-    names = {owner.user for _, owner in state.tracker_owners.items() if owner.user is not None}
+    names = {owner.user for owner in state.tracker_owners.values() if owner.user is not None}
     return {name for name in names if (user := state.users.get(name)) is not None and not user.is_disabled}
 
 

@@ -150,7 +150,7 @@ def last_session_expiry_ms(service: Service, user: str) -> int:
     age of the newest key bounds when the sessions were issued.
     """
     signing_keys = service.state.signing_keys
-    newest_key_added_ms = max((key.added_ms for _, key in signing_keys.items()), default=0)
+    newest_key_added_ms = max((key.added_ms for key in signing_keys.values()), default=0)
     # That key's last session is issued at the end of its signing period, and then lasts a full lifetime.
     seconds = service.settings.signing_key_seconds + service.settings.session_seconds
     return max(session_expiry_ms(service, user), newest_key_added_ms + round(seconds * 1000))

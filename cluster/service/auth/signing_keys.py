@@ -51,7 +51,7 @@ class KeyRing(Mapping[str, VerifyingKey]):
         return VerifyingKey(key_id, row.public_key, row.valid_until_ms)
 
     def __iter__(self) -> Iterator[str]:
-        return (key_id for key_id, _ in self._machine.state.signing_keys.items())
+        return iter(self._machine.state.signing_keys)
 
     def __len__(self) -> int:
         return len(self._machine.state.signing_keys)
