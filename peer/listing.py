@@ -28,7 +28,7 @@ from typing import Final, NamedTuple, TypeAlias
 from msgspec import Struct
 
 from peer.manifest import Entry, FileEntry, FolderEntry, LinkEntry, Manifest, path_of
-from peer.paths import PATH_BYTES_MAX, fold_case
+from peer.paths import PATH_BYTES_MAX, base_name, fold_case
 from trimaran.errors import ConflictError
 from trimaran.reports import SortKey
 from trimaran.rpc.files import LINKS_MAX
@@ -282,7 +282,7 @@ class Listings:
                     found.sort(key=lambda row: key(tree.item(row)), reverse=order.is_descending)
             elif search:
                 all_rows = self.find(manifest, order, "")
-                return (row for row in all_rows if search in fold_case(tree.path(row).rpartition("/")[2]))
+                return (row for row in all_rows if search in fold_case(base_name(tree.path(row))))
             else:
                 found = list(tree.by_name(order.folder, order.is_recursive))
             return iter(sorted(found, key=lambda row: tree.leaf(row) is not None))  # Folders first.

@@ -36,6 +36,7 @@ from cluster.api.network.acceptor import client_network
 from cluster.api.tasks import KeyedLocks, TaskSet, finish_even_if_cancelled
 from peer.home.records import GroupKey
 from peer.manifest import FileEntry, FolderEntry, LinkEntry, Manifest
+from peer.paths import base_name
 from peer.public_links import pages
 from peer.public_links.links import PublicLink, PublicLinks
 from peer.public_links.ranges import content_range, requested_range
@@ -215,7 +216,7 @@ class PublicLinkServer:
         headers = {
             "Accept-Ranges": "bytes",
             "Cache-Control": "private, no-transform",
-            "Content-Disposition": _disposition(entry.path.rpartition("/")[2] or link.name),
+            "Content-Disposition": _disposition(base_name(entry.path) or link.name),
             "Content-Security-Policy": "default-src 'none'; sandbox",
             "Content-Type": "application/octet-stream",
             "ETag": etag,

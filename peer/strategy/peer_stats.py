@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import Final
 
+from cluster.api.network.backoff import backoff_seconds
 from peer.bitfield import PieceSet
 from peer.strategy.bandwidth import Delivery, Latency, RateMeter
 from peer.strategy.events import Fault
@@ -141,7 +142,7 @@ class SourcePeer:
         The pause lasts at least `seconds_min`.
         """
         self.failures += 1
-        pause = min(REQUEST_RETRY_SECONDS * 2 ** min(self.failures - 1, 8), REQUEST_RETRY_SECONDS_MAX)
+        pause = backoff_seconds(self.failures, REQUEST_RETRY_SECONDS, REQUEST_RETRY_SECONDS_MAX)
         self.available_at = max(self.available_at, now + max(pause * (0.5 + rng.random()), seconds_min))
         if self.pipeline_depth_max < PIPELINE_DEPTH_MAX:
             self.pipeline_depth_max = max(1, self.pipeline_depth_max // 2)
@@ -168,7 +169,5 @@ class SourcePeer:
         once.
         """
         self.connect_failures += 1
-        pause = min(
-            CONNECTION_RETRY_SECONDS * 2 ** min(self.connect_failures - 1, 8), CONNECTION_RETRY_SECONDS_MAX
-        )
+        pause = backoff_seconds(self.connect_failures, CONNECTION_RETRY_SECONDS, CONNECTION_RETRY_SECONDS_MAX)
         self.connect_at = now + pause * (0.5 + rng.random())

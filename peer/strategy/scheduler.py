@@ -98,7 +98,6 @@ class PieceScheduler:
         self.wait_reason: WaitReason | None = None  # Why no request is open.
         self._is_done_reported = False
         self.wake_at: float | None = 0.0  # When to call `actions` even without an event. None means no timer.
-        self.received_bytes = 0  # Counts only verified pieces.
         self.duplicate_pieces = 0  # Pieces that a peer sent, or started to send, redundantly.
         self._handlers: dict[type[Any], Callable[[Any, float], None]] = {
             ev.PeerJoined: self.peers.peer_joined,
@@ -243,7 +242,6 @@ class PieceScheduler:
         self.requests.piece_arrived(request, now)  # Does nothing if `PieceArrived` was already reported.
         self.requests.end(request, now)
         if is_new:
-            self.received_bytes += request.length_bytes
             self._progress.busy(request.requested_at)
             self._progress.add(request.length_bytes, now)
             self._progress_at, self._starved_at = now, None

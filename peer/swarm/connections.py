@@ -107,7 +107,7 @@ class SwarmConnections:
         # A publisher's semaphore exists only while an attempt holds it or waits for it.
         self._attempts: WeakValueDictionary[str, asyncio.Semaphore] = WeakValueDictionary()
         self._peer_exchange = PeerExchange(
-            lambda *call: asyncio.get_running_loop().call_later(*call),
+            asyncio.get_running_loop().call_later,
             random.Random(),  # noqa: S311 - only samples peers
         )
         # Pending attempts, by swarm and peer id.
@@ -183,13 +183,8 @@ class SwarmConnections:
             try:
                 async with asyncio.timeout(CONNECT_SECONDS + HELLO_SECONDS):
                     connection = await self._connect(swarm, endpoint.peer_id, address)
-            except (PeerRejectedError, aiohttp.WSServerHandshakeError) as error:
-                reached = True
-                swarm.record_connect_failure(
-                    endpoint.peer_id, f"{address}: {describe_connection_failure(error)}"
-                )
-                continue
-            except (OSError, aiohttp.ClientError, TimeoutError, ValueError) as error:
+            except (PeerRejectedError, OSError, aiohttp.ClientError, TimeoutError, ValueError) as error:
+                reached |= isinstance(error, PeerRejectedError | aiohttp.WSServerHandshakeError)
                 swarm.record_connect_failure(
                     endpoint.peer_id, f"{address}: {describe_connection_failure(error)}"
                 )

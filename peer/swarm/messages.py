@@ -22,6 +22,7 @@ from cluster.api.decoding import DECODE_ERRORS
 from cluster.api.types import PeerId
 from peer.bitfield import PieceSet, from_wire, mask_from_indices, mask_indices, to_wire
 from state_machine import limits
+from state_machine.schema.operations import Body
 
 PEX_PEERS_MAX: Final = 64
 INDICES_MAX: Final = 4096
@@ -138,7 +139,7 @@ _Count = Annotated[int, Meta(ge=0, le=limits.FILE_SIZE_BYTES_MAX)]
 Range: TypeAlias = tuple[_Count, _Count]
 
 
-class PieceBody(Struct, frozen=True, forbid_unknown_fields=True):
+class PieceBody(Body):
     """The body of `POST .../pieces/INDEX`. With `ranges`, only the chunks that start in them are requested.
 
     `compress` is True if bandwidth is the bottleneck, False to forbid compression, and None to let the sender
@@ -149,7 +150,7 @@ class PieceBody(Struct, frozen=True, forbid_unknown_fields=True):
     compress: bool | None = None
 
 
-class NextBody(Struct, frozen=True, forbid_unknown_fields=True):
+class NextBody(Body):
     """The body of `POST .../next`, which lets the sender choose a piece from the bitfield `want`.
 
     `in_part` is the bitfield of pieces that are only partly needed. If the sender chooses one of those, it
@@ -161,7 +162,7 @@ class NextBody(Struct, frozen=True, forbid_unknown_fields=True):
     compress: bool | None = None
 
 
-class PagesBody(Struct, frozen=True, forbid_unknown_fields=True):
+class PagesBody(Body):
     """The body of `POST .../pages`. `pages` holds indexes into the page hashes of the manifest's root.
 
     The response is a msgpack array with all of these pages, each compressed.
@@ -170,7 +171,7 @@ class PagesBody(Struct, frozen=True, forbid_unknown_fields=True):
     pages: Annotated[list[_Count], Meta(min_length=1, max_length=PAGES_MAX)]
 
 
-class ListsBody(Struct, frozen=True, forbid_unknown_fields=True):
+class ListsBody(Body):
     """The body of `POST .../lists`. `files` holds file numbers in the manifest.
 
     The response is a msgpack array with the chunk lists of a prefix of `files`. An entry is empty if the peer

@@ -59,6 +59,8 @@ SETTINGS: Final[dict[str, Any]] = {
     "listen_interfaces": "",
     "stop_tracker_timeout": 1,
 }
+_STATES: Final = libtorrent.torrent_status.states
+_CHECKING: Final = (_STATES.checking_files, _STATES.checking_resume_data, _STATES.queued_for_checking)
 
 
 class Stopped(Exception):
@@ -172,9 +174,7 @@ class Downloader:
         self._params.flags |= libtorrent.torrent_flags.upload_mode
         self._session = libtorrent.session(SETTINGS)  # This session listens on no port.
         torrent = self._add(self._folder)
-        states = libtorrent.torrent_status.states
-        checking = (states.checking_files, states.checking_resume_data, states.queued_for_checking)
-        if not self._wait(torrent, lambda status: status.state not in checking).is_seeding:
+        if not self._wait(torrent, lambda status: status.state not in _CHECKING).is_seeding:
             raise _conflict(target)
 
     def _raise_errors(self, status: Any) -> None:
@@ -219,9 +219,8 @@ def _read_source(source: str) -> Any:
 
 
 def _progress(status: Any) -> Running:
-    states = libtorrent.torrent_status.states
     message = ""
-    if status.state in (states.checking_files, states.checking_resume_data, states.queued_for_checking):
+    if status.state in _CHECKING:
         state = State.VERIFYING
     elif status.num_peers:
         state = State.DOWNLOADING

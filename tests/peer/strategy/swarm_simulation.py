@@ -310,7 +310,10 @@ class Swarm:
         if peer.sample_seconds:
             if self.now < peer.sample_due_at:
                 return
-            before_bytes, peer.sampled_at_bytes = peer.sampled_at_bytes, peer.download.received_bytes
+            before_bytes, peer.sampled_at_bytes = (
+                peer.sampled_at_bytes,
+                sum(source.received_bytes for source in peer.download.peers.sources.values()),
+            )
             if (
                 has_source
                 and peer.sampled_at_bytes > before_bytes
