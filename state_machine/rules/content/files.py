@@ -242,14 +242,23 @@ def _list_as_removed(state: State, draft: Draft, command: RemoveFile) -> None:
         is_automatic=bool(command.parent_id),
     )
     state.removed_files.put(group, str(draft.revision), removed)
-    excess = state.removed_version_counts.get(group, 0) - limits.REMOVED_VERSIONS_PER_GROUP_MAX
-    if excess > 0:
-        _evict_removed_files(state, group, excess)
+    total, limit = state.removed_version_counts.get(group, 0), limits.REMOVED_VERSIONS_PER_GROUP_MAX
+    if _is_protected(removed) and total > limit // 2:
+        protected = filter(_is_protected, state.removed_files.rows(group).values())
+        if sum(len(row.versions) for row in protected) > limit // 2:
+            raise RuleError(Error.REMOVED_FILES_FULL, group=group)
+    if total > limit:
+        _evict_removed_files(state, group, total - limit)
+
+
+def _is_protected(row: RemovedFile) -> bool:
+    """Return whether a record must not be evicted, because that would let an editor purge another member's file."""
+    return row.is_automatic and not row.is_purged and row.removed_by != row.versions[-1].owner
 
 
 def _evict_removed_files(state: State, group: str, version_count: int) -> None:
     """Evict the oldest removed files of the user who removed the most, until `version_count` versions are freed."""
-    rows = state.removed_files.rows(group)
+    rows = {key: row for key, row in state.removed_files.rows(group).items() if not _is_protected(row)}
     counts: Counter[str] = Counter()
     for row in rows.values():
         counts[row.removed_by] += len(row.versions)
