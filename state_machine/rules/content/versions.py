@@ -119,11 +119,14 @@ def _add_version(state: State, draft: Draft, group: str, name: str, new: File, a
     before = state.files.get(group, name)
     era = state.groups[group].restored_floor
     new = replace(new, number=history.last_version_number(state, group, name) + 1, era=era)
-    # Closing a gap would discard the changes in it, so a publisher that needs too many has to wait instead.
     if len(new.lineage.ranges) > limits.LINEAGE_RANGES_MAX and (
         before is None or len(new.lineage.ranges) > len(before.lineage.ranges) + (before.era != era)
     ):
-        raise RuleError(Error.TOO_MANY_SKIPS, name=name)
+        # Closing a gap discards the changes in it, so only a person may do that. Forged gaps must not block a repair.
+        if new.is_automatic or actor.is_key:
+            raise RuleError(Error.TOO_MANY_SKIPS, name=name)
+        closed = new.lineage.ranges[0][0], new.lineage.stamp
+        new = replace(new, lineage=replace(new.lineage, ranges=(closed,)))
     if before is None:
         history.mark_name_used(state, group, name)
         draft.emit(
