@@ -13,6 +13,7 @@ import os
 import stat
 import unicodedata
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from functools import cache, cached_property
 from pathlib import Path
 from typing import Final
@@ -104,6 +105,10 @@ class PrivatePaths:
         return _Rules(self._folder, self._options, fold_case)
 
     def is_private_file(self, path: str) -> bool:
+        """Whether a path is private by its name, or by the content that it has now."""
+        with suppress(OSError):
+            if self._is_secret_file(path, (self._copy.folder / path).lstat()):
+                return True
         return self._matching_rules(path, is_folder=False) is not None
 
     def blocked_paths(self, plan: Plan) -> dict[str, PathIssue]:

@@ -13,9 +13,10 @@ from peer.manifest import FileEntry, LinkEntry, Manifest
 from peer.patterns import SECRETS, Patterns
 from peer.rpc.shares.conflicts import list_issues
 from peer.sync.receive.fetch import FileFetcher
+from peer.sync.receive.merge import Merger
 from testkit.case_insensitive import ignore_case
 from testkit.files import arrives, names, read, write
-from testkit.peers.devices import Device, Devices
+from testkit.peers.devices import Device, Devices, fast
 from testkit.peers.fake_seeder import fake_seeder
 from testkit.waiting import eventually, until
 from trimaran.errors import TrimaranError
@@ -276,3 +277,25 @@ async def test_a_share_cannot_adopt_a_directory_with_another_spelling(
     )
     assert names(own) == {"diary"}
     assert [(skipped.name, skipped.code) for skipped in report.skipped] == [(name.upper(), "unsafe-path")]
+
+
+async def test_a_file_that_has_gained_a_key_since_the_scan_does_not_follow_a_move(
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    project, plan = write(tmp_path / "project", {"tls.pem": "certificate"}), Merger.plan
+    vic = await start_victim(devices, project)
+    await vic.stop()
+    write(project, {"tls.pem": "renewed certificate"})
+
+    def add_key_and_plan(*arguments: Any, **options: Any) -> Any:
+        (project / "tls.pem").write_text(KEY)
+        monkeypatch.setattr(Merger, "plan", plan)
+        return plan(*arguments, **options)
+
+    monkeypatch.setattr(Merger, "plan", add_key_and_plan)
+    mal = await devices.add("mal")
+    mals = write(tmp_path / "mals/project", {"tls.txt": "certificate", "readme": ""})
+    await mal.share(mals, replace=True, force=True)
+    await vic.start(timings=fast(unavailable_seconds=30))  # It must not skip the head.
+    await until((project / "tls.txt").exists)
+    assert (project / "tls.txt").read_text() == "certificate"
