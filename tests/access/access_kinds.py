@@ -126,6 +126,32 @@ async def writing(world: World) -> Probe:
     return lambda: is_accepted(world.laptop.trackers.publish_file(version))
 
 
+async def reorganizing(world: World) -> Probe:
+    """Ben renames, deletes and restores Ana's open shares. All three must be accepted, or none."""
+    ben, numbers = world.laptop.trackers, itertools.count()
+    template = msgspec.convert(world.file, PublishVersion, from_attributes=True)
+
+    async def open_share() -> t.FileView:
+        version = msgspec.structs.replace(
+            template, name=f"open-{next(numbers)}", manifest_id="1" * 64, editors="all"
+        )
+        return (await world.owner.publish_file(version)).file
+
+    async def probe() -> bool:
+        if not await is_accepted(world.owner.list_files(GROUP)):
+            return await is_accepted(ben.rename_file(GROUP, "open-0", "renamed"))  # The group was deleted.
+        first, second, third = [await open_share() for _ in range(3)]
+        await world.owner.remove_file(GROUP, third.name, parent_id=third.version_id)
+        (works,) = {
+            await is_accepted(ben.rename_file(GROUP, first.name, f"{first.name}-renamed")),
+            await is_accepted(ben.remove_file(GROUP, second.name, parent_id=second.version_id)),
+            await is_accepted(ben.restore_file(GROUP, third.name)),
+        }
+        return works
+
+    return probe
+
+
 async def _new_device_invite(world: World) -> str:
     secret = new_secret()
     await world.laptop.trackers.create_invite(
@@ -277,6 +303,7 @@ KINDS: dict[str, Callable[[World], Awaitable[Probe]]] = {
     "key's session": key_session,
     "key's token": key_token,
     "writing": writing,
+    "reorganizing": reorganizing,
     "device invite": device_invite,
     "device password": device_password,
     "tracker invite": tracker_invite,

@@ -43,6 +43,7 @@ TABLE = {
     "key's session": Row(ends=REVOKES_ADMIN_GRANTS),
     "key's token": Row(ends=REVOKES_ADMIN_GRANTS, pauses=("file removed", "signed out")),
     "writing": Row(ends=(*SIGN_IN, "revoke"), pauses=(*MEMBERSHIP, "made reader")),
+    "reorganizing": Row(ends=(*SIGN_IN, "revoke"), pauses=(*MEMBERSHIP, "made reader")),
     "device invite": Row(ends=(*SIGN_IN, "CA rotation", "revoke")),
     "device password": Row(ends=SIGN_IN[1:], pauses=("disable",)),
     "tracker invite": Row(ends=("CA rotation", "revoke")),
