@@ -228,7 +228,7 @@ class Binder:
         if copy.staging:
             await self._copies.discard_download(live, keeps_copy=True)
         manifest = None
-        if base is not None and (base.manifest_id, base.shared_by) == (head.manifest_id, head.shared_by):
+        if base is not None and (base.manifest_id, base.shared_by) == (head.manifest_id, head.sole_author):
             manifest = await self._downloads.saved_manifest(head)
         if manifest is not None:
             await self._offers.offer(copy.group, head, manifest)

@@ -332,7 +332,7 @@ def _successor(situation: Situation) -> t.FileView | None:
     # back. Files that were shared from here are the user's own, even if somebody else published the same
     # content first.
     author = situation.user if copy.is_source and folder is None else copy.base.shared_by
-    is_same = (other.manifest_id, other.shared_by) == (copy.base.manifest_id, author)
+    is_same = (other.manifest_id, other.sole_author) == (copy.base.manifest_id, author)
     # The folder would publish its later changes to the new share, which a mere editor must not bring about.
     if folder is not None and folder.publishes:
         is_same &= {other.owner, other.shared_by} <= {copy.base.owner, situation.user}

@@ -85,9 +85,10 @@ class UpdateJob:
         precedes_withdrawal = (
             version.parent_id == base.version_id or version.withdrawn_revision < base.version_id
         )
+        author = version.shared_by if precedes_withdrawal else version.sole_author
         # An incomplete working copy may still have files that were withdrawn before its base.
         return self.copy.is_complete and (
-            base.shared_by == version.shared_by or (self.is_two_way and precedes_withdrawal)
+            base.shared_by == author or (self.is_two_way and precedes_withdrawal)
         )
 
     @property

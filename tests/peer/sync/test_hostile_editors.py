@@ -14,7 +14,8 @@ from state_machine.schema.lineage import Lineage
 from testkit.files import arrives, read, write
 from testkit.peers.devices import Devices
 from testkit.peers.fake_seeder import fake_seeder
-from testkit.peers.manifests import Forged
+from testkit.peers.manifests import Forged, decode_manifest
+from testkit.peers.raw_member import raw_member
 from testkit.waiting import eventually, until
 from trimaran.reports import SyncMode, SyncState
 
@@ -235,3 +236,62 @@ async def test_a_forged_skip_does_not_offer_another_groups_manifest(devices: Dev
             lambda report: is_offered() or report.reason_code in ("no-peers", "bad-manifest")
         )
         assert not is_offered()
+
+
+@pytest.mark.parametrize("mode", ["two-way", "replica"])
+async def test_a_withdrawn_file_does_not_return_through_a_later_version_of_its_author(
+    devices: Devices, tmp_path: Path, mode: str
+) -> None:
+    ben, ana, anas, bens = await devices.add("ben"), await devices.add("ana"), tmp_path / "a", tmp_path / "b"
+    await ana.sync.add(PROJECT, write(anas, readme="", leak="secret"), allow_mass_deletion=True)
+    if mode == "replica":
+        await ben.replicas.add("boats", bens)
+    else:
+        await ben.sync.add(PROJECT, bens)
+        await ben.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
+    await eventually(lambda: ana.log(PROJECT), lambda versions: versions[0].seeders == 2)
+    await ben.stop()
+    write(anas, leak=None)
+    await eventually(lambda: ana.file_paths(PROJECT), lambda paths: paths == ["readme"])
+    await ana.rm(f"{PROJECT}@1")
+    async with fake_seeder(devices, "mal") as mal:
+        # Ana's folder merges the forged skip, which makes her the author of a version with the bait.
+        bait = FileEntry("leak", 6, blake3_digest(b"secret"), stamp=2)
+        await mal.publish("project", Manifest.of("folder", [bait]), lineage=Lineage(((2, 2),)))
+        await eventually(lambda: ana.log(PROJECT), lambda versions: versions[-1].version == 4)
+        await mal.leave()
+    await ben.start()
+    head = (await ana.log(PROJECT))[-1]
+    await eventually(lambda: devices.request_manifest(ben, head.manifest_id), bool)
+    if mode == "two-way":
+        await ben.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
+    else:
+        await ben.until_transfers(
+            lambda rows: any(row.reason_code == "missing-pieces" for row in rows) or (anas / "leak").exists()
+        )
+    assert not await (await raw_member(devices, "ana")).is_served(ben, head.manifest_id)
+
+
+async def test_a_deleted_share_does_not_return_through_a_merge_by_its_author(
+    devices: Devices, tmp_path: Path
+) -> None:
+    ana, anas = await devices.add("ana"), write(tmp_path / "anas", leak="secret", note="note")
+    await ana.share(anas / "leak")
+    (leak,) = await ana.log("boats/leak")
+    encoded = await devices.request_manifest(ana, leak.manifest_id)
+    assert encoded is not None
+    await ana.rm("boats/leak")
+    await ana.sync.add("boats/note", anas / "note")
+    await ana.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
+    async with fake_seeder(devices, "mal") as mal:
+        # Ana's folder merges the forged skip, which makes her the author of a version with the deleted manifest.
+        await mal.publish("note", decode_manifest(leak.manifest_id, encoded), lineage=Lineage(((1, 1),)))
+        await eventually(lambda: ana.log("boats/note"), lambda versions: len(versions) == 3)
+        await mal.trackers.rename_file("boats", "note", "leak")
+        await mal.leave()
+    await ana.until_cached("leak")
+    await ana.restart()
+    report = await ana.until_sync(
+        lambda report: report.reason_code in ("missing-pieces", "no-peers") or report.present
+    )
+    assert not report.present and (await ana.log("boats/leak"))[-1].seeders == 0
