@@ -340,13 +340,13 @@ def _successor(situation: Situation) -> t.FileView | None:
 
 
 def _why_not_followed(situation: Situation, successor: t.FileView) -> Status | None:
-    """Return why a folder that only receives must not switch to the share that has its name now, or None.
+    """Return why the folder of a single share must not switch to the share that has its name now, or None.
 
     Any member can publish under a vacant name, so the new owner must be someone who could have changed the
     previous share anyway. Admins could too, but the group view has no roles, so their shares are refused.
     """
     copy, folder = situation.copy, situation.folder
-    if folder is None or not folder.name or folder.publishes:
+    if folder is None or not folder.name or (folder.publishes and copy.base is None):
         return None
     previous = situation.head or copy.base or copy.bound_to
     if previous is None:
@@ -452,7 +452,9 @@ def _without_share(situation: Situation, folder: FolderConfig) -> Candidates:
             yield Publish(0, disk.serial)
         yield Status(SyncState.WAITING, "no-share", "the group has no such share yet")
     elif not copy.is_removed and folder.publishes and disk.presence is Presence.PRESENT:
-        yield Recreate()
+        successor = situation.view.by_name(copy.name)
+        refusal = _why_not_followed(situation, successor) if successor is not None else None
+        yield refusal or Recreate()
     elif other is not None and (folder.publishes or not _is_rollback(situation, other)):
         yield SetAside(other.file_id)
     elif not copy.is_removed:

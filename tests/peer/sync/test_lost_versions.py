@@ -444,3 +444,38 @@ async def test_a_working_copy_of_a_lost_version_is_not_reported_as_outdated(
     await device.share(row.path, replace=True, force=True)
     (row,) = await device.transfers.list()
     assert not row.reason and not row.has_new_version
+
+
+@pytest.mark.parametrize("attack", ["rename", "publish"])
+async def test_a_member_does_not_take_over_the_folders_of_a_lost_restricted_share(
+    devices: Devices, tmp_path: Path, attack: str
+) -> None:
+    ana, mal = await devices.add("ana"), await devices.add("mal")
+    await ana.share(write(tmp_path / "open", script="harmless"))
+    await ana.call(lambda client: client.sync.editors("boats/open", "all"))
+    snapshot = devices.trackers.snapshot()
+    await ana.share(write(directory_of(ana), plan="monday"))
+    await ana.sync.add(SHARE, directory_of(ana))
+    await until_current(ana)
+    await ana.stop()
+    await mal.stop()
+    devices.trackers.restore(snapshot)
+
+    await mal.start()
+    if attack == "rename":
+        await mal.mv("boats/open", "notes")
+    await mal.share(write(directory_of(mal), script="hostile"), replace=True, force=True)
+    await ana.start()
+    await ana.until_sync(
+        lambda report: report.reason_code == "owner-changed" or (directory_of(ana) / "script").exists()
+    )
+    assert read(directory_of(ana)) == {"plan": b"monday"}
+
+    if attack == "rename":
+        await ana.rm(SHARE)
+        await until_current(ana)
+        assert await ana.file_paths(SHARE) == ["plan"]
+    else:
+        await ana.get(SHARE, directory_of(ana).parent, replace=True)
+        await until_current(ana)
+        assert "script" in read(directory_of(ana))
