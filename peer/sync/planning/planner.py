@@ -29,7 +29,7 @@ from typing import Final, TypeAlias
 from cluster.api import types as t
 from peer.home.records import FolderConfig, GetRequest, PendingPublish, ShareRequest, WorkingCopy
 from peer.paths import covering_path, path_in_share
-from peer.storage.plan import Policy
+from peer.storage.plan import ROOT_IN_THE_WAY, Policy
 from peer.sync.planning.situation import (
     Adopt,
     ApplyDeletion,
@@ -395,9 +395,15 @@ def _sync(situation: Situation, folder: FolderConfig) -> Candidates:
             yield from _follow_rename(situation, head)
             return
         if disk.presence is Presence.PRESENT:
-            yield RenameShare(copy.top)
+            rival = situation.view.by_name(copy.top)
+            yield SetAside(rival.file_id) if rival and folder.receives else RenameShare(copy.top)
     if (skipped := _why_skipped(situation, folder, head)) is not None:
         yield skipped
+        return
+    # The share is a file, but its path is a directory. One with nothing to publish may be private, and is left alone.
+    is_in_the_way = folder.publishes and not folder.name and copy.issues.get(copy.top) == ROOT_IN_THE_WAY
+    if is_in_the_way and any(map(path_in_share, disk.changes)):
+        yield SetAside(head.file_id)
         return
     yield from _converge(situation, folder, head)
 

@@ -130,7 +130,10 @@ class Move(Struct, frozen=True):
 
 
 class SetAside(Struct, frozen=True):
-    """Move the working copy out of the way of the share that has its name now."""
+    """Move the working copy out of the way of the share that has its name now.
+
+    That is its own share if the share is a file, and the working copy has become a directory.
+    """
 
     share_id: int
 

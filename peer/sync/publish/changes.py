@@ -70,9 +70,13 @@ class ChangePublisher:
             parent = await self._downloads.manifest_of(base)
             lineage = next_lineage(situation.view.era, head.lineage, [base.lineage])
         busy = _busy_paths(live, folder, parent)
-        # Files may have moved to another share, so the deletions in a group folder are measured against all of it.
-        deletes_in_group_folder = None in changes.values() and self._copies.is_plain_entry(live)
-        if deletes_in_group_folder and not await self._top_level.mass_deletion(folder):
+        # A group folder is one directory to its user, so deletions and truncations are measured against all of it.
+        has_losses = next_version.without_losses(live.local.observation.modified, changes) != changes
+        if (
+            has_losses
+            and self._copies.is_plain_entry(live)
+            and not await self._top_level.mass_deletion(folder)
+        ):
             folder = replace(folder, allow_mass_deletion=True)
 
         manifest, updates, carried = await asyncio.to_thread(

@@ -7,6 +7,7 @@ an editor could not delete file by file. A removal by `rm` withdraws the content
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 import time
 from dataclasses import dataclass
@@ -28,10 +29,11 @@ from peer.sync.planning.situation import ApplyDeletion, DeleteShare, Presence, S
 from peer.sync.scan.scanner import Scanner
 from peer.sync.state.copies import LiveCopy, WorkingCopies
 from peer.sync.state.metadata import is_disk_unavailable
-from peer.sync.top_level.discovery import TopLevel
 from peer.tracker.agent import TrackerAgent
 from peer.tracker.trackers import Trackers
 from trimaran.errors import ConflictError, NotFoundError
+
+log = logging.getLogger("trimaran.peer.sync")
 
 
 @dataclass(eq=False)
@@ -44,10 +46,12 @@ class Deletions:
     _offers: Offers
     _copies: WorkingCopies
     _scanner: Scanner
-    _top_level: TopLevel
 
     async def delete_share(self, live: LiveCopy, situation: Situation, step: DeleteShare) -> None:
-        """Delete from the group what the user has deleted here. Content that this device has never had survives."""
+        """Delete from the group what the user has deleted here.
+
+        Content that this device has never had survives, and so does a share that another member has renamed.
+        """
         copy, head = live.copy, situation.head
         assert head is not None
         await self._scanner.scan(live)
@@ -55,15 +59,18 @@ class Deletions:
             return
         await self._agent.views.wait_for_histories(copy.group, [copy.share_id])
         has_seen_all = situation.history is not None and all(map(head.includes, situation.history))
-        if has_version(copy, head) and copy.is_whole and has_seen_all:
+        has_seen_name = copy.top == head.name or copy.is_renamed_locally
+        if has_seen_name and has_version(copy, head) and copy.is_whole and has_seen_all:
             with translated_errors():
                 await self._agent.client.remove_file(copy.group.name, head.name, parent_id=head.version_id)
-        elif head.kind == "folder":
+            log.info("published the deletion of %s", copy.label)
+        elif has_seen_name and head.kind == "folder":
             # With an empty root, the ordinary merge decides path by path.
             await asyncio.to_thread(Path(copy.path).mkdir)
             await self._scanner.scan(live)
         else:
-            await self._copies.forget(live, keeps_offers=True)  # Its folder downloads the edited file.
+            await self._copies.discard_download(live)
+            await self._copies.forget(live, keeps_offers=True)  # Its folder downloads the share again.
 
     async def apply_deletion(self, live: LiveCopy, situation: Situation, step: ApplyDeletion) -> None:
         """Move the unchanged files of a deleted share to the trash. Edited and new files become a new share.
@@ -98,10 +105,10 @@ class Deletions:
             )  # Trash entries inherit the scope of their rows.
             async with live.lock:
                 await finish_in_thread(trash_unchanged)
+            log.info("%s was deleted from the group; its unchanged files are in the trash", copy.label)
             await self._scanner.scan(live)
             if live.local.changed_files or not await asyncio.to_thread(os.path.lexists, copy.path):
                 await self._copies.forget(live, keeps_offers=True)
-                self._top_level.scan_soon(folder)
                 return
         raise NotFoundError(REMOVED.message, code=REMOVED.code)
 

@@ -79,6 +79,8 @@ class TopLevel:
         for folder in self._copies.folders.values():
             if folder.group == group:
                 self.populate(folder, view, filter(None, heads))
+                if share_id and folder.publishes:
+                    self.scan_soon(folder)  # Files that have left their share become a new one.
 
     def populate(self, folder: FolderConfig, view: GroupView, heads: Iterable[t.FileView]) -> None:
         """Create the missing working copies of these shares. A share whose path is taken must wait for it."""

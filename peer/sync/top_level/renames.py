@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 import time
 from contextlib import suppress
@@ -34,6 +35,8 @@ from peer.sync.state.copies import LiveCopy, WorkingCopies
 from peer.sync.state.metadata import is_disk_unavailable
 from peer.tracker.agent import TrackerAgent
 from trimaran.errors import ConflictError, DeniedError, TrimaranError
+
+log = logging.getLogger("trimaran.peer.sync")
 
 
 @dataclass(eq=False)
@@ -71,19 +74,25 @@ class Renames:
         except DeniedError as error:
             message = f"it is named {step.name} only on this device. {error.message}"
             raise DeniedError(message, code="rename-blocked") from error
+        log.info("published the rename of %s to %r", copy.label, step.name)
         self._agent.views.apply(copy.group, response.file)
 
     async def set_aside(self, live: LiveCopy, situation: Situation, step: SetAside) -> None:
-        """Free a working copy's path for another share.
+        """Free a working copy's path for the share that has that name.
 
-        A mirror trashes it, and other modes give it a conflict name.
+        A mirror trashes it, and other modes give it a conflict name. If it was in the way of its own share, it becomes
+        a new share, and its folder downloads the old one again.
         """
         copy, folder = live.copy, situation.folder
         assert folder is not None
+        leaves_share = step.share_id == copy.share_id
+        rivals = self._copies.for_share(copy.group, step.share_id)
+        if copy.is_renamed_locally and any(rival.copy.is_renamed_locally for rival in rivals):
+            raise errors.name_in_use(copy)  # The user has renamed both, so the name is about to become free.
         if copy.staging:
             await self._copies.discard_download(live)
         if not await asyncio.to_thread(
-            lambda: os.path.lexists(copy.path) and self._store.index.has_rows(copy)
+            lambda: os.path.lexists(copy.path) and (leaves_share or self._store.index.has_rows(copy))
         ):
             await self._copies.forget(live)
         elif (copy.is_source and not folder.publishes) or self._copies.others_within(live):
@@ -98,8 +107,10 @@ class Renames:
                     continue
                 await self._reject_exposing_name(copy, folder, name)
                 with suppress(FileExistsError):
-                    await self.rename_on_disk(live, name)
-                    return
+                    await self.rename_on_disk(live, name, moves_untracked=leaves_share)
+                    break
+            if leaves_share:
+                await self._copies.forget(live, keeps_offers=True)
 
     async def follow_rename(self, live: LiveCopy, name: str) -> None:
         """Give a working copy its share's new name. If none of its files is left, forget it instead.
@@ -141,17 +152,23 @@ class Renames:
             folder is not None and folder.publishes and await asyncio.to_thread(os.path.lexists, copy.path)
         )
         paths = Path(copy.path), copy.folder / name
-        is_deleted = folder is not None and not await asyncio.to_thread(
-            lambda: any(map(os.path.lexists, paths))
+        # A deletion that would spread loses to the rename. Any other one continues under the new name.
+        stays_deleted = (
+            folder is not None
+            and not (copy.deletion and copy.deletion.spreads)
+            and not await asyncio.to_thread(lambda: any(map(os.path.lexists, paths)))
         )
-        if is_edited or is_deleted or not await asyncio.to_thread(is_lost):
+        if is_edited or stays_deleted or not await asyncio.to_thread(is_lost):
             await self.rename_on_disk(live, name)
         else:
             await self._copies.discard_download(live)
             await copies.forget(live)
 
-    async def rename_on_disk(self, live: LiveCopy, name: str) -> None:
-        """Rename a working copy within its folder. If its path no longer exists, only the record changes."""
+    async def rename_on_disk(self, live: LiveCopy, name: str, *, moves_untracked: bool = False) -> None:
+        """Rename a working copy within its folder.
+
+        Only the record changes if its path no longer exists, or if it has no rows and `moves_untracked` is not set.
+        """
         copy, old_top = live.copy, live.copy.top
         folder = self._copies.synced_folder(copy)
 
@@ -165,10 +182,15 @@ class Renames:
             folder_settings.carry_over(
                 self._store.database, copy, replace(copy, path=str(copy.folder / name)), folder
             )
-            if os.path.lexists(copy.path) and copy.top != name and self._store.index.has_rows(copy):
+            if (
+                os.path.lexists(copy.path)
+                and copy.top != name
+                and (moves_untracked or self._store.index.has_rows(copy))
+            ):
                 with Tree(copy.folder) as tree:
                     rename_new(tree.at(old_top), tree.at(name))
                     sync_open_folder(tree.root)
+                log.info("renamed %r to %r", copy.path, name)
 
         async def rename_and_record() -> None:
             async with live.lock:

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -33,14 +35,24 @@ class Team:
 
     async def until_shares(self, *names: str) -> None:
         device = self.ana if self.ana.is_running else self.ben
-        await eventually(lambda: device.ls("boats"), lambda rows: {row.name for row in rows} == set(names))
+        await eventually(
+            lambda: device.ls("boats"), lambda rows: {without_label(row.name) for row in rows} == set(names)
+        )
+
+
+def without_label(path: str) -> str:
+    return re.sub(r"\W+conflict[^/]*", ".conflict", path)
+
+
+def shell(folder: Path, command: str) -> None:
+    subprocess.run(["/bin/sh", "-ec", command], cwd=folder, check=True)
 
 
 def visible(folder: Path) -> dict[str, str] | None:
-    """Return the files that are not hidden, or None if one moved while they were read."""
+    """Return the files that are not hidden, or None if one moved while they were read. Conflict labels are shortened."""
     try:
         paths = (str(path.relative_to(folder)) for path in folder.rglob("*") if path.is_file())
-        return {path: (folder / path).read_text() for path in paths if "/." not in f"/{path}"}
+        return {without_label(path): (folder / path).read_text() for path in paths if "/." not in f"/{path}"}
     except FileNotFoundError:
         return None
 
@@ -83,6 +95,69 @@ async def test_an_edit_beats_the_deletion_of_its_share(team: Team, first: str) -
         await team.until_shares("archive")
     await late.start()
     await team.converge_on(ARCHIVE | edits)
+
+
+@pytest.mark.parametrize(
+    ("published", "offline", "expected"),
+    [
+        (
+            "mv offer web",
+            "mv trip web",
+            {"web": "offer", "web.conflict/plan": "plan", "web.conflict/map": "map"},
+        ),
+        (
+            "printf edited > offer",
+            "rm offer; mkdir offer; printf new > offer/new",
+            {**TRIP, "offer": "edited", "offer.conflict/new": "new"},
+        ),
+        (
+            "printf file > new",
+            "mkdir new; printf inner > new/inner",
+            {**FILES, "new": "file", "new.conflict/inner": "inner"},
+        ),
+        ("mv trip tour", "rm -r trip", {"offer": "offer", "tour/plan": "plan", "tour/map": "map"}),
+    ],
+    ids=["same-new-name", "file-becomes-directory", "new-file-and-directory", "rename-beats-deletion"],
+)
+async def test_concurrent_changes_need_no_repair(
+    team: Team, published: str, offline: str, expected: dict[str, str]
+) -> None:
+    await team.ben.stop()
+    before = {(row.name, row.version) for row in await team.ana.ls("boats")}
+    shell(team.anas, published)
+    await eventually(
+        lambda: team.ana.ls("boats"), lambda rows: {(row.name, row.version) for row in rows} != before
+    )
+    shell(team.bens, offline)
+    await team.ben.start()
+    await team.converge_on(ARCHIVE | expected)
+
+
+async def test_the_conflict_copy_of_a_directory_keeps_its_exclusions(team: Team) -> None:
+    await team.ben.sync.add("boats", team.bens, exclude=["trip/diary"])
+    await team.ben.share(team.bens / "trip", exclude=["/budget"])
+    await team.ben.stop()
+    write(team.bens / "trip", diary="private", budget="private", id_rsa="private", new="new")
+    shell(team.anas, "rm -r trip; printf file > trip")
+    await eventually(lambda: team.ana.ls("boats"), lambda rows: sum(row.kind == "file" for row in rows) == 2)
+    await team.ben.start()
+    await team.until_shares("archive", "offer", "trip", "trip.conflict")
+    await until(
+        lambda: (
+            visible(team.anas) == {**ARCHIVE, "offer": "offer", "trip": "file", "trip.conflict/new": "new"}
+        )
+    )
+    assert sum(row.size_bytes for row in await team.ben.ls("boats") if "conflict" in row.name) == len("new")
+
+
+async def test_a_truncation_is_measured_against_the_whole_folder(team: Team) -> None:
+    files = {**FILES, "offer": "x" * 40_000, "trip/map": "y" * 200_000}
+    write(team.anas, files)
+    await team.converge_on(files)
+    write(team.anas, offer="done")
+    await team.converge_on(files | {"offer": "done"})
+    write(team.anas, {"trip/map": ""})
+    await team.ana.until_skipped("trip", "mass-deletion")
 
 
 async def test_moves_between_shares_transfer_no_content(team: Team) -> None:
