@@ -64,14 +64,14 @@ def _ignore_our_side(surviving_entries: Any, path: str, _ours: Any, theirs: Any)
 
 
 BUGS: Final = {
-    "conflict-overwrites": Bug("make_plan", _overwrite_conflicts, "lost edit"),
-    "deletion-beats-edit": Bug("make_plan", _delete_edits, "lost edit"),
+    "conflict-overwrites": Bug("make_plan", _overwrite_conflicts, "lost edit", 2),
+    "deletion-beats-edit": Bug("make_plan", _delete_edits, "lost edit", 19),
     "every-update-conflicts": Bug("make_plan", _always_conflict, "false conflict", 3),
-    "deleted-files-stay": Bug("make_plan", _keep_deleted_files, "old content returned", 4),
-    "secrets-are-published": Bug("secret_reason", lambda *_, **__: "", "private file published"),
+    "deleted-files-stay": Bug("make_plan", _keep_deleted_files, "old content returned", 6),
+    "secrets-are-published": Bug("secret_reason", lambda *_, **__: "", "private file published", 1),
     "always-up-to-date": Bug("compute_sync_status", _claim_to_be_up_to_date, "false status"),
-    "waits-for-the-head": Bug("next_step", _wait_for_the_head, "no liveness"),
-    "merge-drops-a-side": Bug("surviving_entries", _ignore_our_side, "lost edit"),
-    "withdrawn-base-is-merged": Bug("_may_be_withdrawn", lambda *_: False, "withdrawn content returned"),
-    "mirror-rolls-back": Bug("_is_rollback", lambda *_: False, "bad deployment"),
+    "waits-for-the-head": Bug("next_step", _wait_for_the_head, "no liveness", 5),
+    "merge-drops-a-side": Bug("surviving_entries", _ignore_our_side, "lost edit", 11),
+    "withdrawn-base-is-merged": Bug("_may_be_withdrawn", lambda *_: False, "withdrawn content returned", 41),
+    "mirror-rolls-back": Bug("_is_rollback", lambda *_: False, "bad deployment", 80),
 }
