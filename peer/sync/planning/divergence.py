@@ -16,12 +16,12 @@ Stamps and lineages are claims of editors. False ones can only select among the 
 from __future__ import annotations
 
 from itertools import count
-from typing import NamedTuple
+from typing import NamedTuple, TypeAlias
 
 from msgspec.structs import replace
 
 from peer.manifest import Entry, FileEntry, FolderEntry, Manifest, content_of
-from peer.paths import conflict_copy_path, parent_of, with_ancestors
+from peer.paths import conflict_copy_path, conflict_original_path, parent_of, with_ancestors
 from peer.sync.planning.moves import Identities, destination_of, detect_moves
 from state_machine.schema.lineage import Lineage
 
@@ -36,6 +36,9 @@ class Side(NamedTuple):
     def has_seen(self, stamp: int, other: Side) -> bool:
         """Whether this side includes the stamp of an entry of `other`. Stamp 0 stands for the first version."""
         return (stamp or other.lineage.ranges[0][0]) in self.lineage
+
+
+Survivors: TypeAlias = dict[str, list[tuple[Entry, Side]]]  # The result of `surviving_entries`, by path.
 
 
 def surviving_entries(path: str, ours: Side, theirs: Side) -> list[tuple[Entry, Side]]:
@@ -69,6 +72,7 @@ def merge_folders(ours: Side, theirs: Side, stamp: int) -> Manifest:
     _drop_superseded(survivors, ours, theirs)
     _drop_superseded(survivors, theirs, ours)
     _follow_moves(survivors, ours, theirs, stamp)
+    _drop_repeated_conflicts(survivors)
     paths = sorted(survivors)
     parents = set(with_ancestors(parent_of(path) for path in paths if survivors[path]))
     changes: dict[str, Entry | None] = dict.fromkeys(paths)
@@ -93,7 +97,7 @@ def _relocated(entry: Entry, path: str, stamp: int) -> Entry:
     return replace(entry, path=path, stamp=stamp)
 
 
-def _drop_superseded(survivors: dict[str, list[tuple[Entry, Side]]], side: Side, other: Side) -> None:
+def _drop_superseded(survivors: Survivors, side: Side, other: Side) -> None:
     """Drop the files that a merge has relocated on `side`, and that `other` has replaced or deleted at their old paths."""
     kept = {file.file_hash for file in map(other.manifest.find, survivors) if file}
     for path, entries in survivors.items():
@@ -104,9 +108,19 @@ def _drop_superseded(survivors: dict[str, list[tuple[Entry, Side]]], side: Side,
             entries[:] = [survivor for survivor in entries if survivor[1] is other]
 
 
-def _follow_moves(
-    survivors: dict[str, list[tuple[Entry, Side]]], ours: Side, theirs: Side, stamp: int
-) -> None:
+def _drop_repeated_conflicts(survivors: Survivors) -> None:
+    """Keep only the oldest of the conflict copies that independent merges have made of one file."""
+    files = (entry for entries in survivors.values() for entry, _ in entries if isinstance(entry, FileEntry))
+    oldest: dict[tuple[str, int, bytes], FileEntry] = {}
+    for file in sorted(files, key=lambda file: file.stamp):
+        original = conflict_original_path(file.path)
+        if original is None or file.source_stamp is None:
+            continue
+        if oldest.setdefault((original, file.source_stamp, file.file_hash), file).stamp < file.stamp:
+            survivors[file.path] = [survivor for survivor in survivors[file.path] if survivor[0] is not file]
+
+
+def _follow_moves(survivors: Survivors, ours: Side, theirs: Side, stamp: int) -> None:
     """Move each side's surviving files into the directories that the other side has moved.
 
     Without an ancestor, it is unknown whether the mover has edited a file too. An edit therefore becomes a conflict

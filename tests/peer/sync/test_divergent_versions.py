@@ -90,3 +90,12 @@ def test_stamps_and_merges_rebuild_only_the_changed_pages() -> None:
     base = version(tree, version({}), 1)
     merged = merge_folders(version(tree | {"0000": "2"}, base, 2), version(tree | {"2999": "2"}, base, 3), 4)
     assert len(merged.pages_not_in(base.manifest)) == 2 < len(merged.pages)
+
+
+def test_two_devices_that_merge_the_same_conflict_leave_one_conflict_copy() -> None:
+    root = version({"plan": "0"})
+    one, two = version({"plan": "1"}, root, 1), version({"plan": "2"}, root, 2)
+    first = Side(merge_folders(one, two, 3), Lineage(((0, 3),)), root.label)
+    relabeled = two._replace(label="ben-2026-01-02")
+    second = Side(merge_folders(one, relabeled, 4), Lineage(((0, 2), (4, 4))), root.label)
+    assert merge_folders(first, second, 5).id == merge_folders(second, first, 5).id == first.manifest.id
