@@ -172,7 +172,7 @@ class Inventory:
         # Any member can publish the manifest of a retired version, and must not get its content back that
         # way. So the trash is used only if this author wrote all retired versions, and had their content
         # anyway.
-        author = listed.sole_author if head.withdrawn_revision and head.editors == "all" else listed.shared_by
+        author = listed.sole_author if head.withdrawn_revision else listed.shared_by
         if share.record.retired_authors <= {author}:
             await self.on_disk(self.objects.recover_from_trash, share, manifest)
         return share

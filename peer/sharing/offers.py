@@ -362,7 +362,10 @@ class Offers:
         # A version that is published here can prune another one before the publisher calls `offer`.
         head = self._views.get(group).shares.get(share_id)
         if head is not None and self._is_own(head):
-            remaining.append(head.manifest_id)
+            # A merge on another device of this user can pass on a withdrawn manifest that any editor has listed again.
+            is_repeated = any(held.manifest_id == head.manifest_id for held in unlisted)
+            if head.sole_author or not (is_repeated and head.withdrawn_revision):
+                remaining.append(head.manifest_id)
         for held in unlisted:
             # Forget that the manifest came from this group. Otherwise `Fetcher` would trust the saved
             # manifest if a member published the same id again.

@@ -157,21 +157,19 @@ async def survives_a_full_replica(crew: Crew, folder: Path) -> bool:
     return BIG in stored_contents(folder)
 
 
-async def test_republishing_a_withdrawn_version_does_not_make_it_evictable(
-    crew: Crew, monkeypatch: pytest.MonkeyPatch
-) -> None:
+@pytest.mark.usefixtures("quick_pruning")
+async def test_recovering_a_file_from_the_trash_does_not_make_it_evictable(crew: Crew) -> None:
     folder = await crew.add_replica("ben", quota_bytes=5 << 20)
     await crew.start("mal")
     await crew.share(model := write(crew.directory / "model", weights=BIG), "mal")
-    await crew.share(write(model, weights=b"junk"), "mal")
-    await crew["mal"].rm("boats/model@1")
-    await until(crew["ben"].trash.list)
+    for number in range(4):
+        await crew.share(write(model, weights=b"%d" % number), "mal")
+    await until_trashed(crew, "dropped")
 
-    publish_automatically(monkeypatch)
     await crew.share(write(model, weights=BIG), "mal")
     await crew.share(write(model, weights=b"j" * (len(BIG) // 2 + 1)), "mal")
     await crew.reconcile("ben")
-    await crew["mal"].rm("boats/model@3")
+    await crew["mal"].rm("boats/model@6")
     assert await survives_a_full_replica(crew, folder)
 
 

@@ -238,13 +238,13 @@ async def test_a_forged_skip_does_not_offer_another_groups_manifest(devices: Dev
         assert not is_offered()
 
 
-@pytest.mark.parametrize("mode", ["two-way", "replica"])
+@pytest.mark.parametrize("mode", ["two-way", "replica", "restricted-replica"])
 async def test_a_withdrawn_file_does_not_return_through_a_later_version_of_its_author(
     devices: Devices, tmp_path: Path, mode: str
 ) -> None:
     ben, ana, anas, bens = await devices.add("ben"), await devices.add("ana"), tmp_path / "a", tmp_path / "b"
     await ana.sync.add(PROJECT, write(anas, readme="", leak="secret"), allow_mass_deletion=True)
-    if mode == "replica":
+    if mode != "two-way":
         await ben.replicas.add("boats", bens)
     else:
         await ben.sync.add(PROJECT, bens)
@@ -260,6 +260,8 @@ async def test_a_withdrawn_file_does_not_return_through_a_later_version_of_its_a
         await mal.publish("project", Manifest.of("folder", [bait]), lineage=Lineage(((2, 2),)))
         await eventually(lambda: ana.log(PROJECT), lambda versions: versions[-1].version == 4)
         await mal.leave()
+    if mode == "restricted-replica":
+        await ana.call(lambda client: client.sync.editors(PROJECT, "owner"))
     await ben.start()
     head = (await ana.log(PROJECT))[-1]
     await eventually(lambda: devices.request_manifest(ben, head.manifest_id), bool)
@@ -295,3 +297,33 @@ async def test_a_deleted_share_does_not_return_through_a_merge_by_its_author(
         lambda report: report.reason_code in ("missing-pieces", "no-peers") or report.present
     )
     assert not report.present and (await ana.log("boats/leak"))[-1].seeders == 0
+
+
+async def test_a_withdrawn_manifest_does_not_return_from_another_device_of_the_user_who_merged_it(
+    devices: Devices, tmp_path: Path
+) -> None:
+    ana, laptop = (
+        await devices.add("ana"),
+        await devices.sign_in("ana", machine="laptop", home=tmp_path / "home"),
+    )
+    anas = write(tmp_path / "anas", note="secret")
+    await ana.sync.add("boats/note", anas / "note")
+    await ana.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
+    await laptop.sync.add("boats", tmp_path / "laptop")
+    (leak,) = await eventually(lambda: ana.log("boats/note"), lambda versions: versions[0].seeders == 2)
+    encoded = await devices.request_manifest(ana, leak.manifest_id)
+    assert encoded is not None
+    await laptop.stop()
+    write(anas, note="harmless")
+    await eventually(lambda: ana.log("boats/note"), lambda versions: len(versions) == 2)
+    await ana.rm("boats/note@1")
+    async with fake_seeder(devices, "mal") as mal:
+        bait = decode_manifest(leak.manifest_id, encoded)
+        await mal.publish("note", bait, lineage=Lineage(((2, 2),)))
+        versions = await eventually(lambda: ana.log("boats/note"), lambda versions: versions[-1].version == 4)
+        assert (versions[-1].shared_by, versions[-1].manifest_id) == ("ana", leak.manifest_id)
+        await laptop.start()
+        await eventually(lambda: devices.request_manifest(laptop, leak.manifest_id), bool)
+        await mal.leave()
+    await laptop.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE or report.skipped)
+    assert not await (await raw_member(devices, "ana")).is_served(laptop, leak.manifest_id)
