@@ -8,7 +8,7 @@ carries them along (`carry_along`). All functions block.
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Hashable, Mapping
+from collections.abc import Callable, Container, Hashable, Mapping
 from contextlib import suppress
 from typing import Final
 
@@ -119,12 +119,20 @@ def follow_remote_moves(
 
 
 def drop_superseded_files(
-    index: Index, copy: WorkingCopy, rows: dict[str, Row], wanted: next_version.Tree, look: DiskInspector
+    index: Index,
+    copy: WorkingCopy,
+    rows: dict[str, Row],
+    wanted: next_version.Tree,
+    look: DiskInspector,
+    unmoved: Container[str],
 ) -> list[str]:
     """Mark as deleted the relocated files whose originals the user has since replaced, and return their paths.
 
     A merge relocates files without having their content, which may no longer exist on any device. Each gets a
     row without a file, in the index and in `rows`. The caller must hold the working copy's lock.
+
+    `unmoved` has the scanned local changes that do not await a move. Any other missing file may only have moved, and
+    the group's change would then follow the move and replace the last copy of its content.
     """
     originals = {
         row.content: path for path, row in rows.items() if not has_same_content(row, wanted.get(path))
@@ -134,7 +142,8 @@ def drop_superseded_files(
         entry = wanted[path]
         if entry.source_stamp is not None and (original := originals.get(entry.content)):
             found = look(original, entry)
-            if (found is None or found.content != entry.content) and look(path, entry) is None:
+            is_discarded = found.content != entry.content if found else original in unmoved
+            if is_discarded and look(path, entry) is None:
                 superseded[path] = rows[original]
     if superseded:
         index.apply_row_changes(copy, superseded)

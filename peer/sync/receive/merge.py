@@ -149,7 +149,8 @@ class Merger:
             blocked = skipped_paths(job, wanted, rows)
             blocked |= self._follow_moves(job, rows, wanted, blocked)
             if job.is_two_way:
-                job.followed += drop_superseded_files(store.index, copy, rows, wanted, look)
+                unmoved = job.live.local.observation.changes.keys() - blocked
+                job.followed += drop_superseded_files(store.index, copy, rows, wanted, look, unmoved)
             plan = plan_with(blocked=blocked)
             obstacles = unwritable_paths(job, plan)
             if protected := self._guards.exposing_paths(job, plan) | obstacles:

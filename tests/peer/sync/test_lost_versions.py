@@ -12,7 +12,7 @@ import pytest
 from cluster.client.client import TrackerClient
 from state_machine import limits
 from testkit.files import arrives, read, write
-from testkit.peers.devices import Device, Devices
+from testkit.peers.devices import Device, Devices, fast
 from testkit.waiting import eventually, until
 from trimaran.reports import SyncState
 
@@ -120,6 +120,28 @@ async def test_nobody_waits_for_a_conflict_copy_that_its_author_has_overwritten(
     await ben.start()
     await until_current(ana, ben)
     assert sorted(read(directory_of(ana)).values()) == [b"100", b"ana's", b"ben's"]
+
+
+async def test_a_conflict_copy_survives_if_its_author_has_only_moved_the_file(
+    devices: Devices, ana: Device
+) -> None:
+    ben, cat = await start_syncing(devices, "ben"), await start_syncing(devices, "cat")
+    await ben.stop()
+    await cat.stop()
+    await edit(ana, budget="3000")
+    await ana.stop()
+    await skip_head(ben)
+    await cat.start()
+    await arrives(directory_of(cat) / "budget", "2000")
+    await ben.stop()
+    await ana.start()
+    await until_current(ana, cat)
+    (directory_of(ben) / "budget").rename(directory_of(ben) / "costs")
+    await ben.start(timings=fast(unavailable_seconds=30))
+    await until_current(ana, ben)
+    files = read(directory_of(ben))
+    assert sorted(files.values()) == [b"2000", b"3000", b"monday"]
+    assert files["costs"] == b"3000"
 
 
 async def test_a_withdrawn_version_is_not_merged(devices: Devices, ana: Device) -> None:
