@@ -1,4 +1,4 @@
-"""A mode that an interrupted update has set is not mistaken for a local change."""
+"""A fault or a user's save between two system calls of an update."""
 
 from __future__ import annotations
 
@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from peer.storage import update
+from peer.storage.atomic import DirEntryRef, rename_in_use
 from testkit.files import arrives, write
 from testkit.peers.devices import Devices
 from testkit.waiting import eventually, until
@@ -43,3 +45,22 @@ async def test_an_interrupted_chmod_is_not_published(
     await arrives(bens / "later", "later")
     await ben.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
     assert os.access(bens / "script", os.X_OK) != is_applied
+
+
+async def test_a_file_that_is_saved_just_before_its_deletion_keeps_its_name(
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ana, ben, anas, bens = await devices.add("ana"), await devices.add("ben"), tmp_path / "a", tmp_path / "b"
+    await ana.sync.add("boats/work", write(anas, note="old", other="other"))
+    await ben.sync.add("boats/work", bens)
+    await ben.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
+
+    def save_first(source: DirEntryRef, target: DirEntryRef) -> None:
+        if source.name == "note":
+            write(bens, note="edited")
+        rename_in_use(source, target)
+
+    monkeypatch.setattr(update, "rename_in_use", save_first)
+    write(anas, note=None)
+    await eventually(lambda: ana.log("boats/work"), lambda versions: len(versions) == 3)
+    assert await ana.file_paths("boats/work") == ["note", "other"]
