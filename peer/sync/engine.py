@@ -36,6 +36,7 @@ from peer.sync.receive.guards import Guards
 from peer.sync.receive.hook import HookRunner
 from peer.sync.receive.manifest_search import ManifestSearch
 from peer.sync.receive.merge import Merger
+from peer.sync.receive.moved_files import MovedFiles
 from peer.sync.receive.place import Placer
 from peer.sync.receive.quota import FolderQuota
 from peer.sync.receive.update import Receiver
@@ -93,7 +94,8 @@ class SyncEngine:
             scanner,
             quota,
             Merger(store, trash, copies, guards),
-            FileFetcher(agent, store, copies),
+            MovedFiles(agent, store, trash, copies),
+            FileFetcher(store, copies),
             Checker(space, hooks),
             Placer(agent, store, trash, space, offers, copies, scanner, guards, quota, file_threads),
         )

@@ -4,33 +4,23 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterable
-from contextlib import suppress
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import Final
 
 from peer.download.download import Download
 from peer.download.errors import ShortageError
-from peer.home.records import GroupKey, PathIssue, StagingRecord
-from peer.storage.index import ContentLocation, FileStatus, disk_bytes
+from peer.home.records import PathIssue, StagingRecord
+from peer.storage.index import disk_bytes
 from peer.storage.staging import allocated_bytes, file_system_id
 from peer.storage.store import Store
-from peer.storage.trash import location
 from peer.sync.receive.job import UpdateJob, Work, unplaced_content
 from peer.sync.state.copies import WorkingCopies
-from peer.sync.top_level.deletion import automatic_removals
-from peer.tracker.agent import TrackerAgent
-from trimaran.errors import TrimaranError
-
-# How long a download waits for the files of deleted shares to reach the trash, where it may find its content.
-TRASH_WAIT_SECONDS: Final = 3.0
 
 
 @dataclass(eq=False)
 class FileFetcher:
     """Prepares and runs the downloads of updates."""
 
-    _agent: TrackerAgent
     _store: Store
     _copies: WorkingCopies
 
@@ -50,31 +40,9 @@ class FileFetcher:
             return set()
         if job.trusts_unlisted:
             download.reusable = await asyncio.to_thread(self._store.index.withdrawn_locations, copy)
-        if job.is_two_way:
-            wanted = (step.new.content for step in work.plan.puts if step.new)
-            download.moved = await self._moved_content(copy.group, wanted)
         job.live.has_open_staging = True
         download.retained = unplaced_content(work)
         return await download.fetch_files(work.needed, place)
-
-    async def _moved_content(
-        self, group: GroupKey, file_hashes: Iterable[bytes]
-    ) -> dict[bytes, list[ContentLocation]]:
-        """Find files in the trash of automatically removed shares, so that a move between shares needs no download."""
-        if deleting := {live.task for live in self._copies.running if live.task and live.copy.is_removed}:
-            await asyncio.wait(deleting, timeout=TRASH_WAIT_SECONDS)
-        rows = await asyncio.to_thread(self._store.index.withdrawn_trash, group, file_hashes)
-        removed = []
-        if rows:
-            with suppress(TrimaranError):  # The files can still be downloaded.
-                removed = await automatic_removals(self._agent.client, group)
-        # Any editor could restore these shares with all of their versions, so reusing their content grants nothing.
-        share_ids = {share.file_id for share in removed if not (share.purged or share.has_withdrawals)}
-        return {
-            row.content: [ContentLocation(None, str(location(row)), FileStatus.CHANGED, row.size_bytes)]
-            for row in rows
-            if row.share_id in share_ids
-        }
 
 
 def files_to_leave_out(job: UpdateJob, work: Work, error: ShortageError) -> dict[str, PathIssue]:

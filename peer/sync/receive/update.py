@@ -32,6 +32,7 @@ from peer.sync.receive.check import FINAL_CODES, Checker
 from peer.sync.receive.fetch import FileFetcher, files_to_leave_out
 from peer.sync.receive.job import OutdatedPlanError, UpdateJob, Work
 from peer.sync.receive.merge import Merger
+from peer.sync.receive.moved_files import MovedFiles
 from peer.sync.receive.place import Placer
 from peer.sync.receive.quota import FolderQuota
 from peer.sync.scan.scanner import Scanner
@@ -54,6 +55,7 @@ class Receiver:
     _scanner: Scanner
     _quota: FolderQuota
     _merger: Merger
+    _moved_files: MovedFiles
     _file_fetcher: FileFetcher
     _checker: Checker
     _placer: Placer
@@ -201,6 +203,8 @@ class Receiver:
         """Download the files of a plan, and apply it in batches."""
         if job.is_two_way and work.rows:
             job.advance_base(work)  # From here on, local changes to other paths can be published.
+        if job.is_two_way:
+            await self._moved_files.reuse(job, download, work)
         await self._quota.claim(job, work.plan)
         last_batch = await self._file_fetcher.fetch(
             job, download, work, partial(self._placer.place, job, work)

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from peer.sync.receive import moved_files
 from testkit.files import arrives, write
 from testkit.peers.devices import Device, Devices, fails
 from testkit.waiting import eventually, until
@@ -173,6 +174,21 @@ async def test_moves_between_shares_transfer_no_content(team: Team) -> None:
     await team.ana.start()
     moved = {**ARCHIVE, "archive/film": film, "offer": "offer", "plan": "plan", "map": "map"}
     await until(lambda: visible(team.anas) == moved)
+
+
+async def test_moves_between_shares_need_no_space(team: Team, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(moved_files, "TRASH_WAIT_SECONDS", 20)  # The result must not depend on the load.
+    film, path = os.urandom(1 << 19).hex(), "trip/film"
+    write(team.anas, {path: film})
+    await team.converge_on({**FILES, path: film})
+    inode = (team.anas / path).stat().st_ino
+    almost_full = shutil.disk_usage(team.anas)._replace(total=500_000, free=500_000)
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: almost_full)
+    for destination in ("archive/new/film", "film", "trip/film"):
+        os.renames(team.bens / path, team.bens / destination)
+        path = destination
+        await team.converge_on({**FILES, path: film})
+        assert (team.anas / path).stat().st_ino == inode
 
 
 async def test_deleting_every_entry_is_blocked_and_can_be_undone(team: Team) -> None:
