@@ -73,14 +73,15 @@ class VersionSender:
     async def try_send_version(
         self, live: LiveCopy, manifest: Manifest, pending: PendingPublish
     ) -> t.FileView | None:
-        """Call `send_version`, but return None if the history has changed. The planner then starts over."""
+        """Call `send_version`, but return None if the share has changed. The planner then starts over."""
         try:
             return await self.send_version(live, manifest, pending)
         except TrimaranError as error:
             if error.code in ("conflict", "not-found") and await self._has_head_moved(live, pending):
                 return None
             head = self._copies.current_version(live)
-            if head and head.withdrawn_revision != pending.withdrawn_revision and error.code == "conflict":
+            expected = live.copy.name, pending.withdrawn_revision
+            if head and (head.name, head.withdrawn_revision) != expected and error.code == "conflict":
                 return None
             raise
 

@@ -450,6 +450,22 @@ async def test_the_group_can_remove_its_file_from_a_folder_that_seems_to_hold_ke
     await until(lambda: names(pair.bens / "keys") == {"operator.key"}, what="the certificate is removed")
 
 
+async def test_a_rename_during_a_publish_does_not_delay_it(
+    pair: Pair, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    publish_file = TrackerClient.publish_file
+
+    async def rename_first(client: TrackerClient, *arguments: Any, **options: Any) -> Any:
+        monkeypatch.setattr(TrackerClient, "publish_file", publish_file)
+        await pair.ben.mv("boats/campaign", "launch")
+        await pair.ana.until_sync(lambda report: report.name == "launch")
+        return await publish_file(client, *arguments, **options)
+
+    monkeypatch.setattr(TrackerClient, "publish_file", rename_first)
+    write(pair.anas, {"brief.txt": "ana's"})
+    await arrives(pair.bens / "brief.txt", "ana's")
+
+
 async def test_a_rename_during_the_lookup_of_a_version_does_not_delay_it(
     pair: Pair, monkeypatch: pytest.MonkeyPatch
 ) -> None:
