@@ -19,7 +19,7 @@ from trimaran.reports import SyncFolder, SyncMode
 from trimaran.settings import HomeOptions
 
 from . import tracker
-from .disk import DISKS, Disk
+from .disk import DISKS, Disk, Killed
 from .loop import Process
 from .network import NETWORK, PORT
 
@@ -99,6 +99,8 @@ class Device:
             was_full = self.disk.is_full
             try:
                 await (await self._daemon.session()).serve()
+            except Killed:
+                return
             except (OSError, TrimaranError):
                 if not was_full and not self.disk.is_full:
                     raise
