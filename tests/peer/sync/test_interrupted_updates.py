@@ -64,3 +64,27 @@ async def test_a_file_that_is_saved_just_before_its_deletion_keeps_its_name(
     write(anas, note=None)
     await eventually(lambda: ana.log("boats/work"), lambda versions: len(versions) == 3)
     assert await ana.file_paths("boats/work") == ["note", "other"]
+
+
+async def test_a_directory_of_an_interrupted_update_is_not_taken_for_the_users_own(
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ana, ben, anas, bens = await devices.add("ana"), await devices.add("ben"), tmp_path / "a", tmp_path / "b"
+    await ana.sync.add("boats/work", write(anas, note="old"))
+    await ben.sync.add("boats/work", bens, mode="receive-only")
+    await ben.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
+
+    def fail(*_: object) -> None:
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    with monkeypatch.context() as patches:
+        patches.setattr(update.Updater, "_sync", fail)
+        (anas / "empty").mkdir()
+        await until((bens / "empty").exists)
+        await ben.stop()
+    (anas / "empty").rmdir()
+    await eventually(lambda: ana.log("boats/work"), lambda versions: len(versions) == 3)
+    write(anas, note="new")
+    await ben.start()
+    await arrives(bens / "note", "new")
+    assert not (bens / "empty").exists()
