@@ -276,8 +276,8 @@ def revoke_all_invites(state: State, command: RevokeAllInvites, draft: Draft) ->
 
 def prune_invites(
     state: State, draft: Draft, before_ms: int, partitions: Container[int], *, is_clock_new: bool
-) -> None:
-    """Remove the invites that expired before `before_ms` in some hash partitions.
+) -> int:
+    """Remove the invites that expired before `before_ms` in some hash partitions, and return their number.
 
     A clock that has just started or jumped may be wrong. With `is_clock_new`, only scopes that are at least
     half full are pruned, and access keys are never pruned.
@@ -295,4 +295,4 @@ def prune_invites(
         if invite.retained_until_ms < before_ms and may_prune(invite, len(invites))
     ]
     # The tokens of an access key expire with the key, so none of them is valid after `before_ms`.
-    remove_invites(state, draft, expired, token_expiry_ms=before_ms)
+    return remove_invites(state, draft, expired, token_expiry_ms=before_ms)

@@ -15,6 +15,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sized
 from math import inf
 from operator import attrgetter
+from typing import Any
 
 from state_machine import limits
 from state_machine.cluster_version import CLUSTER_VERSION_MAX, UnsupportedClusterVersionError
@@ -52,19 +53,20 @@ def prune_commands(state: State, before_ms: int, *, is_clock_new: bool) -> list[
 
 
 @rule
-def prune(state: State, command: Prune, draft: Draft) -> None:
-    """Remove what has expired in some partitions."""
+def prune(state: State, command: Prune, draft: Draft) -> Any:
+    """Remove what has expired in some partitions. Return the number of rows."""
     before_ms, partitions = command.before_ms, frozenset(command.partitions)
-    _prune_credentials(state, command, partitions)
-    prune_invites(state, draft, before_ms, partitions, is_clock_new=command.is_clock_new)
+    pruned = _prune_credentials(state, command, partitions)
+    pruned += prune_invites(state, draft, before_ms, partitions, is_clock_new=command.is_clock_new)
     if not command.is_clock_new:
-        _prune_removed_files(state, before_ms, partitions)
-        _prune_offline_peers(state, draft, before_ms, partitions)
+        pruned += _prune_removed_files(state, before_ms, partitions)
+        pruned += _prune_offline_peers(state, draft, before_ms, partitions)
         state.requests.prune(before_ms, partitions)  # The idempotency cache. Its rows are not counted.
+    return {"pruned": pruned}
 
 
-def _prune_credentials(state: State, command: Prune, partitions: frozenset[int]) -> None:
-    """Remove expired revocations, revoked sessions, rejections and retired keys.
+def _prune_credentials(state: State, command: Prune, partitions: frozenset[int]) -> int:
+    """Remove expired revocations, revoked sessions, rejections and retired keys. Return the number of rows.
 
     The leader's clock may be ahead, and be corrected later. Pruning a revoked session therefore raises the
     user's session floor to the session's expiry, which keeps the session revoked. With a correct clock, all
@@ -100,18 +102,23 @@ def _prune_credentials(state: State, command: Prune, partitions: frozenset[int])
     sessions = drop_expired(state.revoked_sessions, expires_ms)
     for user, session in sessions:
         raise_session_floor(state, user, session.expires_ms)
-    drop_expired(state.revocations, expires_ms, limits.REVOCATIONS_PER_GROUP_MAX, limits.REVOCATIONS_MAX)
-    drop_expired(state.rejections, attrgetter("until_ms"), limits.REJECTIONS_PER_GROUP_MAX)
+    revocations = drop_expired(
+        state.revocations, expires_ms, limits.REVOCATIONS_PER_GROUP_MAX, limits.REVOCATIONS_MAX
+    )
+    rejections = drop_expired(state.rejections, attrgetter("until_ms"), limits.REJECTIONS_PER_GROUP_MAX)
+    pruned = len(sessions) + len(revocations) + len(rejections)
     # In these two tables, the row itself is the expiry time.
-    drop_expired(state.invited_readers, int)
-    drop_expired(state.revoked_keys, int, limits.REVOKED_KEYS_PER_CREATOR_MAX)
+    pruned += len(drop_expired(state.invited_readers, int))
+    pruned += len(drop_expired(state.revoked_keys, int, limits.REVOKED_KEYS_PER_CREATOR_MAX))
     if may_prune(state.signing_keys, limits.SIGNING_KEYS_MAX):
         for key_id, key in state.signing_keys.items_in(partitions):
             if key.valid_until_ms is not None and key.valid_until_ms < before_ms:
                 state.signing_keys.drop(key_id)
+                pruned += 1
+    return pruned
 
 
-def _prune_removed_files(state: State, before_ms: int, partitions: frozenset[int]) -> None:
+def _prune_removed_files(state: State, before_ms: int, partitions: frozenset[int]) -> int:
     """Drop the records of old removed files. A replica checks its own clock before it deletes the data."""
     removed = [
         (group, key)
@@ -121,9 +128,10 @@ def _prune_removed_files(state: State, before_ms: int, partitions: frozenset[int
     ]
     for group, key in removed:
         state.removed_files.drop(group, key)
+    return len(removed)
 
 
-def _prune_offline_peers(state: State, draft: Draft, before_ms: int, partitions: frozenset[int]) -> None:
+def _prune_offline_peers(state: State, draft: Draft, before_ms: int, partitions: frozenset[int]) -> int:
     """Remove the swarm entries of peers that have long been offline. A returning peer announces them again."""
     # `offline_since_ms` is when the peer's lease last ended, or 0 if it never has. It is not reset when the
     # peer returns, so the lease must be checked too. The peer's own row stays.
@@ -136,6 +144,7 @@ def _prune_offline_peers(state: State, draft: Draft, before_ms: int, partitions:
     ]
     for peer_id in sorted(gone):
         remove_from_all_swarms(state, draft, peer_id)
+    return len(gone)
 
 
 @rule

@@ -250,7 +250,7 @@ def test_no_secret_is_cached() -> None:
 
 def test_the_clusters_own_commands_need_no_id() -> None:
     machine = StateMachine()
-    assert run(machine, register("ann")) == Applied(1)
+    assert run(machine, register("ann")) == Applied(1, {"user": "ann"})
     assert len(machine.state.requests) == 0
 
 

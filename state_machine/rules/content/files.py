@@ -270,7 +270,7 @@ def _evict_removed_files(state: State, group: str, version_count: int) -> None:
 
 
 @rule
-def remove_file(state: State, command: RemoveFile, draft: Draft) -> None:
+def remove_file(state: State, command: RemoveFile, draft: Draft) -> Any:
     group, name = command.group, command.name
     actor = require_trusted_member(state, group, command.actor)
     file = find_file(state, group, name)
@@ -294,3 +294,4 @@ def remove_file(state: State, command: RemoveFile, draft: Draft) -> None:
     draft.emit("file.removed", file_event_path(group, name), value)
     if command.actor != file.owner:
         log_action(state, draft, group, command.at_ms, command.actor, "remove_file", name=name)
+    return {"manifest_id": file.manifest_id}

@@ -20,6 +20,7 @@ A rule that raises `RuleError` is rolled back.
 from __future__ import annotations
 
 from itertools import chain, count
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -213,16 +214,23 @@ def _is_evictable(state: State, peer_id: str) -> bool:
 
 
 @rule
-def renew_peers(state: State, command: RenewPeers, draft: Draft) -> None:
-    """Renew leases. Peers without a lease are skipped: they must send a full announcement."""
+def renew_peers(state: State, command: RenewPeers, draft: Draft) -> Any:
+    """Renew leases. Return the ids of the peers without a lease, which must send a full announcement."""
+    without_lease = []
     for peer_id in command.peer_ids:
-        if peer_id in state.leases:
+        if state.leases.get(peer_id) is None:
+            without_lease.append(peer_id)
+        else:
             state.leases.put(peer_id, draft.revision)
+    return tuple(without_lease)
 
 
 @rule
-def expire_peers(state: State, command: ExpirePeers, draft: Draft) -> None:
-    """End the leases that were not renewed in the meantime."""
+def expire_peers(state: State, command: ExpirePeers, draft: Draft) -> Any:
+    """End the leases that were not renewed in the meantime. Return the ids of their peers."""
+    expired = []
     for peer_id, counter in command.peers:
         if state.leases.get(peer_id) == counter:
             end_lease(state, peer_id, command.at_ms)
+            expired.append(peer_id)
+    return tuple(expired)
