@@ -17,7 +17,6 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from cluster.api import types as t
 from cluster.api.routes import ROUTES
 from cluster.http.dispatcher import decode_body
 from cluster.service.problems import ProblemError
@@ -392,7 +391,7 @@ def test_any_json_either_decodes_or_names_the_invalid_field(
     body: type, raw: Any, names: st.DataObject
 ) -> None:
     if names.draw(st.booleans()):
-        fields = st.sampled_from(list(t.Struct.__struct_fields__ or body.__struct_fields__))  # type: ignore[attr-defined]
+        fields = st.sampled_from(list(body.__struct_fields__))  # type: ignore[attr-defined]
         raw = names.draw(st.dictionaries(fields, _JSON))
     try:
         converted = decode_body(json.dumps(raw).encode(), body)
