@@ -206,6 +206,7 @@ async def test_queued_shares_are_published_unless_the_group_has_changed_in_confl
     ada, ben = await devices.add("ada"), await devices.add("ben")
     await ben.share(folder / "plan", "boats")
     await ben.until_cached("plan")
+    await ada.stop()  # If she saw the outage, her own share could be queued too.
     await unreachable(devices.trackers)
     await ben.until_offline()
 
@@ -218,7 +219,9 @@ async def test_queued_shares_are_published_unless_the_group_has_changed_in_confl
     (folder / "new").write_text("changed meanwhile")
     await ben.stop()
     await reachable(devices.trackers)
+    await ada.start()
     adas = await ada.share(folder / "ada/plan", "boats", force=True)
+    assert not adas.is_waiting
 
     await ben.start()
     assert (await rejected_shares(ben)).keys() == {"plan", "gone"}
