@@ -52,7 +52,7 @@ class MovedFiles:
         copy, files = job.copy, work.plan.new_files
         large = {path: item for path, item in files.items() if item.size_bytes >= RENAME_BYTES_MIN}
         if files and not (job.has_begun or job.outdated_plans):
-            await self._wait_for_sources(copy, [item.content for item in large.values()])
+            await self._wait_for_sources(copy, [item.content for item in files.values()])
         rows = await self._reusable_trash(copy.group, (item.content for item in files.values()))
         download.moved = {
             row.content: [ContentLocation(None, str(location(row)), FileStatus.CHANGED, row.size_bytes)]
@@ -71,12 +71,13 @@ class MovedFiles:
                 await download.check_files(partial(self._rename, job, work, large, sources))
 
     async def _wait_for_sources(self, copy: WorkingCopy, file_hashes: Collection[bytes]) -> None:
-        """Wait briefly while another working copy has one of these files, or a deleted one is moving to the trash."""
+        """Wait briefly while another working copy has one of these files, unless it is small and can be copied."""
         ends_at = time.monotonic() + TRASH_WAIT_SECONDS
         while time.monotonic() < ends_at:
-            found = await asyncio.to_thread(self._store.index.locations, copy.group, file_hashes)
-            holders = {place.copy_id for places in found.values() for place in places} - {None, copy.id}
-            if not holders and not any(live.copy.is_removed for live in self._copies.running):
+            holders = await asyncio.to_thread(
+                self._store.index.holders, copy.group, file_hashes, RENAME_BYTES_MIN
+            )
+            if holders <= {copy.id}:
                 return
             await asyncio.sleep(self._agent.timings.debounce_seconds)
 

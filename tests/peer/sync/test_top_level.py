@@ -191,6 +191,26 @@ async def test_moves_between_shares_need_no_space(team: Team, monkeypatch: pytes
         assert (team.anas / path).stat().st_ino == inode
 
 
+async def test_a_move_waits_for_the_deletion_of_its_source_to_begin(
+    team: Team, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(moved_files, "TRASH_WAIT_SECONDS", 60)
+    film = os.urandom(1 << 19).hex()
+    write(team.anas, {"film": film})
+    await team.converge_on({**FILES, "film": film})
+    inode, copies = (team.anas / "film").stat().st_ino, team.ana.internals.engine.sync.copies
+    (source,), (destination,) = copies.by_name("boats", "film"), copies.by_name("boats", "trip")
+    async with copies.suspended(source):
+        async with copies.suspended(destination):
+            (team.bens / "film").rename(team.bens / "trip/film")
+            await until(lambda: copies.current_version(source) is None)
+        # This round trip gives the destination time to download the film, if it does not wait.
+        write(team.bens, {"offer": "new"})
+        await until(lambda: (team.anas / "offer").read_text() == "new")
+    await team.converge_on({**FILES, "offer": "new", "trip/film": film})
+    assert (team.anas / "trip/film").stat().st_ino == inode
+
+
 async def test_deleting_every_entry_is_blocked_and_can_be_undone(team: Team) -> None:
     (team.bens / "offer").unlink()
     for name in ("archive", "trip"):
