@@ -171,7 +171,11 @@ def revert_file(state: State, command: RevertFile, draft: Draft) -> Any:
     version = files.find_version(state, group, name, command.version)
     if _is_duplicate(version, current):
         return {"file": files.file_document(state, group, name, current)}
-    if not state.swarm_count(swarm_key(group, name, version.manifest_id)).seeders:
+    # After a restore of the cluster, a peer's entries may be stale until it has announced everything again.
+    if not any(
+        entry.complete and state.is_visible(peer_id, entry) and state.peers[peer_id].has_full_announcement
+        for peer_id, entry in state.holders(swarm_key(group, name, version.manifest_id))
+    ):
         raise RuleError(Error.VERSION_UNAVAILABLE, group=group, name=name, version=version.number)
 
     era = state.groups[group].restored_floor
