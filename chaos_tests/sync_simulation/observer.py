@@ -72,6 +72,7 @@ class Observer:
             self._trace.counts["versions with conflicts"] += 1
         if not version.is_automatic:
             self._oracle.reverted(self._contents.in_version(self._tracker.history[-1]), tree)
+            self._oracle.restored(version, tree)
         self._oracle.check_version(label, tree)
 
     def withdrawn(self, version: t.FileView) -> None:
@@ -158,7 +159,8 @@ class Observer:
         if not (problem := await self._wait(obstacle)):
             return
         if any(self._has_nothing_to_build_on(device, pair) for device in pair):
-            self._trace.deferred_violation = f"blocked by a withdrawal: {problem}"
+            # Publishing now would bring the withdrawn content back, so this is the one exception to liveness.
+            self._trace.event("", "waits after a withdrawal", problem)
         else:
             self._trace.fail("no liveness", problem)
 

@@ -6,6 +6,7 @@ from collections import defaultdict
 from dataclasses import dataclass
 from typing import Final, TypeAlias
 
+from cluster.api import types as t
 from peer.paths import conflict_original_path
 
 from .device import Device
@@ -44,6 +45,7 @@ class Oracle:
         self._private: set[int] = set()
         self._own: dict[str, Entry | None] = {}  # The files with a single writer, as that user left them.
         self._reverted_paths: set[str] = set()
+        self._restores: list[tuple[t.FileView, Tree]] = []
         self.withdrawn: set[int] = set()
 
     # --- Actions of users ---
@@ -65,6 +67,10 @@ class Oracle:
         if not device.publishes:
             return
         self._record_writes(self._seen[device.name], before, after)
+        base = device.base()
+        for version, tree in self._restores:
+            if base is None or not base.includes(version):
+                self._rewritten |= removed.items() & tree.items()
         for path in differing_paths(before, after):
             if before.get(path, DIRECTORY) != DIRECTORY:
                 self._removed[path, before[path]].add(device.name)
@@ -82,6 +88,11 @@ class Oracle:
         self._reverted_paths.update(differing_paths(before, after))
         for _, entry in before.items() - after.items():
             self._live.pop(entry.edit, None)
+
+    def restored(self, version: t.FileView, tree: Tree) -> None:
+        """Record that a restore has written every file of `tree`. Like any write, it beats a concurrent deletion."""
+        self._restores.append((version, tree))
+        self._rewritten.update(placed for placed in tree.items() if self._removed[placed])
 
     def withdrew(self, tree: Tree, listed: list[Tree]) -> None:
         """Record the withdrawal of a version. `listed` has the trees of the remaining versions."""
@@ -141,6 +152,8 @@ class Oracle:
             if self._removers(path, entry):
                 self._fail("old content returned", f"{path}{entry} in the last version")
         for path, expected in self._own.items():
+            if self._restores and (path, head.get(path)) in self._rewritten:
+                continue
             is_reverted = any(overlap(path, reverted) for reverted in self._reverted_paths)
             if head.get(path, DIRECTORY) != (expected or DIRECTORY) and not is_reverted:
                 self._fail("undone change", f"{path} is {head.get(path)} instead of {expected}")

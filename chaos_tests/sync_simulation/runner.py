@@ -113,7 +113,7 @@ class Runner:
     def _run_seed(self, world: World, seed: int) -> Result:
         self._run_until_violation(world.run(seed, self._events))
         trace = self._trace
-        violation = trace.violation.result() if trace.violation.done() else trace.deferred_violation
+        violation = trace.violation.result() if trace.violation.done() else ""
         return Result(seed, violation, "\n".join(trace.lines).replace(f"{self._root}/", ""), trace.counts)
 
     def _run_until_violation(self, work: Coroutine[Any, Any, None]) -> None:

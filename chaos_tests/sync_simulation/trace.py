@@ -16,7 +16,6 @@ class Trace(logging.Handler):
         self.lines: list[str] = []
         self.counts: Counter[str] = Counter()  # How often each kind of event has occurred.
         self.violation = LOOP.create_future()  # Its result is "RULE: DETAIL".
-        self.deferred_violation = ""  # It fails the run too, but lets the remaining checks take place.
         self._started_at = LOOP.now
 
     def note(self, actor: str, *details: object) -> None:
