@@ -61,6 +61,7 @@ nav:
       - reference/cli.md
       - reference/settings.md
       - reference/json.md
+      - reference/sync.md
       - reference/exit-codes.md
       - reference/python.md
       - reference/fsspec.md

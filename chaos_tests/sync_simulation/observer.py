@@ -196,7 +196,8 @@ class Observer:
             has_private_files = not all(map(device.syncs, self.read(device)))
             may_be_blocked = is_kept_back or has_private_files
             if status.sync_state is not SyncState.UP_TO_DATE and not (
-                may_be_blocked and status.sync_state is SyncState.BLOCKED
+                may_be_blocked
+                and status.sync_state in (SyncState.BLOCKED, SyncState.PARTIAL, SyncState.NEEDS_ANSWER)
             ):
                 return f"{device.name} ({device.mode}) is {_summary(status)}"
         if head is not self._tracker.history[-1]:

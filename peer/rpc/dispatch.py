@@ -43,6 +43,7 @@ from peer.rpc.shares import (  # noqa: F401
     range_reads,
     restore,
     rollout,
+    selective_sync,
     send_links,
     spooling,
     streams,

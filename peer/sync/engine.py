@@ -84,7 +84,7 @@ class SyncEngine:
 
         renames = Renames(agent, store, trash, copies, scanner)
         self._top_level = top_level = TopLevel(agent, store, copies, scanner, renames, tasks)
-        deletions = Deletions(agent, store, trash, offers, copies, scanner)
+        self.deletions = deletions = Deletions(agent, store, trash, offers, copies, scanner)
 
         guards, quota = Guards(store, copies), FolderQuota(space, copies)
         receiver = Receiver(

@@ -97,7 +97,6 @@ class SkippedShare(FrozenStruct):
     code: str
     reason: str
     is_intentional: bool = False  # Whether the user's own options or actions caused the skip.
-    since: str | None = None  # When the version was shared. None if `is_intentional`.
 
 
 class SyncFolder(FolderOptions):
@@ -114,7 +113,6 @@ class SyncFolder(FolderOptions):
     # The number of shares that are being downloaded or published.
     pending: int = 0
     skipped: list[SkippedShare] = []
-    behind_since: str | None = None  # When the oldest missing version was shared.
     conflicts: list[Conflict] = []  # Conflict copies, and paths that cannot be received or published.
     unpublished: list[str] = []  # Up to 100 paths with local changes that the group does not have.
     missing: list[str] = []  # Up to 100 paths that are being downloaded.

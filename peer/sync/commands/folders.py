@@ -34,6 +34,7 @@ from peer.sync.state.local_state import LocalState
 from peer.sync.state.metadata import is_disk_unavailable
 from peer.sync.top_level.discovery import TopLevel
 from peer.tracker.agent import TrackerAgent
+from trimaran.errors import ConflictError
 from trimaran.reports import SyncMode
 
 
@@ -147,7 +148,7 @@ class Folders:
     def _as_stopped(self, folder: FolderConfig) -> FolderConfig:
         members = self._copies.in_folder(folder)
         names = {*map(self._copies.current_name, members), *(live.copy.top for live in members)}
-        return replace(folder, state="stopped", share_names=frozenset(names))
+        return replace(folder, state="stopped", is_paused=False, share_names=frozenset(names))
 
     def _save(self, folder: FolderConfig, previous: FolderConfig | None) -> FolderConfig:
         """Save a synced folder in place of `previous`, and return it as saved. Blocks."""
@@ -188,6 +189,28 @@ class Folders:
                 await self._apply_new_options(live, folder, previous)
         await self.scan(folder)
         return folder
+
+    async def change(self, folder: FolderConfig, changed: FolderConfig) -> None:
+        """Pause or resume a folder, or change its patterns.
+
+        Unlike `add`, this leaves pinned versions alone, and does not accept an empty directory as the folder.
+        """
+        copies = self._copies
+        async with self._lock, self._top_level.lock(folder.path), AsyncExitStack() as stack:
+            if folder not in copies.all_folders():
+                raise ConflictError(
+                    f"Another command has just changed {folder.path}. Try again.", code="conflict"
+                )
+            members = copies.in_folder(folder)
+            for live in members:
+                await stack.enter_async_context(copies.suspended(live))
+                if changed.selection != folder.selection:
+                    await copies.forget_excluded_deletions(live, folder)
+                    live.failures.clear()
+            copies.put_folder(await asyncio.to_thread(self._save, changed, folder))
+            if members and changed.selection != folder.selection:
+                await self._scanner.scan_all(members)
+        await self._top_level.scan(changed)
 
     async def scan(self, folder: FolderConfig) -> None:
         """Scan a folder completely."""

@@ -6,7 +6,7 @@ Decisions about single paths are made by the three-way merge, within a step.
 The rules are a sequence of questions. Each may assume that the earlier ones needed no step:
 
 1. Is the record true? A publish with an unknown outcome is resolved, and a changed listing is saved.
-2. Has the user asked for something? A request overrides everything below.
+2. Has the user asked for something? A request overrides everything below, and so does a pause.
 3. Which share does the working copy belong to? Outside a synced folder, nothing but a status follows.
 4. Do both sides exist, under one name (`_sync`)? The disk is unscanned, away, deleted or present. The share is listed,
    or else it is new, lost or deleted (`_without_share`).
@@ -70,6 +70,7 @@ UP_TO_DATE: Final = Status(SyncState.UP_TO_DATE)
 SYNCING: Final = Status(SyncState.SYNCING)
 STARTING: Final = Status(SyncState.WAITING, "starting", "waiting for the trackers")
 PAUSED: Final = Status(SyncState.BLOCKED, "paused", "the download is paused")
+FOLDER_PAUSED: Final = Status(SyncState.PAUSED, "folder-paused")
 REMOVED: Final = Status(SyncState.SKIPPED, "removed", "the share was deleted from the group")
 
 
@@ -232,6 +233,9 @@ def _candidates(situation: Situation) -> Candidates:
         return
     if share is not None:
         yield Share(share)
+        return
+    if situation.folder and situation.folder.is_paused:
+        yield FOLDER_PAUSED
         return
     if not view.is_listed:
         yield STARTING

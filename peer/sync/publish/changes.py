@@ -134,7 +134,7 @@ class ChangePublisher:
         after, updates = _apply_guarded(copy, folder, before, rows, changes, other_sizes)
         carried = set()
         if moves:
-            label = conflict_label(device_name(), time.time())
+            label = conflict_label(copy.user, time.time())
             carried = next_version.carry_along(after, updates, rows, moves, Selector(folder.selection), label)
         # The files of a base that has left the history are served again only after an update has checked them.
         is_unlisted = folder.receives and base is not None and position_of(base) not in situation.held

@@ -16,7 +16,6 @@ from functools import cache, partial
 from itertools import chain
 from pathlib import Path
 
-from cluster.api.device import device_name
 from peer.download.errors import bad_manifest
 from peer.home.records import FolderConfig, PathIssue, WorkingCopy
 from peer.manifest import Manifest, ManifestError
@@ -144,7 +143,7 @@ class Merger:
                 job.policy,
                 Selector(job.selection),
                 local=self._changes_to_revert(job, tree, wanted),
-                conflict_label=conflict_label(device_name(), time.time()),
+                conflict_label=conflict_label(copy.user, time.time()),
             )
             blocked = skipped_paths(job, wanted, rows)
             blocked |= self._follow_moves(job, rows, wanted, blocked)
@@ -206,7 +205,7 @@ class Merger:
             is_unsafe = first_unsafe_path("", [path_in_share(path)]) is not None
             return is_unsafe or bool(covering_path(path, blocked)) or private_paths.is_private_file(path)
 
-        label = conflict_label(device_name(), time.time())
+        label = conflict_label(copy.user, time.time())
         job.followed += follow_remote_moves(
             index, copy, local, rows, wanted, awaited, is_protected=is_protected, conflict_label=label
         )

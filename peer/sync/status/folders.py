@@ -23,7 +23,7 @@ from peer.paths import METADATA_FOLDER, base_name, conflict_original_path
 from peer.storage import index
 from peer.storage.trash import Trash
 from peer.sync.exec_hooks.hooks import Hooks
-from peer.sync.planning.planner import STARTING, SYNCING, has_version
+from peer.sync.planning.planner import FOLDER_PAUSED, STARTING, SYNCING, has_version
 from peer.sync.planning.situation import Presence, Status
 from peer.sync.reconciler import Reconciler
 from peer.sync.state.copies import LiveCopy, WorkingCopies
@@ -39,9 +39,15 @@ NAME_TAKEN: Final = Status(SyncState.BLOCKED, "target-exists", "another file has
 NOT_MIRRORED: Final = "local changes are kept, because this device shares it or it contains another share"
 # Shares with these status codes are left out of `SyncFolder.skipped`. They count as up to date, or their
 # paths are listed as unpublished.
-_LISTED_ELSEWHERE: Final = ("", "synced-elsewhere", "unpublished", "local-changes")
+_LISTED_ELSEWHERE: Final = ("", "synced-elsewhere", "unpublished", "local-changes", FOLDER_PAUSED.code)
 # A folder has the first of these states that any of its shares has.
-_WORST_FIRST: Final = (SyncState.BLOCKED, SyncState.WAITING, SyncState.SYNCING, SyncState.SKIPPED)
+_WORST_FIRST: Final = (
+    SyncState.BLOCKED,
+    SyncState.WAITING,
+    SyncState.SYNCING,
+    SyncState.PARTIAL,
+    SyncState.SKIPPED,
+)
 
 
 class FolderShare(NamedTuple):
@@ -94,10 +100,11 @@ class FolderReports:
         """Return a synced folder's entry for `sync list`.
 
         `present` counts the shares that are on this device, and `pending` counts those that are on their way.
-        `behind_since` is the publication time of the oldest head that is wanted and has not arrived.
         """
         unavailable = await _unavailable_reason(folder)
         trash, top_conflicts = await asyncio.to_thread(self._read_folder, folder)
+        # A command may have changed the settings meanwhile, and the old ones have no working copies.
+        folder = self._copies.folders.get((folder.group, folder.path), folder)
         mirrored = {live.copy.path for live in self._copies.in_folder(folder) if self._is_mirrored(live)}
         report = replace(
             _empty_report(folder),
@@ -119,12 +126,11 @@ class FolderReports:
             )
 
         present, pending, states = 0, 0, set()
-        missing_since: list[str] = []
         for name, issue in self._top_level.rejected.get(folder, {}).items():
             report.conflicts.append(
                 Conflict(path=str(Path(folder.path, name)), reason=issue.message, code=issue.code)
             )
-            states.add(SyncState.BLOCKED)
+            states.add(SyncState.PARTIAL)
         for name, head, live, status, has_arrived in self.folder_shares(folder):
             if live is not None:
                 report.conflicts.extend(self._conflicts(live, folder))
@@ -146,13 +152,11 @@ class FolderReports:
             # A group folder is up to date without the shares that the user has left out, but a single share is
             # not.
             if folder.name or not is_intentional:
-                states.add(status.state)
+                states.add(_effect_on_folder(status, report))
             if head is None and is_intentional:
                 continue
-            since = head.shared_at if head is not None and not is_intentional and not has_arrived else None
-            missing_since += filter(None, [since])
             entry = SkippedShare(
-                name=name, code=status.code, reason=status.message, is_intentional=is_intentional, since=since
+                name=name, code=status.code, reason=status.message, is_intentional=is_intentional
             )
             is_here = has_arrived or status.code == "synced-elsewhere"
             is_pending = status.state is SyncState.SYNCING or status.code in (
@@ -167,13 +171,14 @@ class FolderReports:
             elif status.code not in _LISTED_ELSEWHERE and not is_pending:
                 report.skipped.append(entry)
         worst = next((state for state in _WORST_FIRST if state in states), SyncState.UP_TO_DATE)
+        if folder.is_paused:
+            worst = SyncState.PAUSED
         return replace(
             report,
             sync_state=known_state(self._agent, worst),
             present=present,
             pending=pending,
             skipped=sorted(report.skipped, key=lambda skipped: skipped.name),
-            behind_since=min(missing_since, default=None),
             conflicts=sorted(report.conflicts, key=lambda conflict: conflict.path),
             unpublished=sorted(report.unpublished)[:PATHS_MAX],
             missing=sorted(report.missing)[:PATHS_MAX],
@@ -195,7 +200,7 @@ class FolderReports:
             return Status(SyncState.BLOCKED, "session-ended", "the session has ended; log in again")
         # During an outage, the saved view is good enough to list the local changes.
         if not view.is_listed and not self._agent.is_outage_confirmed:
-            return STARTING
+            return FOLDER_PAUSED if folder.is_paused else STARTING
         if unavailable:
             return Status(SyncState.BLOCKED, "directory-missing", unavailable)
         return None
@@ -239,6 +244,14 @@ class FolderReports:
         is_spared = folder.mode == "mirror" and not self._is_mirrored(live)
         if is_spared and (live.local.disk.changes or live.local.disk.added):
             yield Conflict(path=copy.path, reason=NOT_MIRRORED, code="local-changes")
+
+
+def _effect_on_folder(status: Status, report: SyncFolder) -> SyncState:
+    """Return the state that a share gives its folder. A folder is blocked only if nothing in it syncs."""
+    path_codes = ("local-changes", *(conflict.code for conflict in report.conflicts))
+    if status.state is SyncState.BLOCKED and (not report.name or status.code in path_codes):
+        return SyncState.PARTIAL
+    return status.state
 
 
 def saved_folder_reports(database: StateDatabase, user: str) -> list[SyncFolder]:

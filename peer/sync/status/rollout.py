@@ -158,6 +158,8 @@ class Rollout:
         reason = status.message.replace(folder.path, "FOLDER")
         if status.code == "deleted-locally":
             return "failed", "deleted on that device"
+        if status.state is SyncState.PAUSED:
+            return ("done", "") if has_arrived and not folder.command else ("failed", "syncing is paused")
         if status.code == "synced-elsewhere":
             return "unwanted", "it shares this version itself"
         if status.state is SyncState.SKIPPED:

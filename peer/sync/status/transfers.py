@@ -131,7 +131,7 @@ class TransferReports:
 
 def known_state(agent: TrackerAgent, state: SyncState) -> SyncState:
     """Return `state`, or OFFLINE if it rests on a group view that may be out of date."""
-    if agent.has_current_views or state in (SyncState.BLOCKED, SyncState.SKIPPED):
+    if agent.has_current_views or state in (SyncState.PAUSED, SyncState.SKIPPED):
         return state
     return SyncState.OFFLINE
 

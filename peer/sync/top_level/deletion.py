@@ -13,12 +13,15 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
+from msgspec.structs import replace
+
 from cluster.api import types as t
 from cluster.api.tasks import finish_in_thread
 from peer.errors import translated_errors
-from peer.home.records import GroupKey
+from peer.home.records import FolderConfig, GroupKey
 from peer.sharing.offers import Offers
 from peer.storage.atomic import Tree
+from peer.storage.index import ContentScope, TrashRow
 from peer.storage.plan import Policy, Selector, make_plan
 from peer.storage.store import Store
 from peer.storage.trash import Trash
@@ -78,10 +81,31 @@ class Deletions:
         Raises `TrimaranError` with the code "removed" if the working copy stays, because the removal was not automatic or
         only private files are left.
         """
-        copy, folder, store = live.copy, situation.folder, self._store
+        copy, folder = live.copy, situation.folder
         assert folder is not None
+        removed = await automatic_removals(self._agent.client, copy.group, copy.share_id)
+        if removed and not self._copies.others_within(live):
+            await self._offers.wait_for_withdrawals(
+                copy.group
+            )  # Trash entries inherit the scope of their rows.
+            await self.trash_unchanged(live, folder, Selector(folder.selection))
+            log.info("%s was deleted from the group; its unchanged files are in the trash", copy.label)
+            if live.local.changed_files or not await asyncio.to_thread(os.path.lexists, copy.path):
+                await self._copies.forget(live, keeps_offers=True)
+                return
+        raise NotFoundError(REMOVED.message, code=REMOVED.code)
 
-        def trash_unchanged() -> None:
+    async def trash_unchanged(
+        self, live: LiveCopy, folder: FolderConfig, selector: Selector, *, is_deselected: bool = False
+    ) -> list[TrashRow]:
+        """Move the selected files that have no local changes to the trash, and return their entries.
+
+        With `is_deselected`, the entries are not served, and edited files keep their merge base. Raises
+        `TrimaranError` and `OSError`.
+        """
+        copy, store = live.copy, self._store
+
+        def run() -> list[TrashRow]:
             if is_disk_unavailable(copy, folder):
                 raise errors.folder_missing(copy)
             recover(copy, store)
@@ -89,7 +113,10 @@ class Deletions:
             copy.is_complete = False
             with Tree(copy.folder) as tree, self._trash.changing(copy.folder):
                 look = DiskInspector(tree, copy, rows, store, lambda _: None, reads_all=False)
-                plan = make_plan({}, rows, look, Policy.MERGE, Selector(folder.selection))
+                plan = make_plan({}, rows, look, Policy.MERGE, selector)
+                if is_deselected:
+                    rows = {path: replace(row, scope=ContentScope.LOCAL) for path, row in rows.items()}
+                    plan.deleted_rows.clear()
                 updater = Updater(
                     copy, rows, store, None, time.time(), Policy.MERGE, protects_idle_databases=True
                 )
@@ -97,20 +124,12 @@ class Deletions:
             store.index.apply_row_changes(copy, outcome.rows, saves_copy=True)
             for path, issue in outcome.issues.items():
                 raise ConflictError(f"{path}: {issue.message}", code=issue.code)
+            return outcome.trashed
 
-        removed = await automatic_removals(self._agent.client, copy.group, copy.share_id)
-        if removed and not self._copies.others_within(live):
-            await self._offers.wait_for_withdrawals(
-                copy.group
-            )  # Trash entries inherit the scope of their rows.
-            async with live.lock:
-                await finish_in_thread(trash_unchanged)
-            log.info("%s was deleted from the group; its unchanged files are in the trash", copy.label)
-            await self._scanner.scan(live)
-            if live.local.changed_files or not await asyncio.to_thread(os.path.lexists, copy.path):
-                await self._copies.forget(live, keeps_offers=True)
-                return
-        raise NotFoundError(REMOVED.message, code=REMOVED.code)
+        async with live.lock:
+            trashed = await finish_in_thread(run)
+        await self._scanner.scan(live)
+        return trashed
 
 
 async def automatic_removals(client: Trackers, group: GroupKey, share_id: int = 0) -> list[t.RemovedView]:

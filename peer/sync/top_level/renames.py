@@ -13,7 +13,6 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from cluster.api.device import device_name
 from cluster.api.durable_files import sync_open_folder
 from cluster.api.tasks import finish_even_if_cancelled, finish_in_thread
 from peer.errors import translated_errors
@@ -101,7 +100,7 @@ class Renames:
             await self.move_to_trash(copy)
             await self._copies.forget(live)
         else:
-            label = conflict_label(device_name(), time.time())
+            label = conflict_label(copy.user, time.time())
             for number in count(1):
                 if (name := conflict_copy_path(copy.top, label, number)) == copy.top:
                     continue

@@ -56,7 +56,7 @@ async def test_deliberate_skips_are_distinguished_from_failures(devices: Devices
         ("taken", "target-exists", False),
         ("waiting", "no-peers", False),
     ]
-    assert report.sync_state is SyncState.BLOCKED
+    assert report.sync_state is SyncState.WAITING
 
 
 @pytest.mark.parametrize("change", ["options", "removal", "rename"])

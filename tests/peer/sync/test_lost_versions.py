@@ -309,7 +309,7 @@ async def test_a_mirror_is_not_rolled_back_by_a_device_that_republishes_older_wo
     await ben.start()
     await eventually(lambda: ben.log(SHARE), lambda versions: len(versions) == 2)
     await server.start()
-    report = await server.until_sync(lambda report: report.sync_state in ("blocked", "up-to-date"))
+    report = await server.until_sync(lambda report: report.sync_state in ("blocked", "partial", "up-to-date"))
     assert report.reason_code == "ahead"
 
     await ana.start()
@@ -399,7 +399,7 @@ async def test_a_lost_share_comes_back_with_its_editors_and_does_not_roll_a_mirr
     (share,) = await eventually(lambda: ben.ls("boats"), bool)
     assert (share.owner, share.editors) == (("ana", "owner") if is_restricted else ("ben", "all"))
     await server.start()
-    await server.until_sync(lambda report: report.sync_state in ("blocked", "up-to-date"))
+    await server.until_sync(lambda report: report.sync_state in ("blocked", "partial", "up-to-date"))
     assert read(directory_of(server)) == {"plan": b"tuesday"}
 
 

@@ -294,7 +294,9 @@ async def test_directories_and_links_do_not_use_up_the_free_space_reserve(
     await mal.publish("links", deep_links("a"))
     with disk_space(total_bytes=20 * MIB, free_bytes=MIB + 50_000, below=crew):
         await ben.sync.add("boats/links", crew / "links", mode="receive-only")
-        report = await ben.until_sync(lambda report: report.sync_state in ("blocked", "up-to-date"))
+        report = await ben.until_sync(
+            lambda report: report.sync_state in ("blocked", "partial", "up-to-date")
+        )
     assert report.reason_code == "no-space"
     assert not names(crew / "links")
 

@@ -132,7 +132,7 @@ async def test_a_file_that_does_not_fit_is_named_and_arrives_later(
         await arrives(team.bens / "photo", photo)
         await team.exchange_small_changes()
         report = await team.ben.until_skipped("work", code)
-        assert report.sync_state is SyncState.BLOCKED and "video" in repr(report)
+        assert report.sync_state is SyncState.PARTIAL and "video" in repr(report)
     if code == "over-quota":
         await team.ben.sync.add("boats/work", team.bens, quota_bytes=100 * MIB)
     await arrives(team.bens / "video", video)

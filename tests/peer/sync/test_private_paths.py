@@ -32,7 +32,7 @@ async def start_victim(devices: Devices, project: Path, **patterns: Any) -> Devi
     """Return a device that has published `project` from a two-way folder. `patterns` replace `EXCLUDE`."""
     vic = await devices.add("vic")
     await vic.sync.add(SHARE, write(project, readme=""), **(patterns or {"exclude": EXCLUDE}))
-    await vic.until_sync(lambda report: report.sync_state in ("blocked", "up-to-date"))
+    await vic.until_sync(lambda report: report.sync_state in ("blocked", "partial", "up-to-date"))
     return vic
 
 
@@ -156,7 +156,7 @@ async def test_a_link_that_is_in_place_already_is_not_reported(devices: Devices,
     await ana.share(write(tmp_path / "anas", more="1"), name="project")
     await vic.sync.add(SHARE, tmp_path / "vics", exclude=EXCLUDE)
     await arrives(tmp_path / "vics/more", "1")
-    report = await vic.until_sync(lambda report: report.sync_state in ("blocked", "up-to-date"))
+    report = await vic.until_sync(lambda report: report.sync_state in ("blocked", "partial", "up-to-date"))
     assert report.conflicts == []
 
 
@@ -210,7 +210,7 @@ async def test_a_rename_does_not_bring_a_link_to_a_private_path(
     await mal.share(source)
     await vic.sync.add("boats", vics, **patterns)
     await arrives(vics / "draft/docs.md/index", "hello")
-    await vic.until_sync(lambda report: report.sync_state in ("blocked", "up-to-date"))
+    await vic.until_sync(lambda report: report.sync_state in ("blocked", "partial", "up-to-date"))
     await mal.mv("boats/draft", "project")
     await vic.until_sync(
         lambda report: (
@@ -273,7 +273,7 @@ async def test_a_share_cannot_adopt_a_directory_with_another_spelling(
     await mal.share(write(tmp_path / "bait", bait="1"), name=name.upper())
     await vic.sync.add("boats", own.parent, exclude=["Private", "Photos/diary"])
     report = await vic.until_sync(
-        lambda report: report.sync_state is SyncState.BLOCKED or report.skipped or (own / "bait").exists()
+        lambda report: report.sync_state is SyncState.PARTIAL or report.skipped or (own / "bait").exists()
     )
     assert names(own) == {"diary"}
     assert [(skipped.name, skipped.code) for skipped in report.skipped] == [(name.upper(), "unsafe-path")]

@@ -161,9 +161,7 @@ async def test_only_changed_files_are_written_and_added_files_stay(
         await arrives(crew / "trip/day/note", text)
     assert [(crew / "trip" / path).stat().st_ino for path in ("", "day", "film")] == inodes
     assert names(crew / "trip") == {"film", "day", "__pycache__"}
-    await ben.until_sync(
-        lambda report: (report.present, report.old_versions, report.behind_since) == (1, 4, None)
-    )
+    await ben.until_sync(lambda report: (report.present, report.old_versions, report.skipped) == (1, 4, []))
     assert await in_trash(ben) == ["1", "2", "day/note", "photo"]
 
 
@@ -202,7 +200,7 @@ async def test_an_unavailable_file_does_not_block_the_rest_of_its_share(
     for name in ("a", "log", "z"):
         await arrives(crew / "run" / name, name)
     (held,) = (await ben.until_skipped("run", "missing-pieces")).skipped
-    assert "state" in held.reason and held.since
+    assert "state" in held.reason
     await ana.share(run, replace=True)
     await arrives(crew / "run/state", "STATE")
 

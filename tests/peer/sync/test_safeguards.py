@@ -29,7 +29,7 @@ async def test_a_mirror_does_not_fill_an_empty_mount_point(devices: Devices, tmp
     site.parent.rename(tmp_path / "unmounted")
     site.parent.mkdir()
     await ben.start()
-    report = await ben.until_sync(lambda report: report.sync_state in ("blocked", "up-to-date"))
+    report = await ben.until_sync(lambda report: report.sync_state in ("blocked", "partial", "up-to-date"))
     assert report.reason_code == "directory-missing"
     assert not names(site.parent)
 
@@ -187,7 +187,9 @@ async def test_a_received_link_cannot_point_at_an_unsafe_or_excluded_path(
         await ben.sync.add(
             "boats/site", site, mode="mirror", exclude=["/private/"], allow_unsafe=["allowed", ".idea"]
         )
-        report = await ben.until_sync(lambda report: report.sync_state in ("blocked", "up-to-date"))
+        report = await ben.until_sync(
+            lambda report: report.sync_state in ("blocked", "partial", "up-to-date")
+        )
     assert names(site / "public") == accepted.keys()
     assert report.reason_code == "unsafe-link"
 
@@ -282,7 +284,7 @@ async def test_a_moved_folder_keeps_publishing_its_own_unsafe_paths(devices: Dev
     moved = old.rename(tmp_path / "new")
     await ana.sync.remove("boats/campaign")
     await ana.sync.add("boats/campaign", moved)
-    report = await ana.until_sync(lambda report: report.sync_state in ("blocked", "up-to-date"))
+    report = await ana.until_sync(lambda report: report.sync_state in ("blocked", "partial", "up-to-date"))
     assert report.conflicts == []
     write(moved, {"app/.vscode/tasks": "edited"})
     await eventually(lambda: ana.log("boats/campaign"), lambda versions: len(versions) == 2)

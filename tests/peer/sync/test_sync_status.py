@@ -96,3 +96,17 @@ async def test_sync_add_warns_a_user_who_may_not_edit(devices: Devices, tmp_path
     await ana.call(lambda client: client.sync.editors("boats/work", "all"))
     await until_state(ben, SyncState.UP_TO_DATE)
     assert not (await ben.sync.add("boats/work")).warnings
+
+
+async def test_one_bad_path_neither_blocks_the_folder_nor_hides_an_outage(
+    devices: Devices, tmp_path: Path
+) -> None:
+    ana, work = await devices.add("ana"), write(tmp_path / "work", plan="monday")
+    await ana.sync.add("boats/work", work)
+    await until_state(ana, SyncState.UP_TO_DATE)
+    (work / "outside").symlink_to(tmp_path)
+    await until_state(ana, SyncState.PARTIAL)
+
+    await unreachable(devices.trackers)
+    await ana.until_offline()
+    assert [row.sync_state for row in await ana.sync.list()] == ["offline"]

@@ -223,7 +223,7 @@ async def test_a_mirror_is_not_asked_to_resolve_the_conflicts_of_the_group(
 async def test_a_secret_is_reported_and_blocks_no_other_file(pair: Pair) -> None:
     write(pair.anas, {".env": "PASSWORD=1", "brief.txt": "second"})
     await arrives(pair.bens / "brief.txt", "second")
-    report = await pair.ana.until_sync(lambda report: report.sync_state is SyncState.BLOCKED)
+    report = await pair.ana.until_sync(lambda report: report.sync_state is SyncState.PARTIAL)
     assert [(each.path, each.code) for each in report.conflicts] == [(str(pair.anas / ".env"), "secrets")]
     assert not (pair.bens / ".env").exists()
 

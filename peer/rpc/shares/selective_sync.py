@@ -1,0 +1,88 @@
+"""Selective sync: chooses which paths of a synced folder this device stores.
+
+A deselected path is an `exclude` pattern that matches only that path. Its files are deleted here, but only while
+another device has the whole share.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from cluster.api import types as t
+from peer.home.records import FolderConfig, Selection
+from peer.rpc.host import Host, handles
+from peer.rpc.shares.sync import find_folders
+from peer.storage.plan import Selector
+from peer.sync.state.copies import LiveCopy
+from trimaran.errors import ConflictError, usage_error
+from trimaran.rpc.sync import Sync
+from trimaran.values import exact_pattern
+
+
+@handles(Sync.select)
+async def select(
+    host: Host, shared: str, path: Path, add: tuple[str, ...], remove: tuple[str, ...]
+) -> list[str]:
+    engine = await host.engine()
+    (folder,) = await find_folders(engine, shared, path)
+    if not folder.receives or folder.check:
+        raise usage_error(
+            "A folder that is send-only or has a check needs all of its files. Nothing was changed."
+        )
+    deselected, superseded = tuple(map(exact_pattern, remove)), set(map(exact_pattern, add + remove))
+    others = tuple(pattern for pattern in folder.exclude if pattern not in superseded)
+    changed = replace(folder, exclude=others + deselected)
+    await engine.sync.folders.check(changed)
+
+    def on_disk() -> list[str]:
+        return [name for name in remove if os.path.lexists(f"{folder.path}/{name}")]
+
+    tops = {name.partition("/")[0] for name in await asyncio.to_thread(on_disk)}
+    members = engine.sync.copies.in_folder(folder) if tops else []
+    affected = [live for live in members if live.copy.base and (folder.name or live.copy.top in tops)]
+    for live in affected:
+        await _require_other_copy(host, live, "Nothing was changed.")
+    await engine.sync.folders.change(folder, changed)
+    for live in affected:
+        await _free_space(host, live, changed, deselected)
+    return await asyncio.to_thread(on_disk)
+
+
+async def _free_space(host: Host, live: LiveCopy, folder: FolderConfig, patterns: tuple[str, ...]) -> None:
+    """Delete the unchanged files of a working copy that match the patterns."""
+    engine = await host.engine()
+    copy, selector = live.copy, Selector(Selection(patterns, has_name=not folder.name))
+    async with engine.sync.copies.suspended(live):
+        trashed = await engine.sync.deletions.trash_unchanged(live, folder, selector, is_deselected=True)
+        if not await asyncio.to_thread(os.path.lexists, copy.path):
+            await engine.sync.copies.discard_download(live)
+            await engine.sync.copies.forget(live, keeps_offers=True)
+    # With snapshots of these files, the device would still count as a copy, although it may evict them at any time.
+    contents = {row.content for row in trashed}
+    snapshots = await asyncio.to_thread(engine.store.index.trash_with_content, copy.group, contents)
+    await asyncio.to_thread(engine.trash.delete, snapshots)
+    # Two devices may deselect the same files at once. Each one withdraws its copy before it checks again, so they
+    # cannot both rely on the other.
+    await engine.offers.refresh(copy.group, copy.share_id)
+    await engine.agent.announcer.flush()
+    await _require_other_copy(host, live, "The deselected files are in the trash.")
+    await asyncio.to_thread(engine.trash.delete, [row for row in trashed if row.content])
+
+
+async def _require_other_copy(host: Host, live: LiveCopy, outcome: str) -> None:
+    """Raise `ConflictError` unless another device has all of a version that includes the working copy's base."""
+    engine = await host.engine()
+    head, base = engine.sync.copies.current_version(live), live.copy.base
+    if head and base and head.includes(base):
+        copies = await host.read(t.ListCopies(head.group, head.name))
+        if any(holder.counts and holder.peer_id != engine.peer_id for holder in copies.holders):
+            return
+    raise ConflictError(
+        f"No other device has all of {live.copy.name}, so the group could lose files. {outcome}",
+        code="last-copy",
+        hint="Let another device or a replica download all of it first.",
+    )

@@ -1,0 +1,86 @@
+"""Pausing a synced folder, and choosing which of its paths a device stores."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+
+import pytest
+
+from testkit.files import arrives, read, write
+from testkit.peers.devices import Device, Devices, fails
+from testkit.waiting import until
+from trimaran.reports import SyncState
+
+FILES = {"brief": "first", "raw/take [1]": "one", "raw/notes": "none"}
+
+
+async def synced_pair(devices: Devices, root: Path, name: str = "/work") -> tuple[Device, Device]:
+    """Return two devices, once the trackers know that both have all of the share `work`."""
+    ana, ben = await devices.add("ana"), await devices.add("ben")
+    write(root / "anas/work", FILES)
+    await ana.sync.add(f"boats{name}", f"{root}/anas{name}")
+    await ana.until_sync(lambda report: report.only_copies)
+    await ben.sync.add(f"boats{name}", f"{root}/bens{name}")
+    for device in (ben, ana):
+        await device.until_sync(
+            lambda report: (
+                report.sync_state is SyncState.UP_TO_DATE and report.present and not report.only_copies
+            )
+        )
+    return ana, ben
+
+
+async def test_a_pause_holds_both_directions_and_survives_a_restart(devices: Devices, tmp_path: Path) -> None:
+    ana, ben = await synced_pair(devices, tmp_path)
+    await ben.sync.pause("boats")
+    bens, anas = (
+        write(tmp_path / "bens/work", brief="Ben's"),
+        write(tmp_path / "anas/work", brief="Ana's text", new="1"),
+    )
+    await ben.until_sync(lambda report: report.unpublished and not report.present)
+    await ben.restart()
+    report = await ben.until_sync(lambda report: report.unpublished)
+    assert report.sync_state is SyncState.PAUSED and not (bens / "new").exists()
+    await ana.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
+
+    await ben.sync.resume("boats/work")
+    await arrives(bens / "brief", "Ana's text")
+    await until(lambda: any(anas.glob("brief.conflict-ben-*")))
+
+
+@pytest.mark.parametrize(("name", "path"), [("/work", "raw"), ("", "work/raw"), ("", "work")])
+@pytest.mark.parametrize("edits", [{}, {"notes": b"edited", "new": b"added"}], ids=["clean", "edited"])
+async def test_deselecting_deletes_only_published_files_and_only_here(
+    devices: Devices, tmp_path: Path, name: str, path: str, edits: dict[str, bytes]
+) -> None:
+    ana, ben = await synced_pair(devices, tmp_path, name)
+    folder, anas, bens = (
+        (f"boats{name}", f"{tmp_path}/bens{name}"),
+        tmp_path / "anas/work",
+        tmp_path / "bens/work",
+    )
+    await ben.sync.pause("boats")
+    write(bens / "raw", edits)
+    assert list(await ben.sync.select(*folder, remove=[path])) == ([path] if edits else [])
+    assert {file.name: file.read_bytes() for file in bens.glob("raw/*")} == edits
+    assert not await ben.trash.list()
+    await ben.restart()
+    await ben.sync.resume("boats")
+    await ben.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
+    await fails("last-copy", ana.sync.select(f"boats{name}", f"{tmp_path}/anas{name}", remove=[path]))
+
+    await ben.sync.select(*folder, add=[path])
+    await arrives(bens / "raw/take [1]", "one")
+    expected = {"take [1]": b"one", "notes": b"none"} | edits
+    await until(lambda: read(anas / "raw") == read(bens / "raw") == expected)
+
+
+async def test_two_devices_that_deselect_at_once_do_not_both_delete(devices: Devices, tmp_path: Path) -> None:
+    ana, ben = await synced_pair(devices, tmp_path)
+    await asyncio.gather(
+        ana.sync.select("boats/work", tmp_path / "anas/work", remove=["raw"]),
+        ben.sync.select("boats/work", tmp_path / "bens/work", remove=["raw"]),
+        return_exceptions=True,
+    )
+    assert [*tmp_path.glob("*/work/raw/notes"), *tmp_path.glob("*/work/.trimaran/trash/*-notes")]
