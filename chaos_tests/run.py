@@ -34,6 +34,7 @@ from chaos_tests.faults.schedule import Schedule
 from chaos_tests.history import History, Recorder
 from chaos_tests.peers.swarm import CORRUPTION_FAULT, Swarm
 from chaos_tests.profiles import CANARY, CANARY_OFF, NAMESPACES, NIGHTLY, REQUESTS_KEPT, SMOKE, Profile
+from chaos_tests.report import write_report
 from chaos_tests.trackers import packet_loss
 from chaos_tests.trackers.api_client import Api
 from chaos_tests.trackers.tracker_cluster import TrackerCluster
@@ -369,6 +370,7 @@ def main() -> int:
             if operation.id in verdict.operations[-5:]:
                 print(f"    {operation}", file=sys.stderr)
     print(f"history: {out / 'history.jsonl'}")
+    print(f"report: {write_report(out, history, verdicts, summary | {'replay': replay})}")
     if bad:
         print(f"replay: {replay}", file=sys.stderr)
     if canary:
