@@ -16,6 +16,7 @@ from peer.storage.threads import FileThreads
 from peer.storage.trash import Trash
 from peer.swarm.swarm import Swarms
 from peer.sync.binding import Binder
+from peer.sync.commands.answers import Answers
 from peer.sync.commands.folders import Folders
 from peer.sync.commands.gets import Gets
 from peer.sync.commands.links import follow_links
@@ -136,6 +137,7 @@ class SyncEngine:
         self.reconciler = Reconciler(agent, store.home, offers, copies, manifests, steps, tasks)
 
         self.folders = Folders(agent, store, trash, copies, scanner, hooks, top_level)
+        self.answers = Answers(store, copies, self.folders)
         self.gets = Gets(agent, downloads, copies, renames, binder, tasks)
         self.shares = Shares(agent, offers, copies, renames, share_publisher, self.folders)
         self._watcher = Watcher(copies, scanner, self.folders.scan, top_level.scan, tasks, agent.timings)

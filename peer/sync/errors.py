@@ -244,32 +244,11 @@ def would_delete_excluded(copy: WorkingCopy, paths: list[str]) -> TrimaranError:
     )
 
 
-def mass_deletion(copy: WorkingCopy, loss: str, folder: FolderConfig | None = None) -> TrimaranError:
-    """Return the error for a version that would lose most of a share. `loss` describes what is lost.
-
-    `folder` is the synced folder that would have published the version, if any.
-    """
-    is_two_way = folder is not None and folder.receives
-    # A two-way folder's patterns may leave out files, which `share` would delete too.
-    is_filtered = folder is not None and is_two_way and folder.selection.has_patterns
-    again = _with_exclusions(
-        copy,
-        command_line(
-            "share", copy.path, group=copy.group.name, name=copy.name, replace=True, allow_mass_deletion=True
-        ),
-    )
-    if is_filtered or (not copy.is_whole and copy.base is not None):
-        again = "repeat `sync add` with --allow-mass-deletion"
-    message = f"{copy.label} was not published, because {loss}."
-    if is_two_way:
-        message += f" `{copy.update_command}` undoes that."
-    return ConflictError(f"{message} If the deletion is intended: {again}", code="mass-deletion")
-
-
-def top_level_loss_message(folder: FolderConfig, loss: str) -> str:
-    return (
-        f"the deletions in this folder were not published, because {loss}. To undo them, add the folder again after "
-        f"`{command_line('sync remove', folder.target)}`. If they are intended: repeat `sync add` with --allow-mass-deletion"
+def mass_deletion(copy: WorkingCopy, files_before: int, files_after: int) -> TrimaranError:
+    return ConflictError(
+        f"{copy.label} was not published, because {files_after} of its {format_count(files_before, 'file')} would remain.",
+        code="mass-deletion",
+        hint="If that is intended, add --allow-mass-deletion.",
     )
 
 

@@ -139,7 +139,7 @@ class Reconciler:
             busy_seconds=busy_seconds,
             exclusion=exclusion,
             is_elsewhere=is_elsewhere,
-            deletion_hold=live.deletion_hold,
+            is_deletion_settled=live.is_deletion_settled,
             has_tried_adoption=live.has_tried_adoption,
         )
 

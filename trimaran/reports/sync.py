@@ -21,6 +21,7 @@ from .transfers import (
 )
 
 SyncMode = Literal["two-way", "receive-only", "mirror", "send-only"]
+Answer = Literal["delete", "restore", "ignore", "share"]
 
 
 class FolderOptions(FrozenStruct):
@@ -35,7 +36,7 @@ class FolderOptions(FrozenStruct):
     check: str = ""  # A shell command that must accept each version before a mirror switches to it.
     allow_secrets: tuple[str, ...] = ()  # The matching paths are published although they look like secrets.
     allow_unsafe: tuple[str, ...] = ()  # The matching unsafe paths, such as `.vscode`, are received.
-    allow_mass_deletion: bool = False  # Publish a version even if it loses most of the share's content.
+    allow_mass_deletion: bool = False  # Publish a version even if it loses most of the share's files.
     dereference: bool = False  # Publish the targets of symlinks that lead out of the share.
     # A path that keeps changing for this long stops blocking hooks, and may be published without having settled.
     busy_timeout_seconds: float = 60.0
@@ -99,6 +100,17 @@ class SkippedShare(FrozenStruct):
     is_intentional: bool = False  # Whether the user's own options or actions caused the skip.
 
 
+class Question(FrozenStruct):
+    """Local changes that are not published until `sync.answer` decides about them. Other changes keep syncing."""
+
+    id: str  # Changes whenever the paths do.
+    kind: str  # "mass-deletion" or "secrets".
+    message: str
+    paths: list[str]  # The first 100 files and directories.
+    count: int
+    answers: dict[Answer, str]  # The possible answers, each with a label for people.
+
+
 class SyncFolder(FolderOptions):
     """A synced folder: its options, how many shares are up to date or pending, and which are skipped."""
 
@@ -114,6 +126,8 @@ class SyncFolder(FolderOptions):
     pending: int = 0
     skipped: list[SkippedShare] = []
     conflicts: list[Conflict] = []  # Conflict copies, and paths that cannot be received or published.
+    questions: list[Question] = []  # At most one of each kind.
+    ignored: list[Conflict] = []  # Up to 100 paths that are skipped on purpose. They do not affect the state.
     unpublished: list[str] = []  # Up to 100 paths with local changes that the group does not have.
     missing: list[str] = []  # Up to 100 paths that are being downloaded.
     # Up to 10 shares of a publishing folder whose current version is complete on no other device.

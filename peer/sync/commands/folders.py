@@ -273,6 +273,8 @@ class Folders:
             return
         async with self._copies.suspended(live):
             live.failures.clear()
+            if folder.allow_mass_deletion or not folder.publishes:
+                live.copy.mass_deletion = {}
             if live.is_saved:
                 live.local = LocalState()  # What counts as a change depends on the options.
             if folder.check and live.copy.staging and live.copy.metadata_place == "inside":

@@ -37,17 +37,13 @@ from peer.paths import (
 from peer.storage.index import FOLDER, ContentScope, FileStatus, Row, Signature, TreeEntry
 from peer.storage.plan import FOLDER_ROW, Selector, TargetEntry, has_same_content
 from peer.sync.planning.moves import Moves, destination_of
-from trimaran.formatting import format_count, format_size
 
 # The entries of a version by path, including every directory, as `target_entries` returns them.
 Tree: TypeAlias = Mapping[str, TargetEntry]
 # New index rows by path. None deletes a row.
 RowUpdates: TypeAlias = dict[str, Row | None]
 
-# Smaller losses are ordinary editing, unless almost nothing is left. Shortening the only note in a folder
-# must not stop sync.
-MASS_DELETION_FILES_MIN: Final = 5
-MASS_DELETION_BYTES_MIN: Final = 64 << 10
+MASS_DELETION_FILES_MIN: Final = 10  # Deleting fewer files is ordinary work, whatever their size.
 
 
 def apply_changes(
@@ -273,57 +269,10 @@ def _unverified_row(item: TargetEntry | None, scope: ContentScope) -> Row | None
     return Row(item.content, Signature(item.size_bytes, 0, 0), item.executable, FileStatus.CHANGED, scope)
 
 
-def mass_deletion(before: Tree, after: Tree, other_sizes: Iterable[int] = ()) -> str:
-    """Describe the loss if a version keeps less than 40 % of its parent's files or bytes, or return "".
+def is_mass_deletion(files_before: int, files_after: int) -> bool:
+    """Whether many files are lost, and less than 40 % remain.
 
     The totals are compared, so renaming files or rotating checkpoints loses nothing. The limit is below one
     half, because the deletion of the older of two checkpoints may be published on its own.
-
-    If the trees are only parts of the versions, `other_sizes` has the size of each file and link outside them. It is
-    read only until the loss has become harmless.
     """
-    files_before, bytes_before = _totals(before)
-    files_after, bytes_after = _totals(after)
-    sizes = iter(other_sizes)
-    while loss := describe_loss(files_before, files_after, bytes_before, bytes_after):
-        if (size_bytes := next(sizes, None)) is None:
-            break
-        files_before, files_after = files_before + 1, files_after + 1
-        bytes_before, bytes_after = bytes_before + size_bytes, bytes_after + size_bytes
-    return loss
-
-
-def describe_loss(files_before: int, files_after: int, bytes_before: int, bytes_after: int) -> str:
-    """Describe a change of these totals if it is a mass deletion, or return ""."""
-    if _is_mostly_gone(files_before, files_after, MASS_DELETION_FILES_MIN):
-        return (
-            f"most of its files are gone: {files_after} of {format_count(files_before, 'file')} would remain"
-        )
-    if _is_mostly_gone(bytes_before, bytes_after, MASS_DELETION_BYTES_MIN):
-        return f"most of its content is gone: {format_size(bytes_after)} of {format_size(bytes_before)} would remain"
-    return ""
-
-
-def without_losses(rows: Mapping[str, Row], changes: Mapping[str, Row | None]) -> dict[str, Row | None]:
-    """Return the changes that neither delete a path nor halve a file.
-
-    A mass deletion does not hold these back.
-    """
-    return {
-        path: change
-        for path, change in changes.items()
-        if change is not None
-        and (path not in rows or 2 * change.signature.size_bytes >= rows[path].signature.size_bytes)
-    }
-
-
-def _totals(tree: Tree) -> tuple[int, int]:
-    """Return the number of files and links, and their size in bytes."""
-    sizes = [item.size_bytes for item in tree.values() if not item.is_folder]
-    return len(sizes), sum(sizes)
-
-
-def _is_mostly_gone(before: int, after: int, loss_min: int) -> bool:
-    """Return whether less than 5 % remains, or less than 40 % remains and at least `loss_min` is lost."""
-    is_almost_empty = 20 * after < before
-    return is_almost_empty or (5 * after < 2 * before and before - after >= loss_min)
+    return files_before - files_after >= MASS_DELETION_FILES_MIN and 5 * files_after < 2 * files_before

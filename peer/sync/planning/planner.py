@@ -23,11 +23,11 @@ and not as a silent divergence.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from typing import Final, TypeAlias
 
 from cluster.api import types as t
-from peer.home.records import FolderConfig, GetRequest, PendingPublish, ShareRequest, WorkingCopy
+from peer.home.records import FolderConfig, GetRequest, PathIssue, PendingPublish, ShareRequest, WorkingCopy
 from peer.paths import covering_path, path_in_share
 from peer.storage.plan import ROOT_IN_THE_WAY, Policy
 from peer.sync.planning.situation import (
@@ -71,6 +71,7 @@ SYNCING: Final = Status(SyncState.SYNCING)
 STARTING: Final = Status(SyncState.WAITING, "starting", "waiting for the trackers")
 PAUSED: Final = Status(SyncState.BLOCKED, "paused", "the download is paused")
 FOLDER_PAUSED: Final = Status(SyncState.PAUSED, "folder-paused")
+DELETION_UNSETTLED: Final = Status(SyncState.WAITING, "unpublished", "its deletion is not published yet")
 REMOVED: Final = Status(SyncState.SKIPPED, "removed", "the share was deleted from the group")
 
 
@@ -391,7 +392,10 @@ def _sync(situation: Situation, folder: FolderConfig) -> Candidates:
         yield from _without_share(situation, folder)
         return
     if copy.deletion and copy.deletion.spreads and folder.mode == "two-way" and head.editors == "all":
-        yield situation.deletion_hold or DeleteShare(head.version_id)
+        if situation.is_deletion_settled and all(copy.mass_deletion.values()):
+            yield DeleteShare(head.version_id)
+        else:
+            yield _issue_status(disk.issues) or DELETION_UNSETTLED
         return
     # In a group folder, the name on disk must equal the share's name. The side that was not renamed follows.
     if not folder.name and copy.top != head.name:
@@ -460,7 +464,9 @@ def _without_share(situation: Situation, folder: FolderConfig) -> Candidates:
     if not copy.share_id:
         if folder.publishes and disk.changes:
             yield Publish(0, disk.serial)
-        yield Status(SyncState.WAITING, "no-share", "the group has no such share yet")
+        yield _issue_status(disk.issues) or Status(
+            SyncState.WAITING, "no-share", "the group has no such share yet"
+        )
     elif not copy.is_removed and folder.publishes and disk.presence is Presence.PRESENT:
         successor = situation.view.by_name(copy.name)
         refusal = _why_not_followed(situation, successor) if successor is not None else None
@@ -571,10 +577,8 @@ def _idle_status(situation: Situation) -> Status:
     if not has_version(copy, _target(situation) or head) or not copy.is_complete:
         message = f"the group has version {head.version}, by {head.shared_by}; to download it: {copy.update_command}"
         return Status(SyncState.BLOCKED, "stale-copy", message)
-    # Only the first issue is reported.
-    for path, issue in (*copy.issues.items(), *disk.issues.items()):
-        state = SyncState.WAITING if issue.code == "in-use" else SyncState.BLOCKED
-        return Status(state, issue.code, f"{path}: {issue.message}")
+    if status := _issue_status(copy.issues) or _issue_status(disk.issues):
+        return status
     if folder is None:
         return UP_TO_DATE
     if folder.publishes and (disk.busy or disk.changes):
@@ -592,6 +596,14 @@ def _idle_status(situation: Situation) -> Status:
     if folder.command and copy.hook_mark != hook_mark(copy, folder.command):
         return SYNCING
     return UP_TO_DATE
+
+
+def _issue_status(issues: Mapping[str, PathIssue]) -> Status | None:
+    """Return the status for the first issue, if there is one."""
+    for path, issue in issues.items():
+        state = SyncState.WAITING if issue.code == "in-use" else SyncState.BLOCKED
+        return Status(state, issue.code, f"{path}: {issue.message}")
+    return None
 
 
 def has_version(copy: WorkingCopy, version: t.FileView) -> bool:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 from enum import Enum, auto
-from typing import Final, TypeAlias
+from typing import TypeAlias
 
 from msgspec import Struct
 
@@ -24,9 +24,6 @@ class Status(Struct, frozen=True):
     state: SyncState
     code: str = ""
     message: str = ""
-
-
-DELETION_UNSETTLED: Final = Status(SyncState.WAITING, "unpublished", "its deletion is not published yet")
 
 
 class Presence(Enum):
@@ -218,7 +215,7 @@ class Situation(Struct, frozen=True, kw_only=True):
     # How long this device has known the head, if the head was published while files were still being written.
     # Otherwise it is 0.
     busy_seconds: float = 0.0
-    deletion_hold: Status | None = None  # Why the deletion of the working copy must not spread yet.
+    is_deletion_settled: bool = False  # The working copy was deleted, and not renamed or moved.
     has_tried_adoption: bool = False  # `Adopt` has run, and found no matching version.
 
     @property

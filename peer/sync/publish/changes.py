@@ -5,23 +5,19 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
-
-from msgspec.structs import replace
 
 from cluster.api.device import device_name
 from peer.download.downloads import Downloads
-from peer.home.records import FolderConfig, PendingPublish, WorkingCopy
-from peer.manifest import BusyPath, FileEntry, LinkEntry, Manifest
+from peer.home.records import FolderConfig, PendingPublish
+from peer.manifest import BusyPath, Manifest
 from peer.paths import conflict_label, outermost_paths, path_in_share
-from peer.storage.index import Index, Row
-from peer.storage.plan import Selector, TargetEntry, target_entries
+from peer.storage.plan import Selector, target_entries
 from peer.storage.store import Store
-from peer.sync import errors
 from peer.sync.follow_moves import local_moves
 from peer.sync.planning import next_version
-from peer.sync.planning.next_version import RowUpdates, Tree
+from peer.sync.planning.next_version import RowUpdates
 from peer.sync.planning.situation import Publish, Situation
 from peer.sync.publish.hashing import Hashing, build_manifest, shareable
 from peer.sync.publish.sender import VersionSender
@@ -64,21 +60,17 @@ class ChangePublisher:
             return
         await self._copies.recover_rows(live)
         await self._scanner.scan(live, ())  # The files may have changed again since the last scan.
+        if not live.local.deleted_paths.isdisjoint(live.local.disk.changes):
+            await self._top_level.hold_mass_deletion(folder, live)
+        if folder.link and not all(copy.mass_deletion.values()):
+            return  # After a link has changed, the remaining changes would mix two builds.
         changes = await self._hashing.hash_changes(live)
+        changes = {path: row for path, row in changes.items() if not copy.holds_deletion(path)}
         parent = lineage = None
         if head is not None and (base := copy.base) is not None:
             parent = await self._downloads.manifest_of(base)
             lineage = next_lineage(situation.view.era, head.lineage, [base.lineage])
         busy = _busy_paths(live, folder, parent)
-        # A group folder is one directory to its user, so deletions and truncations are measured against all of it.
-        has_losses = next_version.without_losses(live.local.observation.modified, changes) != changes
-        if (
-            has_losses
-            and self._copies.is_plain_entry(live)
-            and not await self._top_level.mass_deletion(folder)
-        ):
-            folder = replace(folder, allow_mass_deletion=True)
-
         manifest, updates, carried = await asyncio.to_thread(
             self._build, situation, folder, parent, changes, busy, lineage
         )
@@ -129,9 +121,8 @@ class ChangePublisher:
         moves = local_moves(index, copy, changes) if folder.receives else {}
         subtrees = outermost_paths({*changes, *filter(None, moves.values())})
         before = target_entries(parent, copy.top, subtrees=subtrees) if parent is not None else {}
-        other_sizes = _sizes_outside(index, copy, parent, before) if parent is not None else ()
         rows = index.rows_around(copy, subtrees)
-        after, updates = _apply_guarded(copy, folder, before, rows, changes, other_sizes)
+        after, updates = next_version.apply_changes(before, rows, changes)
         carried = set()
         if moves:
             label = conflict_label(copy.user, time.time())
@@ -149,39 +140,6 @@ class ChangePublisher:
         else:
             manifest = shareable(copy, lambda: next_version.next_manifest(parent, before, after, busy))
         return manifest.stamped(parent, lineage.stamp) if lineage else manifest, updates, carried
-
-
-def _apply_guarded(
-    copy: WorkingCopy,
-    folder: FolderConfig,
-    base: Tree,
-    rows: dict[str, Row],
-    changes: RowUpdates,
-    other_sizes: Iterable[int],
-) -> tuple[dict[str, TargetEntry], RowUpdates]:
-    """Apply the changes to the base, and block a mass deletion unless the folder allows it.
-
-    The other changes are still applied. Raises `TrimaranError` if there are none. `base` and `rows` are limited to
-    the changed subtrees, and `other_sizes` comes from `_sizes_outside`.
-    """
-    tree, updates = next_version.apply_changes(base, rows, changes)
-    # The entries that this device does not have must not dilute a loss of those that it has.
-    local_paths = rows.keys() | updates.keys()
-    before, after = ({path: whole[path] for path in whole.keys() & local_paths} for whole in (base, tree))
-    if not folder.allow_mass_deletion and (loss := next_version.mass_deletion(before, after, other_sizes)):
-        tree, updates = next_version.apply_changes(base, rows, next_version.without_losses(rows, changes))
-        # After a link has changed, the remaining changes would mix two builds.
-        if tree == base or folder.link:
-            raise errors.mass_deletion(copy, loss, folder)
-    return tree, updates
-
-
-def _sizes_outside(index: Index, copy: WorkingCopy, base: Manifest, part: Tree) -> Iterator[int]:
-    """Yield the size of each file and link of the base that this device has, except those in `part`. Blocks."""
-    for path, _ in index.iter_rows(copy):
-        entry = base.entry_at(path_in_share(path))[0]
-        if path not in part and isinstance(entry, FileEntry | LinkEntry):
-            yield entry.size_bytes if isinstance(entry, FileEntry) else 0
 
 
 def _busy_paths(live: LiveCopy, folder: FolderConfig, parent: Manifest | None) -> Sequence[BusyPath]:

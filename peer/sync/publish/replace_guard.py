@@ -14,7 +14,7 @@ from peer.manifest import Manifest, ManifestError
 from peer.sharing.fetcher import Fetcher, FetchRequest
 from peer.sharing.file_rights import FilePermissions
 from peer.sharing.offers import Offers
-from peer.storage.plan import Selector, target_entries
+from peer.storage.plan import Selector
 from peer.storage.store import Store
 from peer.sync import errors
 from peer.sync.planning import next_version
@@ -47,7 +47,6 @@ class ReplaceGuard:
         head: t.FileView,
         unseen: list[t.FileView],
         manifest: Manifest,
-        tree: next_version.Tree,
     ) -> Manifest:
         """Return the manifest to publish, or raise `TrimaranError` if replacing the head would lose something.
 
@@ -79,9 +78,10 @@ class ReplaceGuard:
             if left_out := await asyncio.to_thread(self._excluded_group_files, copy):
                 raise errors.would_delete_excluded(copy, left_out)
         if checks_loss and theirs is not None:
-            before = await asyncio.to_thread(target_entries, theirs, copy.top)
-            if loss := next_version.mass_deletion(before, tree):
-                raise errors.mass_deletion(copy, loss)
+            before, after = len(theirs.files), len(manifest.files)
+            # An empty directory is usually a failed build or an unmounted disk.
+            if next_version.is_mass_deletion(before, after) or (before and not after):
+                raise errors.mass_deletion(copy, before, after)
         return manifest
 
     async def unseen_versions(self, copy: WorkingCopy, head: t.FileView) -> list[t.FileView]:

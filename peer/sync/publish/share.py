@@ -142,9 +142,7 @@ class SharePublisher:
                 sources.append(copy.base.lineage)
             lineage = next_lineage(self._agent.views.get(copy.group).era, head.lineage, sources)
             unseen = await self._replace_guard.unseen_versions(copy, head) if request.replace else []
-            manifest = await self._replace_guard.check_against_head(
-                live, request, head, unseen, manifest, tree
-            )
+            manifest = await self._replace_guard.check_against_head(live, request, head, unseen, manifest)
             if manifest.id != head.manifest_id:
                 parent = await self._downloads.saved_manifest(head)
                 manifest = await asyncio.to_thread(manifest.stamped, parent, lineage.stamp)

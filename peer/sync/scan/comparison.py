@@ -40,8 +40,10 @@ from peer.sync.state.metadata import is_disk_unavailable
 from trimaran.errors import TrimaranError
 
 _OTHER_SPELLING: Final = PathIssue(
-    "secrets", "this disk cannot tell its name from a secret, ignored or excluded one; rename or exclude it"
+    "other-spelling",
+    "this disk cannot tell its name from a secret, ignored or excluded one; rename or exclude it",
 )
+_MASS_DELETION: Final = PathIssue("mass-deletion", "its deletion waits for an answer")
 # Stands for the row of every file that is exactly as recorded, so that a full scan needs little memory.
 _UNCHANGED_ROW: Final = Row(bytes(HASH_BYTES), UNCHANGED_FILE.signature)
 
@@ -92,6 +94,8 @@ class Comparison:
             found.presence = Presence.AWAY
         elif not os.path.lexists(copy.path):
             found.presence = Presence.DELETED if rows or index.has_rows(copy) else Presence.PRESENT
+            if copy.deletion and copy.deletion.spreads:
+                found.changes = dict.fromkeys(rows)
         elif folder is not None:
             if folder.publishes:
                 self._find_publishable(folder, rows, found)
@@ -106,6 +110,10 @@ class Comparison:
             found.conflicts = dict.fromkeys(
                 path for path in candidates if os.path.lexists(copy.folder / path)
             )
+        for path in found.changes.keys() & copy.mass_deletion.keys():
+            if found.changes[path] is None and copy.holds_deletion(path):
+                del found.changes[path]
+                found.issues[path] = _MASS_DELETION
         return found
 
     def _check_file(self, path: str, row: Row, found: Observation) -> Row:

@@ -26,7 +26,7 @@ from peer.storage.index import Index, Row
 from peer.storage.store import Store
 from peer.storage.threads import Author, FileThreads, OnRead
 from peer.storage.update import unchanged_entries
-from peer.sync.planning.situation import DELETION_UNSETTLED, Presence
+from peer.sync.planning.situation import Presence
 from peer.sync.scan.comparison import Comparison
 from peer.sync.state.copies import LiveCopy, WorkingCopies
 from peer.sync.state.local_state import Observation
@@ -151,7 +151,7 @@ class Scanner:
                 if found.presence is not Presence.AWAY and is_deleted != (copy.deletion is not None):
                     spreads = self._copies.is_plain_entry(live)
                     copy.deletion = LocalDeletion(time.time(), spreads) if is_deleted else None
-                    live.deletion_hold = DELETION_UNSETTLED
+                    live.is_deletion_settled = False
                     await self._copies.save_if_possible(live)
                 self._record(live, found)
             # This comes last, so that the status shows the changes even if the disk is full.
@@ -207,6 +207,11 @@ class Scanner:
         if folder is not None and folder.publishes:
             settle_seconds = self._timings.settle_seconds
             local.record(found, now, settle_seconds, folder.busy_timeout_seconds)
+            if found.presence is Presence.PRESENT:
+                # A path that is back, or whose deletion is published, is judged anew the next time.
+                deleted = local.deleted_paths | found.issues.keys()
+                answers = live.copy.mass_deletion
+                live.copy.mass_deletion = {path: answers[path] for path in deleted & answers.keys()}
             if local.disk.busy:
                 self.schedule(live, (), local.next_check_at(now, settle_seconds) - now)
         else:

@@ -33,7 +33,7 @@ from peer.storage.plan import Selector
 from peer.storage.store import Store
 from peer.storage.update import recover
 from peer.sync import errors
-from peer.sync.planning.situation import DELETION_UNSETTLED, Failure, Status, Step
+from peer.sync.planning.situation import Failure, Status, Step
 from peer.sync.state.local_state import LocalState
 from peer.tracker.agent import TrackerAgent
 from peer.tracker.group_view import Position
@@ -69,7 +69,7 @@ class LiveCopy:
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     local: LocalState = field(default_factory=LocalState)  # The results of the latest scans.
     has_tried_adoption: bool = False  # Set when the `Adopt` step need not run again.
-    deletion_hold: Status | None = DELETION_UNSETTLED  # `TopLevel` clears this when a deletion may spread.
+    is_deletion_settled: bool = False  # `TopLevel` sets this once it has reviewed the deletion of the path.
     searches: dict[Position, asyncio.Task[None]] = field(default_factory=dict)  # For missing manifests.
     unavailable: dict[Position, Status] = field(default_factory=dict)  # Why some of them have not arrived.
 
@@ -263,6 +263,14 @@ class WorkingCopies:
 
     def in_folder(self, folder: FolderConfig) -> list[LiveCopy]:
         return [live for live in self.within(folder.path) if self.synced_folder(live.copy) == folder]
+
+    def held_paths(self, folder: FolderConfig, code: str) -> dict[LiveCopy, list[str]]:
+        """Return the paths of a folder that are not published because of an issue with this code."""
+        return {
+            live: paths
+            for live in self.in_folder(folder)
+            if (paths := [path for path, issue in live.local.disk.issues.items() if issue.code == code])
+        }
 
     # --- changes --------------------------------------------------------------------------------
 

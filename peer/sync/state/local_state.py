@@ -86,6 +86,11 @@ class LocalState:
         }
 
     @property
+    def deleted_paths(self) -> set[str]:
+        """The deletions that wait to be published, whether or not they have settled."""
+        return {path for path, change in self.observation.changes.items() if change is None}
+
+    @property
     def may_be_deleting(self) -> bool:
         """Whether a deletion has not settled yet, or the first scan is still to come."""
         is_unscanned = self.disk.presence is Presence.UNKNOWN

@@ -27,6 +27,7 @@ from peer.sync.planning.planner import FOLDER_PAUSED, STARTING, SYNCING, has_ver
 from peer.sync.planning.situation import Presence, Status
 from peer.sync.reconciler import Reconciler
 from peer.sync.state.copies import LiveCopy, WorkingCopies
+from peer.sync.status.questions import QUESTIONS, open_questions
 from peer.sync.status.reporter import Reporter
 from peer.sync.status.transfers import known_state
 from peer.sync.top_level.discovery import TopLevel
@@ -179,6 +180,7 @@ class FolderReports:
             present=present,
             pending=pending,
             skipped=sorted(report.skipped, key=lambda skipped: skipped.name),
+            questions=list(open_questions(self._copies, folder)),
             conflicts=sorted(report.conflicts, key=lambda conflict: conflict.path),
             unpublished=sorted(report.unpublished)[:PATHS_MAX],
             missing=sorted(report.missing)[:PATHS_MAX],
@@ -239,7 +241,8 @@ class FolderReports:
             if "/" in path and os.path.lexists(copy.folder / path):
                 yield _conflict_copy(copy.folder / path, conflict_original_path(path) or path)
         for path, issue in (*copy.issues.items(), *live.local.disk.issues.items()):
-            yield Conflict(path=str(copy.folder / path), reason=issue.message, code=issue.code)
+            if issue.code not in QUESTIONS:
+                yield Conflict(path=str(copy.folder / path), reason=issue.message, code=issue.code)
         # A mirror treats some working copies as receive-only, so their local changes are not reverted.
         is_spared = folder.mode == "mirror" and not self._is_mirrored(live)
         if is_spared and (live.local.disk.changes or live.local.disk.added):

@@ -165,7 +165,8 @@ class Rollout:
         if status.state is SyncState.SKIPPED:
             return "unwanted", reason
 
-        if status.code in ("secrets", "not-shareable", "unreadable"):  # The message names a private file.
+        # These messages name a private file.
+        if status.code in ("secrets", "other-spelling", "not-shareable", "unreadable"):
             return ("done", "") if has_arrived else ("failed", "a local file is in the way")
         if status.state is SyncState.BLOCKED:
             return "failed", reason

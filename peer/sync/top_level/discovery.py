@@ -17,22 +17,18 @@ from pathlib import Path
 from cluster.api import types as t
 from cluster.api.tasks import KeyedLocks, TaskSet
 from peer.home.records import FolderConfig, GroupKey, PathIssue, WorkingCopy
-from peer.paths import METADATA_FOLDER, PathError, check_share_name
+from peer.paths import METADATA_FOLDER, PathError, check_share_name, with_ancestors
 from peer.patterns import TOP_LEVEL_IGNORES, Patterns
 from peer.storage import sqlite_files
-from peer.storage.secret_files import secret_reason
 from peer.storage.store import Store
 from peer.storage.update import unchanged_entries
-from peer.sync import errors
-from peer.sync.planning.next_version import describe_loss
-from peer.sync.planning.situation import DELETION_UNSETTLED, Status
+from peer.sync.planning.next_version import is_mass_deletion
 from peer.sync.scan.scanner import Scanner
 from peer.sync.state.copies import LiveCopy, WorkingCopies
 from peer.sync.state.local_state import LocalState
 from peer.sync.top_level.renames import Renames
 from peer.tracker.agent import TrackerAgent
 from peer.tracker.group_view import GroupView
-from trimaran.reports import SyncState
 
 
 @dataclass(eq=False)
@@ -126,16 +122,12 @@ class TopLevel:
                         self._scanner.schedule(live, [live.copy.top])
             if not folder.publishes or not self._agent.views.get(folder.group).is_listed:
                 return
-            members = copies.in_folder(folder)
+            members, excluded = copies.in_folder(folder), Patterns(folder.exclude)
             vanished = [live for live in members if live.copy.top not in names and not live.copy.is_removed]
-            # Forget the new entries that disappeared before they were ever published.
-            for live in vanished:
-                if (
-                    not live.is_saved
-                    and not live.copy.share_id
-                    and live.copy.request is None
-                    and live.task is None
-                ):
+            # Forget the new entries that were deleted or excluded before they were ever published.
+            for live in members:
+                is_new = not (live.is_saved or live.copy.share_id or live.copy.request or live.task)
+                if is_new and (live.copy.top not in names or excluded.match(live.copy.top)):
                     await copies.forget(live)
             now, before = time.monotonic(), self._vanished_at.get(folder, {})
             self._vanished_at[folder] = {live: before.get(live, now) for live in vanished if live.copy.base}
@@ -158,31 +150,55 @@ class TopLevel:
         members = copies.in_folder(folder)
         # By then a rename has been recognized, and the destination of a move has been scanned.
         is_settled = listed_at - max(deleted.values()) > 2 * self._agent.timings.settle_seconds
-        hold: Status | None = None
-        if not is_settled or any(live.local.may_be_deleting for live in members):
-            hold = DELETION_UNSETTLED
-        elif not folder.allow_mass_deletion and (loss := await self.mass_deletion(folder)):
-            hold = Status(SyncState.BLOCKED, "mass-deletion", errors.top_level_loss_message(folder, loss))
+        is_settled &= not any(live.local.may_be_deleting for live in members)
+        found_missing = {live for live in deleted if live.copy.deletion}
+        # The guard must see all deletions at once. An incomplete entry may be missing because it has yet to arrive.
+        is_settled &= not any(live.copy.is_complete for live in deleted.keys() - found_missing)
+        if is_settled:
+            # An entry that has become restricted since must not keep the others from being judged together.
+            await self.hold_mass_deletion(folder, max(deleted, key=copies.is_plain_entry))
         unpublished = {signature for live in members for signature in live.local.changed_files.values()}
         for live in deleted:
             # A moved file stays in its old share until the group has it in the new one.
             signatures = (row.signature for _, row in index.iter_rows(live.copy))
             is_moving = unpublished and not await asyncio.to_thread(unpublished.isdisjoint, signatures)
-            is_waiting = is_moving or live.copy.deletion is None
-            live.deletion_hold = DELETION_UNSETTLED if is_waiting else hold
+            live.is_deletion_settled = is_settled and live in found_missing and not is_moving
             copies.mark_dirty(live)
-            if live.deletion_hold is DELETION_UNSETTLED:
+            if not live.is_deletion_settled:
                 self.scan_soon(folder)
 
-    async def mass_deletion(self, folder: FolderConfig) -> str:
-        """Describe the loss if the unpublished changes remove most of a group folder, or return ""."""
-        members = list(filter(self._copies.is_plain_entry, self._copies.in_folder(folder)))
-        sizes = [signature.size_bytes for live in members for signature in live.local.changed_files.values()]
-        totals = await asyncio.to_thread(
-            lambda: [self._store.index.file_totals(live.copy) for live in members]
-        )
-        totals.append((0, len(sizes), 0, sum(sizes)))
-        return describe_loss(*map(sum, zip(*totals, strict=True)))
+    async def hold_mass_deletion(self, folder: FolderConfig, changed: LiveCopy) -> None:
+        """Hold the new deletions of a working copy for the user's answer, if they are part of a mass deletion.
+
+        A group folder is one directory to its user, so its entries are judged together.
+        """
+        if folder.allow_mass_deletion:
+            return
+        copies, members = self._copies, [changed]
+        if copies.is_plain_entry(changed):
+            members = list(filter(copies.is_plain_entry, copies.in_folder(folder)))
+        if gone := [live for live in members if live.copy.deletion]:
+            await self._scanner.scan_all(gone)  # This lists their paths, now that they are known to spread.
+        before = await asyncio.to_thread(sum, (self._store.index.count_files(live.copy) for live in members))
+        new_signatures = {signature for live in members for signature in live.local.changed_files.values()}
+        lost, deletions = 0, {}
+        for live in members:
+            modified, earlier = live.local.observation.modified, live.copy.mass_deletion.keys()
+            deleted = live.local.deleted_paths - earlier
+            files = deleted & modified.keys()
+            before -= len(earlier & modified.keys())
+            lost += len(files) - len(live.local.changed_files.keys() - modified.keys())
+            moved = {path for path in files if modified[path].signature in new_signatures}
+            deletions[live] = deleted - (set(with_ancestors(moved)) - set(with_ancestors(files - moved)))
+        # Without a metadata directory in it, an emptied directory looks like an unmounted disk.
+        has_marker = folder.receives and (folder.name or not changed.copy.is_mount_point)
+        if is_mass_deletion(before, before - lost) or (0 < before == lost and not has_marker):
+            held = [live for live in members if deletions[live]]
+            for live in held:
+                live.copy.mass_deletion = live.copy.mass_deletion | dict.fromkeys(deletions[live], False)
+            for live in held:
+                await copies.save_if_possible(live)
+                self._scanner.schedule(live, ())
 
     async def _add_local_entry(self, folder: FolderConfig, name: str) -> None:
         """Create a working copy for a new file or directory, unless it is a renamed working copy."""
@@ -204,7 +220,7 @@ class TopLevel:
             or await asyncio.to_thread(_is_ignored, folder, path)
         ):
             return
-        if (issue := await asyncio.to_thread(_why_not_shareable, folder, path)) is not None:
+        if (issue := await asyncio.to_thread(_why_not_shareable, path)) is not None:
             self.rejected[folder][name] = issue
             return
         renamed = await asyncio.to_thread(find_renamed) if vanished else None
@@ -262,7 +278,7 @@ def _is_ignored(folder: FolderConfig, path: Path) -> bool:
     return bool(folder.include) and not Patterns(folder.include).match(path.name)
 
 
-def _why_not_shareable(folder: FolderConfig, path: Path) -> PathIssue | None:
+def _why_not_shareable(path: Path) -> PathIssue | None:
     """Return why a new entry at the top of a two-way folder cannot become a share. Blocks."""
     try:
         check_share_name(path.name)
@@ -270,5 +286,4 @@ def _why_not_shareable(folder: FolderConfig, path: Path) -> PathIssue | None:
         return PathIssue("not-shareable", error.reason)
     if path.is_symlink() or not (path.is_file() or path.is_dir()):
         return PathIssue("not-shareable", "it is neither a regular file nor a folder")
-    reason = secret_reason(path, path.stat(), Patterns(folder.allow_secrets)) if path.is_file() else ""
-    return PathIssue("secrets", reason) if reason else None
+    return None

@@ -141,7 +141,7 @@ class Renames:
 
         await self._scanner.scan(live)  # This updates the signatures by which the files are recognized.
         issue = live.local.observation.issues.get(copy.top)
-        if issue is not None and issue.code == "secrets":
+        if issue is not None and issue.code in ("secrets", "other-spelling"):
             # Its name may be all that keeps the file from being published, and another member has chosen the new one.
             raise ConflictError(
                 "it has local changes that look secret, and the new name could publish them",

@@ -304,7 +304,7 @@ async def test_a_folder_moves_before_anything_has_arrived(devices: Devices, tmp_
 
 async def test_a_link_never_publishes_a_mix_of_two_builds(devices: Devices, tmp_path: Path) -> None:
     ana, latest = await devices.add("ana"), tmp_path / "latest"
-    latest.symlink_to(write(tmp_path / "first", dict.fromkeys("abcdefgh", "first")))
+    latest.symlink_to(write(tmp_path / "first", dict.fromkeys("abcdefghijkl", "first")))
     await ana.send_only(latest)
     latest.unlink()
     latest.symlink_to(write(tmp_path / "second", x="x"))

@@ -141,8 +141,6 @@ async def test_a_suggested_command_repeats_the_exclusions(
     await ben.share(write(tmp_path / "papers", dict.fromkeys("abcdefgh", "first")))
     error = await fails("stale-copy", ana.share(docs, name="papers", replace=True, exclude=["diary"]))
     assert "--name papers --force --exclude=diary" in error.hint
-    error = await fails("mass-deletion", ana.share(docs, name="papers", force=True, exclude=["diary"]))
-    assert "--name papers" in error.message and error.message.endswith("--exclude=diary")
 
 
 async def test_nested_shares_have_each_others_exclusions(devices: Devices, docs: Path) -> None:

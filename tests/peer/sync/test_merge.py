@@ -16,8 +16,8 @@ from peer.storage.plan import Selector, TargetEntry, target_entries
 from peer.sync.planning.next_version import (
     Tree,
     apply_changes,
+    is_mass_deletion,
     manifest_from_tree,
-    mass_deletion,
     next_busy,
     next_manifest,
     rebase,
@@ -25,7 +25,6 @@ from peer.sync.planning.next_version import (
 from testkit.peers.manifests import Content, Shared
 
 ALL = Selector(Selection())
-LARGE = 100_000
 
 
 def without_impossible_paths(content: Content) -> Content:
@@ -157,23 +156,7 @@ def test_busy_paths_always_fit_into_a_manifest() -> None:
 
 
 @pytest.mark.parametrize(
-    ("before", "after", "is_mass_deletion"),
-    [
-        pytest.param({"a": 1}, {}, True, id="emptied folder"),
-        pytest.param({"a": 1000}, {"a": 0}, True, id="truncated file"),
-        pytest.param({"a": LARGE, "b": LARGE // 2}, {"b": LARGE // 2}, True, id="most bytes"),
-        pytest.param({"z": LARGE, **dict.fromkeys("abcdef", 1)}, {"z": LARGE}, True, id="most files"),
-        pytest.param(
-            {"step-1": LARGE, "config": 1}, {"step-2": LARGE + 1, "config": 1}, False, id="rotation"
-        ),
-        pytest.param(
-            {"step-1": LARGE + 9, "step-2": LARGE}, {"step-2": LARGE}, False, id="rotation in two versions"
-        ),
-        pytest.param({"a": 900, "b": 900, "c": 900}, {"a": 300}, False, id="editing a few notes"),
-    ],
+    ("before", "after", "expected"), [(9, 0, False), (10, 0, True), (100, 39, True), (100, 50, False)]
 )
-def test_mass_deletion_compares_totals(
-    before: dict[str, int], after: dict[str, int], is_mass_deletion: bool
-) -> None:
-    old, new = (tree_of({path: bytes(size) for path, size in sizes.items()}) for sizes in (before, after))
-    assert bool(mass_deletion(old, new)) == is_mass_deletion
+def test_a_mass_deletion_is_many_files_and_most_files(before: int, after: int, expected: bool) -> None:
+    assert is_mass_deletion(before, after) == expected

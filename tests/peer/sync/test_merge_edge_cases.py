@@ -90,15 +90,6 @@ async def test_a_disk_without_modes_does_not_publish_its_executable_bit(
     assert not any(os.access(anas / name, os.X_OK) for name in ("notes.txt", "media/film.iso"))
 
 
-async def test_a_mass_deletion_does_not_block_other_edits(devices: Devices, tmp_path: Path) -> None:
-    anas, bens = await sync_both(devices, tmp_path)
-    write(anas, {"large": "x" * 100_000})
-    await arrives(bens / "large", "x" * 100_000)
-    write(anas, {"large": None, "notes.txt": "second"})
-    await arrives(bens / "notes.txt", "second")
-    assert (bens / "large").exists()
-
-
 async def test_a_secret_in_place_of_a_received_single_file_is_not_published(
     devices: Devices, tmp_path: Path
 ) -> None:
@@ -108,7 +99,7 @@ async def test_a_secret_in_place_of_a_received_single_file_is_not_published(
     await ben.sync.add("boats", bens)
     await arrives(bens / "server.key", "put the key here")
     write(bens, {"server.key": "-----BEGIN PRIVATE KEY-----"})
-    await ben.until_sync(lambda report: [conflict.code for conflict in report.conflicts] == ["secrets"])
+    await ben.until_asked("secrets", 1)
     assert len(await ana.log("boats/server.key")) == 1
 
 
@@ -118,7 +109,7 @@ async def test_a_rename_does_not_publish_a_secret_that_was_skipped(devices: Devi
     await ben.sync.add("boats", bens)
     await arrives(bens / "id_rsa", "harmless")
     write(bens, id_rsa="a real key")
-    await ben.until_sync(lambda report: [conflict.code for conflict in report.conflicts] == ["secrets"])
+    await ben.until_asked("secrets", 1)
 
     await ana.mv("boats/id_rsa", "notes.bin")
     await ben.until_sync(lambda report: bool(report.skipped) or (bens / "notes.bin").exists())

@@ -232,7 +232,7 @@ async def test_a_key_is_recognized_in_any_letter_case(devices: Devices, tmp_path
     vic = await start_victim(devices, project)
     write(project, {"server.KEY": KEY})
     await published_paths(vic, project)
-    assert await issues_of(vic, "secrets") == {"server.KEY"}
+    assert (await vic.until_asked("secrets", 1)).paths == [str(project / "server.KEY")]
 
 
 @pytest.mark.parametrize("ignores_case", [False, True])

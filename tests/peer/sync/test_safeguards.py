@@ -92,33 +92,12 @@ def test_no_deletion_is_published_while_another_one_has_not_settled() -> None:
 
 async def test_excluded_files_do_not_dilute_a_mass_deletion(devices: Devices, tmp_path: Path) -> None:
     ana, ben, bens = await devices.add("ana"), await devices.add("ben"), tmp_path / "bens"
-    await ana.sync.add("boats/site", write(tmp_path / "anas", dict.fromkeys("abcdefgh", "1"), mine="1"))
+    files = {f"{folder}/{number}": "1" for folder in ("mine", "theirs") for number in range(10)}
+    await ana.sync.add("boats/site", write(tmp_path / "anas", files))
     await ben.sync.add("boats/site", bens, include=["mine"])
     await ben.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
-    write(bens, mine=None)
+    (bens / "mine").rename(tmp_path / "bin")
     await ben.until_sync(lambda report: report.reason_code == "mass-deletion")
-    assert len(await ana.log("boats/site")) == 1
-
-
-@pytest.mark.parametrize("shared", ["boats", "boats/site"])
-@pytest.mark.parametrize("exclude", [[], ["*.log"]])
-async def test_a_mass_deletion_says_how_to_get_the_files_back(
-    devices: Devices, tmp_path: Path, shared: str, exclude: list[str]
-) -> None:
-    ana, ben, bens = await devices.add("ana"), await devices.add("ben"), tmp_path / "bens"
-    anas = write(tmp_path / "anas", dict.fromkeys("abcdefgh", "1"))
-    await ana.sync.add("boats/site", anas)
-    await ben.sync.add(shared, bens, exclude=exclude)
-    await ben.until_sync(lambda report: report.present == 1)
-    site = bens / "site" if shared == "boats" else bens
-    write(site, dict.fromkeys("abcdefgh"))
-    report = await ben.until_skipped("site", "mass-deletion")
-
-    hint = shlex.split(report.skipped[0].reason.partition("`")[2].partition("`")[0])
-    assert hint[:3] == ["trimaran", "get", "boats/site"]
-    await ben.get(hint[2], Path(hint[hint.index("--output") + 1]), replace="--replace" in hint)
-    await ben.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
-    assert read(site) == read(anas)
     assert len(await ana.log("boats/site")) == 1
 
 

@@ -151,16 +151,6 @@ async def test_the_conflict_copy_of_a_directory_keeps_its_exclusions(team: Team)
     assert sum(row.size_bytes for row in await team.ben.ls("boats") if "conflict" in row.name) == len("new")
 
 
-async def test_a_truncation_is_measured_against_the_whole_folder(team: Team) -> None:
-    files = {**FILES, "offer": "x" * 40_000, "trip/map": "y" * 200_000}
-    write(team.anas, files)
-    await team.converge_on(files)
-    write(team.anas, offer="done")
-    await team.converge_on(files | {"offer": "done"})
-    write(team.anas, {"trip/map": ""})
-    await team.ana.until_skipped("trip", "mass-deletion")
-
-
 async def test_moves_between_shares_transfer_no_content(team: Team) -> None:
     film = os.urandom(1 << 20).hex()
     write(team.anas, film=film)
@@ -211,14 +201,16 @@ async def test_a_move_waits_for_the_deletion_of_its_source_to_begin(
     assert (team.anas / "trip/film").stat().st_ino == inode
 
 
-async def test_deleting_every_entry_is_blocked_and_can_be_undone(team: Team) -> None:
-    (team.bens / "offer").unlink()
-    for name in ("archive", "trip"):
-        shutil.rmtree(team.bens / name)
-    await team.ben.until_sync(lambda report: [row.code for row in report.skipped] == ["mass-deletion"] * 3)
-    await team.ben.sync.remove("boats")
-    await team.ben.sync.add("boats", team.bens)
-    await team.converge_on(FILES)
+async def test_deleted_entries_are_counted_together_and_can_be_restored(team: Team) -> None:
+    files = FILES | {f"trip/{number}": "new" for number in range(4)}
+    write(team.bens, files)
+    await team.converge_on(files)
+    await team.ben.stop()
+    shell(team.bens, "rm -r offer archive trip/*")
+    await team.ben.start()
+    await team.ben.until_asked("mass-deletion", len(files) + 1)
+    await team.ben.sync.answer("boats", "restore")
+    await team.converge_on(files)
 
 
 async def test_an_unmounted_disk_deletes_nothing(team: Team, monkeypatch: pytest.MonkeyPatch) -> None:

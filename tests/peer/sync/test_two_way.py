@@ -220,14 +220,6 @@ async def test_a_mirror_is_not_asked_to_resolve_the_conflicts_of_the_group(
     assert report.conflicts == []
 
 
-async def test_a_secret_is_reported_and_blocks_no_other_file(pair: Pair) -> None:
-    write(pair.anas, {".env": "PASSWORD=1", "brief.txt": "second"})
-    await arrives(pair.bens / "brief.txt", "second")
-    report = await pair.ana.until_sync(lambda report: report.sync_state is SyncState.PARTIAL)
-    assert [(each.path, each.code) for each in report.conflicts] == [(str(pair.anas / ".env"), "secrets")]
-    assert not (pair.bens / ".env").exists()
-
-
 async def test_a_group_folder_publishes_and_renames_top_level_entries(
     devices: Devices, tmp_path: Path
 ) -> None:
@@ -361,8 +353,8 @@ async def test_a_secret_at_the_top_of_a_group_folder_is_reported_only_to_its_own
         tmp_path / "anas", {"passwords.kdbx": "secret", "project/.env": "A=1", "project/readme": "hello"}
     )
     await ana.sync.add("boats", anas)
-    report = await ana.until_sync(lambda report: len(report.conflicts) == 2 and report.present == 1)
-    assert [each.code for each in report.conflicts] == ["secrets", "secrets"]
+    await ana.until_asked("secrets", 2)
+    await ana.until_sync(lambda report: report.present == 1)
     assert (await ana.rollout("boats/project", wait=True, timeout_seconds=30)).done == 1
 
 

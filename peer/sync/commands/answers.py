@@ -1,0 +1,72 @@
+"""Applies the user's answer to a guard's question."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass
+
+from cluster.api.tasks import finish_in_thread
+from peer.home.records import FolderConfig
+from peer.paths import path_in_share
+from peer.patterns import DEFAULT_IGNORES, Patterns
+from peer.storage.store import Store
+from peer.sync.commands.folders import Folders
+from peer.sync.state import folder_settings
+from peer.sync.state.copies import LiveCopy, WorkingCopies
+from trimaran.reports import Answer
+from trimaran.values import exact_pattern
+
+
+@dataclass(eq=False)
+class Answers:
+    _store: Store
+    _copies: WorkingCopies
+    _folders: Folders
+
+    async def apply(self, folder: FolderConfig, kind: str, answer: Answer) -> FolderConfig:
+        """Answer a question for the paths that it holds now, and return the folder with its new settings.
+
+        Raises `TrimaranError` and `OSError`.
+        """
+        settings = folder
+        for live, paths in self._copies.held_paths(folder, kind).items():
+            copy = live.copy
+            if answer == "delete":
+                copy.mass_deletion = copy.mass_deletion | dict.fromkeys(paths, True)
+                await self._copies.save(live)
+            elif answer == "restore":
+                await self._restore(live, paths)
+            elif answer == "ignore":
+                settings = _with_paths(settings, "exclude", paths)
+            elif folder.name:
+                settings = _with_paths(settings, "allow_secrets", paths)
+            else:
+                # A pattern of the group folder would allow the same path in every other share.
+                own = await asyncio.to_thread(folder_settings.for_copy, self._store.database, copy, folder)
+                own = _with_paths(own, "allow_secrets", paths)
+                await asyncio.to_thread(folder_settings.save_for_copy, self._store.database, copy, own)
+        if settings != folder:
+            return await self._folders.add(settings)
+        await self._folders.scan(folder)
+        return folder
+
+    async def _restore(self, live: LiveCopy, paths: list[str]) -> None:
+        """Delete the rows of deleted paths, so that the next update takes them for new in the group."""
+        async with self._copies.suspended(live):
+            await self._copies.recover_rows(live)
+            async with live.lock:
+                live.copy.is_complete = False
+                await finish_in_thread(
+                    lambda: self._store.index.apply_row_changes(
+                        live.copy, dict.fromkeys(paths), saves_copy=True
+                    )
+                )
+
+
+def _with_paths(settings: FolderConfig, option: str, paths: list[str]) -> FolderConfig:
+    """Add a pattern for each index path to an option. Raises `TrimaranError` if it would have too many."""
+    if settings.name:
+        paths = [path_in_share(path) or path for path in paths]
+    settings = folder_settings.with_options(settings, {option: tuple(map(exact_pattern, paths))})
+    Patterns(DEFAULT_IGNORES + getattr(settings, option))
+    return settings

@@ -1,0 +1,43 @@
+"""Sums up the paths that the guards hold as one question for each guard."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterator
+from typing import Final
+
+from peer.home.records import FolderConfig
+from peer.sync.state.copies import WorkingCopies
+from trimaran.formatting import format_count
+from trimaran.reports import Answer, Question
+
+PATHS_MAX: Final = 100
+# The message and the answers for each code of a `PathIssue` that needs an answer.
+QUESTIONS: Final[dict[str, tuple[str, dict[Answer, str]]]] = {
+    "mass-deletion": (
+        "You deleted {} that the group still has.",
+        {"delete": "Delete for everyone", "restore": "Bring back"},
+    ),
+    "secrets": (
+        "{} may be private, and will not be published unless you agree.",
+        {"ignore": "Ignore", "share": "Share anyway"},
+    ),
+}
+
+
+def open_questions(copies: WorkingCopies, folder: FolderConfig) -> Iterator[Question]:
+    for kind, (message, answers) in QUESTIONS.items():
+        paths = []
+        for live, held in copies.held_paths(folder, kind).items():
+            parent = live.copy.path.removesuffix(live.copy.top)
+            paths += [parent + path for path in held]
+        if paths:
+            paths.sort()
+            yield Question(
+                id=hashlib.sha256(repr(paths).encode()).hexdigest()[:16],
+                kind=kind,
+                message=message.format(format_count(len(paths), "item")),
+                paths=paths[:PATHS_MAX],
+                count=len(paths),
+                answers={key: label for key, label in answers.items() if key != "restore" or folder.receives},
+            )

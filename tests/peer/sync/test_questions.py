@@ -1,0 +1,87 @@
+"""A guard asks one question, holds only the paths concerned, and takes one answer."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from pathlib import Path
+
+import pytest
+
+from testkit.files import arrives, write
+from testkit.peers.devices import Device, Devices, fails
+from testkit.waiting import until
+from trimaran.reports import Answer, SyncState
+
+PHOTOS = {f"photos/{number}": f"photo {number}" for number in range(12)}
+
+
+async def sync_pair(
+    devices: Devices, tmp_path: Path, shared: str, files: Mapping[str, str]
+) -> tuple[Device, Path, Path]:
+    """Return Ana and the folders of Ana and Ben, once Ben has her files."""
+    ana, ben = await devices.add("ana"), await devices.add("ben")
+    anas, bens = write(tmp_path / "anas", files), tmp_path / "bens"
+    await ana.sync.add(shared, anas)
+    await ben.sync.add(shared, bens)
+    for path, content in files.items():
+        await arrives(bens / path, content)
+    await ana.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
+    return ana, anas, bens
+
+
+async def test_deleting_a_few_files_is_ordinary_work(devices: Devices, tmp_path: Path) -> None:
+    _, anas, bens = await sync_pair(devices, tmp_path, "boats/work", {"video": "x" * 100_000, "note": "1"})
+    for name in ("video", "note"):
+        (anas / name).unlink()
+    await until(lambda: not (bens / "video").exists() and not (bens / "note").exists())
+
+
+@pytest.mark.parametrize("shared", ["boats", "boats/work"])
+@pytest.mark.parametrize("answer", ["delete", "restore"])
+async def test_a_mass_deletion_holds_only_its_own_paths(
+    devices: Devices, tmp_path: Path, shared: str, answer: Answer
+) -> None:
+    files = PHOTOS | {"docs/draft": "draft", "docs/old": "old"}
+    ana, anas, bens = await sync_pair(devices, tmp_path, shared, files)
+    await ana.stop()
+    (anas / "photos").rename(tmp_path / "bin")
+    (anas / "docs/draft").rename(anas / "docs/final")
+    await ana.start()
+    question = await ana.until_asked("mass-deletion", len(PHOTOS) + 1)
+    await until(lambda: (bens / "docs/final").exists() and not (bens / "docs/draft").exists())
+
+    # Neither new files nor a restart answer the question, and a later deletion does not join it.
+    await ana.stop()
+    write(anas / "docs", dict.fromkeys("abcdefghijkl", "new"), old=None)
+    await ana.start()
+    await until(lambda: (bens / "docs/l").exists() and not (bens / "docs/old").exists())
+    assert all((bens / path).exists() for path in PHOTOS)
+
+    await ana.sync.answer(shared, answer, question=question.id)
+    await ana.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
+    paths = [folder / path for folder in (anas, bens) for path in PHOTOS]
+    await until(lambda: {path.exists() for path in paths} == {answer == "restore"})
+    await fails("no-question", ana.sync.answer(shared, answer))
+
+
+@pytest.mark.parametrize("shared", ["boats", "boats/work"])
+async def test_an_answer_about_secrets_covers_only_the_paths_that_were_shown(
+    devices: Devices, tmp_path: Path, shared: str
+) -> None:
+    ana, anas, bens = await sync_pair(devices, tmp_path, shared, {"a/readme": "a", "b/readme": "b"})
+    write(anas, {"a/id_rsa": "for tests"})
+    outdated = await ana.until_asked("secrets", 1)
+    write(anas, id_rsa="for tests")
+    await ana.until_asked("secrets", 2)
+    await fails("no-question", ana.sync.answer(shared, "share", question=outdated.id))
+    await ana.sync.answer(shared, "share")
+    for path in ("a/id_rsa", "id_rsa"):
+        await arrives(bens / path, "for tests")
+
+    write(anas, {"b/id_rsa": "private", "id_dsa": "private"})
+    await ana.until_asked("secrets", 2)
+    await ana.sync.answer(shared, "ignore")
+    write(anas, {"b/last": "last"})
+    await arrives(bens / "b/last", "last")
+    await ana.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
+    assert not (bens / "b/id_rsa").exists() and not (bens / "id_dsa").exists()
