@@ -23,6 +23,13 @@ def _parse_arguments() -> argparse.Namespace:
     parser.add_argument("--seed", type=int, nargs="+", help="replay only these runs, and print their traces")
     parser.add_argument("--events", type=int, default=8, help="the number of random events in a run")
     parser.add_argument("--plant", nargs="*", metavar="BUG", help="search for these planted bugs, or for all")
+    parser.add_argument(
+        "--month",
+        type=int,
+        nargs=2,
+        metavar=("DAYS", "SAVES"),
+        help="instead, check the history after this many working days in a month, and saves a day",
+    )
     return parser.parse_args()
 
 
@@ -32,11 +39,14 @@ def main() -> int:
         os.execve(sys.executable, sys.orig_argv, os.environ | {"PYTHONHASHSEED": "0"})
     loop.install()
     # The product must be imported after the clocks have been replaced.
-    from . import campaign
+    from . import campaign, month
     from .runner import Runner
 
     parent = _MEMORY_DIRECTORY if _MEMORY_DIRECTORY.is_dir() else None
     with TemporaryDirectory(prefix="sync-simulation-", dir=parent) as directory:
+        if options.month:
+            month.run(Path(directory).resolve(), *options.month)
+            return 0
         runner = Runner(Path(directory).resolve(), options.events)
         if options.plant is not None:
             has_passed = campaign.find_planted_bugs(runner, options.plant)

@@ -43,6 +43,24 @@ class Result(msgspec.Struct):
     counts: dict[str, int]
 
 
+async def create_group(devices: list[Device]) -> None:
+    """Register the users, and make them admins of one group. Their daemons are stopped afterwards."""
+    owner = devices[0]
+    for device in devices:
+        device.boot()
+        await device.call("account.register", user=device.name, password=_PASSWORD)
+        await device.call("account.login", user=device.name, password=_PASSWORD)
+        save_credentials(device.home, SavedCredentials(device.name, _PASSWORD))  # As `join` does.
+        if device is owner:
+            await owner.call("groups.create", group=GROUP)
+        else:
+            await device.call("groups.join", group=GROUP)
+            await owner.call("members.accept", group=GROUP, user=device.name)
+            await owner.call("members.role", group=GROUP, user=device.name, role="admin")
+    for device in devices:
+        device.kill()
+
+
 class Runner:
     """Runs seeds in `directory`, one at a time. A process can have only one runner."""
 
@@ -64,21 +82,7 @@ class Runner:
         random.seed(0)
         self._homes, self._root, self._tracker = directory / "homes", directory / "team/run", Tracker()
         await self._tracker.start(self._homes / "tracker", StateMachine())
-        devices = [Device(self._homes, name) for name in USERS]
-        owner = devices[0]
-        for device in devices:
-            device.boot()
-            await device.call("account.register", user=device.name, password=_PASSWORD)
-            await device.call("account.login", user=device.name, password=_PASSWORD)
-            save_credentials(device.home, SavedCredentials(device.name, _PASSWORD))  # As `join` does.
-            if device is owner:
-                await owner.call("groups.create", group=GROUP)
-            else:
-                await device.call("groups.join", group=GROUP)
-                await owner.call("members.accept", group=GROUP, user=device.name)
-                await owner.call("members.role", group=GROUP, user=device.name, role="admin")
-        for device in devices:
-            device.kill()
+        await create_group([Device(self._homes, name) for name in USERS])
 
     def run(self, seeds: Iterable[int], prepare: Callable[[], None] = lambda: None) -> Iterator[Result]:
         """Yield the result of each seed. `prepare` is called in forked processes, so its patches do not last."""

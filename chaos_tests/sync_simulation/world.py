@@ -63,6 +63,8 @@ class World:
         self._random.seed(f"events {seed}")
         # A low limit makes the tracker prune even a short history.
         patch(limits, AUTOMATIC_VERSIONS_KEPT=self._random.choice((1, 2, 10)))
+        if seed % 2:  # No version counts as recent, so the history of a file protects none.
+            patch(limits, HISTORY_RETENTION_MS=-limits.DAY_MS)
         for device in self._newcomers:
             await device.add_folder()
         if self._random.random() < 0.8:  # Otherwise a restore may lose the whole share.

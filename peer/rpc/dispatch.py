@@ -39,6 +39,7 @@ from peer.rpc.shares import (  # noqa: F401
     browse,
     conflicts,
     files,
+    history,
     permissions,
     range_reads,
     restore,

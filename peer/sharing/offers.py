@@ -48,6 +48,7 @@ log = logging.getLogger("trimaran.peer.sharing")
 
 # `refresh` measures the newest versions up to this many files, and leaves the others to a background pass.
 FILES_MEASURED_AT_ONCE: Final = 2_000
+FILES_PER_VERSION_MIN: Final = 200  # A smaller version counts as this many files, for its fixed cost.
 MEASURE_PAUSE_SECONDS: Final = 1.0  # The shortest pause before a background pass.
 MEASURE_PAUSE_FACTOR: Final = 20  # The pause is at least this many times as long as the pass before it.
 LACK_SECONDS: Final = 10.0  # The shortest interval between measurements that a missing chunk triggers.
@@ -203,7 +204,7 @@ class Offers:
             if budget <= 0 and not is_thorough:
                 self._measure_later(group, [share_id])
                 return
-            budget -= held.file_count
+            budget -= max(held.file_count, FILES_PER_VERSION_MIN)
             try:
                 await self._measure(held)
             except OSError as error:
@@ -480,7 +481,9 @@ class Offers:
                 for rows in self._by_swarm.values()
                 for held in rows
                 if _has_expired(held) and held.swarm_key not in bases
-                if held.state is OfferState.LISTED or (held.group, held.share_id) not in shares
+                # The history of each file in a folder is derived from the folder's manifests.
+                if (held.state is OfferState.LISTED and held.newest.kind == "file")
+                or (held.group, held.share_id) not in shares
             ]
             for held in expired:
                 if not self._is_in_use(held):

@@ -33,6 +33,7 @@ async def publish_manifest(
     editors: FileEditors = "owner",
     lineage: Lineage | None = None,
     withdrawn_revision: int | None = None,
+    redundant_stamps: tuple[int, ...] = (),
 ) -> t.FileView:
     """Save a manifest, publish it as the successor of the version `parent_id`, and return the new version.
 
@@ -65,6 +66,7 @@ async def publish_manifest(
         editors=editors,
         lineage=lineage,
         withdrawn_revision=withdrawn_revision,
+        redundant_stamps=redundant_stamps,
         machine=agent.announcer.machine,
     )
     with translated_errors():

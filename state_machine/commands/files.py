@@ -26,7 +26,7 @@ from state_machine.schema.fields import (
     Number,
     Version,
 )
-from state_machine.schema.lineage import Lineage
+from state_machine.schema.lineage import Lineage, Stamp
 from state_machine.schema.operations import Done, Operation, Route
 from state_machine.schema.timestamps import Milliseconds
 from state_machine.schema.views import FileResponse
@@ -48,6 +48,7 @@ class PublishVersion(Command, Operation[FileResponse], tag="version.publish"):
 
     A nonzero `parent_id` makes the request a compare-and-set: it is rejected unless `parent_id` is the
     `version_id` of the current version. Versions that a file watcher published (`is_automatic`) are pruned by age.
+    For 30 days, that applies to the versions of a folder only if their author lists them in `redundant_stamps`.
     `machine` is the id of the publisher's device. A replica on that device is never sufficient as the only
     replica of the version. `editors` applies only if the request creates the file.
 
@@ -81,6 +82,7 @@ class PublishVersion(Command, Operation[FileResponse], tag="version.publish"):
     editors: FILE_EDITORS = "owner"
     lineage: Lineage | None = None
     withdrawn_revision: Annotated[int | None, InRequest(Number | None)] = None
+    redundant_stamps: Annotated[tuple[Stamp, ...], Meta(max_length=limits.HISTORY_PER_FILE_MAX)] = ()
 
 
 @Route("POST", "/v1/groups/{group}/files/{name}/versions", allows_keys=True)

@@ -33,6 +33,13 @@ def test_planted_bugs_are_found() -> None:
     simulate("--plant", "every-update-conflicts", "deleted-files-stay")
 
 
+@pytest.mark.parametrize(
+    ("days", "saves"), [(3, 5), pytest.param(22, 480, marks=[pytest.mark.long, pytest.mark.timeout(7200)])]
+)
+def test_every_promised_state_is_restored_after_a_month(days: int, saves: int) -> None:
+    assert "Restored" in simulate("--month", str(days), str(saves))
+
+
 @pytest.mark.long
 def test_all_planted_bugs_are_found() -> None:
     simulate("--plant")

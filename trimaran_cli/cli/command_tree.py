@@ -48,7 +48,7 @@ COMMANDS: dict[str, dict[str, str]] = {
         "send files.send:send": "Send a file or a folder to anyone with its link.",
     },
     "Files": {
-        "log files.history:log": "List the versions of a share, oldest first.",
+        "log files.history:log": "List the versions of a share or of one file.",
         "diff files.history:diff": "List the files that differ between two versions.",
         "mv files.history:mv": "Rename a share within its group.",
         "unshare files.share:unshare": "Stop serving a share from this device. No file is deleted.",

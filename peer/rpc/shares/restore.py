@@ -207,7 +207,7 @@ async def _restore_path(
         entry.file_hash for entry in manifest.files if entry.size_bytes and _is_within(entry.path, path)
     }
     with _suggesting_available_version(history, number, path):
-        await _collect(engine, earlier, restored)
+        await _collect(engine, await _best_source(engine, history, earlier, earlier_manifest, path), restored)
     # A replica of the current version completes the new one, provided that it finds this device in the swarm.
     is_replicated = (await host.read(t.ListCopies(group, name, version=head.version))).copies.replicas > 0
     if not (is_replicated and restored):
@@ -232,6 +232,20 @@ async def _restore_path(
     return published
 
 
+async def _best_source(
+    engine: Engine, history: Sequence[t.FileView], version: t.FileView, manifest: Manifest, path: str
+) -> t.FileView:
+    """Return a seeded version that has `path` as `version` does, or else `version`, whose manifest is given.
+
+    A device serves a file only in the swarms of the versions that it has received.
+    """
+    for other in (version, *reversed(history)):
+        saved = await engine.downloads.saved_manifest(other) if other.seeders else None
+        if saved and not await asyncio.to_thread(manifest.entries_not_in, saved, path):
+            return other
+    return version
+
+
 def _is_within(path: str, folder: str) -> bool:
     return f"{path}/".startswith(f"{folder}/")
 
@@ -239,7 +253,7 @@ def _is_within(path: str, folder: str) -> bool:
 def _with_path_from(head: Manifest, earlier: Manifest, path: str, version: t.FileView) -> Manifest:
     """Return `head` with everything at and below `path` taken from `earlier`. Raises TrimaranError."""
     shared = f"{share_label(version)}@{version.version}"
-    restored = [entry for entry, _ in earlier.entries_below("") if _is_within(entry.path, path)]
+    restored = list(earlier.subtree(path))
     if not restored:
         raise NotFoundError(
             f"{shared} has no {path}.",

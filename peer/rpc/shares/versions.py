@@ -12,12 +12,10 @@ from msgspec.structs import replace
 
 from cluster.api import types as t
 from peer.errors import require_valid_name
-from peer.manifest import Manifest
-from peer.paths import path_in_share
+from peer.manifest import Entry, FileEntry, Manifest
 from peer.rpc.host import Host, handles
 from peer.rpc.shares.files import show_file
 from peer.storage.index import TrashReason, TrashRow
-from peer.storage.plan import TargetEntry, target_entries
 from peer.storage.trash import ID_CHARS, Trash, location, may_hold_links
 from state_machine import commands as c
 from state_machine.schema.timestamps import rfc3339
@@ -102,27 +100,28 @@ async def compare(
     return await asyncio.to_thread(differences, old, new, name)
 
 
-def differences(old: Manifest, new: Manifest, name: str) -> list[r.Difference]:
+def differences(old: Manifest, new: Manifest, name: str, within: str = "") -> list[r.Difference]:
     """List the files and links that differ, ignoring timestamps and detecting renames by content.
 
-    `name` is the path to report if the share is a single file.
+    `name` is the path to report if the share is a single file. `within` limits the result to one file or directory.
     """
 
-    def leaves(manifest: Manifest) -> dict[str, TargetEntry]:
-        wanted = target_entries(manifest, name)
-        paths = {f"{name}/{path}".rstrip("/") for path in manifest.paths()}
-        return {path_in_share(path) or name: wanted[path] for path in paths}
+    def leaves(manifest: Manifest, other: Manifest) -> dict[str, Entry]:
+        return {path or name: entry for path, entry in manifest.entries_not_in(other, within).items()}
 
-    def size(wanted: TargetEntry | None) -> int | None:
-        return wanted.size_bytes if wanted is not None and wanted.is_file else None
+    def size(entry: Entry | None) -> int | None:
+        return entry.size_bytes if isinstance(entry, FileEntry) else None
 
-    before, after = leaves(old), leaves(new)
+    def content(entry: Entry) -> bytes | None:
+        return entry.file_hash if isinstance(entry, FileEntry) else None
+
+    before, after = leaves(old, new), leaves(new, old)
     removed = before.keys() - after.keys()
-    moved = {before[path].content: path for path in sorted(removed, reverse=True) if before[path].size_bytes}
+    moved = {content(before[path]): path for path in sorted(removed, reverse=True) if size(before[path])}
     found = []
     for path, now in sorted(after.items()):
         was = before.get(path)
-        old_path = moved.pop(now.content, None) if was is None else None
+        old_path = moved.pop(content(now), None) if was is None else None
         if old_path is not None:
             removed.remove(old_path)
             found.append(
@@ -130,7 +129,7 @@ def differences(old: Manifest, new: Manifest, name: str) -> list[r.Difference]:
                     path=path, change="renamed", old_bytes=size(now), new_bytes=size(now), old_path=old_path
                 )
             )
-        elif was is None or (was.content, was.executable) != (now.content, now.executable):
+        else:
             found.append(
                 r.Difference(
                     path=path, change="changed" if was else "added", old_bytes=size(was), new_bytes=size(now)

@@ -29,10 +29,12 @@ from peer.storage.store import Store
 from peer.sync.planning import next_version
 from peer.sync.planning.next_version import RowUpdates
 from peer.sync.planning.situation import Confirm, Resend, Situation
+from peer.sync.publish.retention import Retention
 from peer.sync.scan.comparison import is_behind_link
 from peer.sync.scan.scanner import Scanner
 from peer.sync.state.copies import LiveCopy, WorkingCopies
 from peer.tracker.agent import TrackerAgent
+from state_machine import limits
 from trimaran.errors import TrimaranError
 
 # Operating systems write changed files to the disk within about half a minute. Younger files need an fsync.
@@ -49,6 +51,9 @@ class VersionSender:
     _copies: WorkingCopies
     _scanner: Scanner
 
+    def __post_init__(self) -> None:
+        self._retention = Retention(self._store.manifest)
+
     async def send_version(self, live: LiveCopy, manifest: Manifest, pending: PendingPublish) -> t.FileView:
         """Save `pending`, and publish it.
 
@@ -56,6 +61,10 @@ class VersionSender:
         """
         copy = live.copy
         await asyncio.to_thread(self._store.save_manifest, manifest)
+        history = self._agent.views.get(copy.group).history(copy.share_id) or ()
+        if pending.is_automatic and len(history) > limits.AUTOMATIC_VERSIONS_KEPT:
+            redundant = await asyncio.to_thread(self._retention.redundant_stamps, history)
+            pending = replace(pending, redundant_stamps=redundant)
         copy.pending = pending
         try:
             await self._copies.save(live)
@@ -214,6 +223,7 @@ class VersionSender:
             editors=editors,
             lineage=pending.lineage,
             withdrawn_revision=pending.withdrawn_revision,
+            redundant_stamps=pending.redundant_stamps,
         )
 
     async def _has_head_moved(self, live: LiveCopy, pending: PendingPublish) -> bool:

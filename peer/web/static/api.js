@@ -10,7 +10,14 @@ const RETRY_MS = 1_500;
 // another, and one must stay free for quick actions.
 const SLOW_MAX = 3;
 // These actions may have to wait for another member's device.
-const SLOW_ACTIONS = new Set(["client.diff", "files.stat", "ui.browse", "ui.preview"]);
+const SLOW_ACTIONS = new Set([
+  "client.diff",
+  "files.deleted_from",
+  "files.history",
+  "files.stat",
+  "ui.browse",
+  "ui.preview",
+]);
 
 /** An error from the daemon. `outcome` is "indefinite" if the action may have taken effect. */
 export class ApiError extends Error {

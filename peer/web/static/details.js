@@ -54,6 +54,11 @@ function DetailsBody({ group, file, entry, name, row, me, onClose }) {
   const shared = versionRef(version, path);
   const { data: found, error: statError } = useQuery(path && "files.stat", { shared }, null, 0);
   const shown = (path && (found || entry)) || version;
+  const history = useQuery("files.history", { shared: `${shareRef(file)}/${path}` }, [
+    file.version,
+    file.seeders,
+  ]);
+  const change = old || (path ? history.data?.changes.at(-1) : { ...file, changed_by: file.shared_by });
   const isGone = statError?.code === "no-such-path";
   return html`${
     old &&
@@ -73,12 +78,15 @@ function DetailsBody({ group, file, entry, name, row, me, onClose }) {
           : html`<${Fact} label="Size">${formatSize(shown.size_bytes)}<//>`)
       }
       ${!isGone && path && shown.kind === "file" && html`<${Fact} label="Modified">${formatTime(shown.modified_at)}<//>`}
-      <${Fact} label="Shared">${formatTime(version.shared_at)}, by <bdi>${displayName(version.shared_by, me)}</bdi><//>
+      ${
+        change?.changed_by &&
+        html`<${Fact} label="Shared">${formatTime(change.shared_at)}, by <bdi>${displayName(change.changed_by, me)}</bdi><//>`
+      }
       ${!old && html`<${Copies} file=${file} row=${row}/><${Rollout} file=${file}/>`}
     </dl>
     ${!old && !isGone && html`<${LocalStatus} group=${group} file=${file} entry=${path && entry} row=${row} onClose=${onClose}/>`}
     ${!old && row?.swarm && html`<${Swarm} swarm=${row.swarm}/>`}
-    <${Versions} file=${file} path=${path} me=${me} old=${old}
+    <${Versions} file=${file} path=${path} history=${history} old=${old}
       onPreview=${(entry || file).kind === "file" && setOld}/>`;
 }
 
@@ -171,21 +179,19 @@ function LocalStatus({ group, file, entry, row, onClose }) {
 }
 
 /**
- * The version history. `old` is the earlier version that is being previewed, if any. `onPreview` receives
+ * The versions that changed the share or `path`.
+ * `old` is the earlier version that is being previewed, if any. `onPreview` receives
  * the version to preview, or null for the current one; it is false if the item has no preview.
  */
-function Versions({ file, path, me, old, onPreview }) {
-  const { data: versions, error: problem } = useQuery("client.log", { shared: shareRef(file) }, [
-    file.version,
-    file.seeders,
-  ]);
+function Versions({ file, path, history, old, onPreview }) {
+  const { data, error: problem } = history;
   const [isAll, setAll] = useState(false);
   const [compared, setCompared] = useState(0);
   const [busy, error, run, clearError] = useAction();
-  if (!versions) {
+  if (!data) {
     return problem && html`<p class="quiet">The versions cannot be listed: ${problem.message}</p>`;
   }
-  if (versions.length < 2) {
+  if (data.changes.length < 2 && !data.warnings.length) {
     return null;
   }
   const restore = async (version) => {
@@ -197,9 +203,8 @@ function Versions({ file, path, me, old, onPreview }) {
     await run(async () => {
       const { warnings } = await callAction("client.restore", {
         shared: versionRef(version, path),
-        message: path
-          ? `Restored ${path} from version ${version.version}`
-          : `Restored version ${version.version}`,
+        // The trackers store the message, so it must not name the path.
+        message: path ? "" : `Restored version ${version.version}`,
       });
       const message = `Version ${version.version} was restored.`;
       if (onPreview) {
@@ -212,33 +217,36 @@ function Versions({ file, path, me, old, onPreview }) {
       showToast(message);
     });
   };
-  const newest = [...versions].reverse();
+  const newest = [...data.changes].reverse();
   const shown = isAll ? newest : newest.slice(0, VERSIONS_SHOWN);
   const button = (text, version, onClick, attributes) => {
     return html`<button class="small" aria-label=${`${text}: version ${version.version}`}
     onClick=${onClick} ...${attributes}>${text}</button>`;
   };
-  return html`<section class="versions" aria-label="Versions"><h3>Versions${path && html` of <bdi>${file.name}</bdi>`}</h3>
+  return html`<section class="versions" aria-label="Versions"><h3>Versions</h3>
+    ${data.warnings.map((warning) => html`<p class="quiet" key=${warning}>${warning}</p>`)}
     ${error && html`<${ErrorNote} error=${error} onClose=${clearError}/>`}
     <ul>${shown.map((version, index) => {
-      const isOther = version.manifest_id !== file.manifest_id;
+      const isOther = version.manifest_id !== newest[0].manifest_id && !version.is_deleted;
+      const isLost = version.available === "no";
       const isOpen = compared === version.version;
       const previous = newest[index + 1];
       return html`<li key=${version.version} class=${version.version === old?.version ? "looked-at" : ""}><div class="row">
           <strong class="count">${version.version}</strong>
-          <span class="grow">${formatTime(version.shared_at)}, by <bdi>${displayName(version.shared_by, me)}</bdi>
-            <span class="quiet"> · ${formatSize(version.size_bytes)}${index === 0 && " · current"}</span>
+          <span class="grow"><bdi>${version.summary}</bdi><br/>
+            <span class="quiet">${formatTime(version.shared_at)}${!version.is_deleted && ` · ${formatSize(version.size_bytes)}`}${index === 0 && " · current"}</span>
             ${version.message && html`<br/><bdi class="quiet">${version.message}</bdi>`}</span>
-          ${isOther && !version.seeders && html`<span class="state waiting">No online device has a complete copy</span>`}
+          ${isOther && version.available !== "yes" && html`<span class="state waiting">${isLost ? "No online device has it" : "May be unavailable"}</span>`}
           ${
             previous &&
+            !path &&
             file.kind === "folder" &&
             button("Changes", version, () => setCompared(isOpen ? 0 : version.version), {
               "aria-expanded": isOpen,
             })
           }
           ${isOther && onPreview && button("Preview", version, () => onPreview(version))}
-          ${isOther && file.may_replace && version.seeders > 0 && button("Restore", version, () => restore(version), { disabled: busy })}</div>
+          ${isOther && file.may_replace && !isLost && button("Restore", version, () => restore(version), { disabled: busy })}</div>
         ${isOpen && previous && html`<${Changes} before=${previous} after=${version}/>`}</li>`;
     })}</ul>
     ${shown.length < newest.length && html`<button class="small" onClick=${() => setAll(true)}>Show all ${newest.length}</button>`}

@@ -90,7 +90,7 @@ export function Group({ group, files, rows, problems, localOf, synced, unsynced,
       return html`<${People} group=${group} me=${me}/>`;
     }
     if (tab === "trash") {
-      return html`<${Trash} group=${group} me=${me}/>`;
+      return html`<${Trash} group=${group} files=${files}/>`;
     }
     return html`<${DropZone} group=${group.name} onFiles=${mayShare && share}
       onFolder=${() => setDialog("dropped")}>${fileList()}<//>`;

@@ -20,9 +20,11 @@ import {
 } from "/components.js";
 import { formatDate, formatSize, formatTime, pluralize } from "/format.js";
 import { useQuery } from "/queries.js";
-import { isAdmin } from "/roles.js";
-import { shareRef } from "/routes.js";
+import { canWrite, isAdmin } from "/roles.js";
+import { shareRef, versionRef } from "/routes.js";
 
+const FOLDERS_SHOWN = 10;
+const DELETED_SHOWN = 20;
 const REMOVED_MAX = 200;
 const CONFLICTS_SHOWN = 3;
 const REASONS = {
@@ -57,8 +59,49 @@ const reveal = (action, args) =>
 export const showInFolder = (group, name, path) =>
   reveal("ui.show_in_folder", { group, name, path: path || "" });
 
-export const Trash = ({ group }) =>
-  html`<${LocalTrash} group=${group.name}/><${RemovedShares} group=${group}/>`;
+/** The Trash tab. `files` are the group's shares. Each folder costs a query, so recently changed ones come first. */
+export function Trash({ group, files }) {
+  const [count, setCount] = useState(FOLDERS_SHOWN);
+  const folders = files
+    .filter((file) => file.kind === "folder" && file.version > 1)
+    .sort((a, b) => b.shared_at.localeCompare(a.shared_at));
+  return html`${folders.slice(0, count).map((folder) => html`<${DeletedFiles} key=${folder.name} folder=${folder}/>`)}
+    ${count < folders.length && html`<div><button onClick=${() => setCount(count + FOLDERS_SHOWN)}>Look in more folders</button></div>`}
+    <${RemovedShares} group=${group}/><${LocalTrash} group=${group.name}/>`;
+}
+
+/** The files that any member has deleted from a shared folder, newest first. */
+function DeletedFiles({ folder }) {
+  const [isAll, setAll] = useState(false);
+  const [busy, error, run, clearError] = useAction();
+  const shared = shareRef(folder);
+  const { data, error: loadError } = useQuery("files.deleted_from", { shared }, folder.version);
+  if (loadError) {
+    return html`<p class="quiet">The deleted files of <bdi>${folder.name}</bdi> cannot be listed: ${loadError.message}</p>`;
+  }
+  if (!data?.files.length && !data?.warnings.length) {
+    return null;
+  }
+  const restore = ({ path, version }) =>
+    run(async () => {
+      const { warnings } = await callAction("client.restore", {
+        shared: versionRef({ ...folder, version }, path),
+      });
+      showToast([`Restored ${path} for everyone.`, ...warnings].join(" "));
+    });
+  const shown = data.files.slice(isAll ? 0 : -DELETED_SHOWN).reverse();
+  const row = (file) => html`<tr key=${file.path}>
+    <td title=${file.path}><bdi>${file.path}</bdi></td><td class="wide-only quiet"><bdi>${file.removed_by}</bdi></td>
+    <td class="wide-only quiet">${formatTime(file.removed_at)}</td><td class="number quiet">${formatSize(file.size_bytes)}</td>
+    <td class="number"><button class="small" disabled=${busy || !folder.may_replace} aria-label=${`Restore ${file.path} to ${folder.name}`}
+      onClick=${() => restore(file)}>Restore</button></td></tr>`;
+  return html`<section class="trash" aria-label=${`Deleted from ${folder.name}`}>
+    <h2>Deleted from <bdi>${folder.name}</bdi></h2>
+    ${data.warnings.map((warning) => html`<p class="quiet" key=${warning}>${warning}</p>`)}
+    ${error && html`<${ErrorNote} error=${error} onClose=${clearError}/>`}
+    ${shown.length > 0 && html`<table class="list"><${Head} why="By"/><tbody>${shown.map(row)}</tbody></table>`}
+    ${shown.length < data.files.length && html`<div><button onClick=${() => setAll(true)}>Show all ${data.files.length}</button></div>`}</section>`;
+}
 
 /** The files of the group in this device's trash. */
 function LocalTrash({ group }) {
@@ -120,7 +163,7 @@ const Head = ({ why }) => {
   <th class="size number">Size</th><th class="restore"><span class="unseen">Actions</span></th></tr></thead>`;
 };
 
-/** The shares that were removed from the group. An admin can restore those that a device still has. */
+/** The shares that were removed from the group. Only admins can restore one that was removed by hand. */
 function RemovedShares({ group }) {
   const [isAll, setAll] = useState(false);
   const [busy, error, run, clearError] = useAction();
@@ -138,7 +181,7 @@ function RemovedShares({ group }) {
     });
   const shown = [...files].reverse().slice(0, isAll ? files.length : REMOVED_MAX);
   const restoreControl = (file) => {
-    if (!isAdmin(group)) {
+    if (!(isAdmin(group) || (file.is_automatic && canWrite(group)))) {
       return html`<span class="quiet">Until ${formatDate(file.retained_until)}</span>`;
     }
     return html`<button class="small" disabled=${busy} aria-label=${`Restore ${file.name} for the group`}
@@ -146,7 +189,7 @@ function RemovedShares({ group }) {
   };
   return html`<section class="trash" aria-label="Removed from the group">
     <div><h2>Removed from ${group.name}</h2>
-      <p class="quiet">An admin can restore a file and its versions as long as a replica or an online device has it.</p></div>
+      <p class="quiet">A file and its versions can be restored as long as a replica or an online device has it.</p></div>
     ${error && html`<${ErrorNote} error=${error} onClose=${clearError}/>`}
     <table class="list"><${Head} why="By"/><tbody>${shown.map(
       (file) => html`<tr key=${file.file_id}>

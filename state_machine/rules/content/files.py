@@ -67,6 +67,7 @@ def file_view(state: State, group: str, name: str, row: File) -> FileView:
         editors=row.editors,
         withdrawn_revision=row.withdrawn_revision,
         modified_revision=row.modified_revision,
+        evicted_until=rfc3339(row.evicted_until_ms) if row.evicted_until_ms else None,
     )
 
 

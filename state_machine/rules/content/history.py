@@ -5,11 +5,14 @@ number of each name that is no longer in use. When there are too many such names
 merged into one floor for all new names.
 
 Versions are pruned only when a new version is published. Versions from a file watcher are reduced to hourly
-and then daily versions, much like `restic forget`. In a full history, a member can evict only the member's
-own expired versions. The file's owner and admins can also evict the expired versions of others. If none has
-expired, a version from a file watcher still gets in, at the cost of another version from a file watcher.
+and then daily versions, much like `restic forget`. For 30 days, a version of a folder also stays unless its
+author calls it redundant, because it may have one of the last states of a path, which the trackers cannot see.
 
-A file's *owner* is the member who first shared it. An *access key* lets a server publish without an account.
+Such versions do not count towards a member's limit for the file, and are the first to be evicted from a full
+history. Otherwise a member can evict only the member's own expired versions. The file's owner and admins can
+also evict the expired versions of others. If none has expired, a version from a file watcher still gets in, at
+the cost of another version from a file watcher.
+
 These helpers run inside a rule's transaction, so raising `RuleError` rolls back all changes of the command.
 Times come from the clocks of the nodes that proposed the versions, and may be out of order.
 """
@@ -60,9 +63,12 @@ def mark_name_unused(state: State, group: str, name: str, number: int) -> None:
 # --- retention ----------------------------------------------------------------------------------
 
 
-def plan_pruning(state: State, group: str, name: str, new: File, *, manages: bool) -> list[File]:
+def plan_pruning(
+    state: State, group: str, name: str, new: File, redundant_stamps: set[int], *, manages: bool
+) -> tuple[list[File], int]:
     """Return the earlier versions to prune when `new` is published. Does not modify the state.
 
+    The second result is 0, or if a limit evicts a version, the time up to which that version was current.
     `manages` is whether the author may evict the versions of others. Raises `RuleError` if the history is
     full and no version can be evicted.
     """
@@ -72,13 +78,36 @@ def plan_pruning(state: State, group: str, name: str, new: File, *, manages: boo
         state.automatic_version_counts.get(file_key(group, name), 0) + 1 > limits.AUTOMATIC_VERSIONS_KEPT
     )
     if not may_prune and _is_below_all_limits(state, group, name):
-        return []
+        return [], 0
     listed, author = state.history(group, name), new.shared_by
-    if pruned := _redundant_automatic_versions(listed, new):
-        return pruned
-    own = [version for version in listed if version.shared_by == author]
+    now_ms = min(new.shared_ms, listed[-1].shared_ms)  # Using the earlier time tolerates one fast clock.
+    # A state that outlives the day on which it was written is also in that day's last version. Any other state was
+    # replaced within a day.
+    cutoff_ms = now_ms - limits.HISTORY_RETENTION_MS - DAY_MS
+    prunable = _prunable_versions(listed, new, now_ms)
+    pruned = [
+        version
+        for version in prunable
+        if version.shared_by == author
+        if version.kind == "file"
+        or version.lineage.stamp in redundant_stamps
+        or version.shared_ms < cutoff_ms
+    ]
+    if pruned or not (evicted := _plan_eviction(state, group, name, listed, prunable, new, manages=manages)):
+        return pruned, 0
+    return [evicted], listed[listed.index(evicted) + 1].shared_ms
+
+
+def _plan_eviction(
+    state: State, group: str, name: str, listed: list[File], prunable: list[File], new: File, *, manages: bool
+) -> File | None:
+    """Return the version that must make way for `new`, or None if `new` fits. Raises `RuleError` if none may."""
+    author, prunable_numbers = new.shared_by, {version.number for version in prunable}
+    protected = [version for version in listed if version.number not in prunable_numbers]
+    own = [version for version in protected if version.shared_by == author]
+    has_too_many = len(own) >= limits.HISTORY_PER_FILE_AND_MEMBER_MAX
     is_author_full = (
-        len(own) >= limits.HISTORY_PER_FILE_AND_MEMBER_MAX
+        has_too_many
         or state.version_counts.get(author_key(group, author), 0) >= limits.HISTORY_PER_GROUP_AND_MEMBER_MAX
     )
     is_full = (
@@ -86,38 +115,42 @@ def plan_pruning(state: State, group: str, name: str, new: File, *, manages: boo
         or state.version_counts.get(group, 0) >= limits.HISTORY_PER_GROUP_MAX
     )
     if not (is_author_full or is_full):
-        return []
+        return None
+    is_file_full = len(listed) >= limits.HISTORY_PER_FILE_MAX and not is_author_full
+    if not has_too_many and (
+        evicted := _automatic_version_to_evict(prunable, author, of_any_author=is_file_full)
+    ):
+        return evicted
     may_evict_others = manages and not is_author_full
     # A version's age counts from its replacement. Using the later of the two times tolerates one slow clock.
     expired = [
         version
-        for version, successor in pairwise(listed)
+        for version, successor in pairwise(protected)
         if new.shared_ms - max(version.shared_ms, successor.shared_ms) > limits.HISTORY_RETENTION_MS
         and (may_evict_others or version.shared_by == author)
     ]
     if expired:
         _check_key_eviction_rate(state, own, new)
-        return [min(expired, key=lambda version: (not version.is_automatic, version.number))]
-    is_file_full = len(listed) >= limits.HISTORY_PER_FILE_MAX and not is_author_full
+        return min(expired, key=lambda version: (not version.is_automatic, version.number))
     if new.is_automatic and (
-        evicted := _automatic_version_to_evict(listed, author, of_any_author=is_file_full)
+        evicted := _automatic_version_to_evict(protected[:-1], author, of_any_author=is_file_full)
     ):
         _check_key_eviction_rate(state, own, new)
-        return [evicted]
-    removable = [version for version in listed[:-1] if may_evict_others or version.shared_by == author]
+        return evicted
+    removable = [version for version in protected[:-1] if may_evict_others or version.shared_by == author]
     raise RuleError(
         Error.HISTORY_FULL, group=group, name=name, removable=removable[0].number if removable else 0
     )
 
 
-def _automatic_version_to_evict(listed: list[File], author: str, *, of_any_author: bool) -> File | None:
+def _automatic_version_to_evict(versions: list[File], author: str, *, of_any_author: bool) -> File | None:
     """Return the oldest file watcher version of the member who has the most, so that two-way sync can go on.
 
     This is max-min fairness: `author` evicts the versions of others only while they have more than `author`.
     """
     candidates = [
         version
-        for version in listed[:-1]
+        for version in versions
         if version.is_automatic and (of_any_author or version.shared_by == author)
     ]
     counts = Counter(version.shared_by for version in candidates)
@@ -144,28 +177,29 @@ def _check_key_eviction_rate(state: State, own: list[File], new: File) -> None:
         raise RuleError(Error.TOO_MANY_KEY_VERSIONS, count=today)
 
 
-def _redundant_automatic_versions(listed: list[File], new: File) -> list[File]:
-    """Return the versions from the author's file watcher that the retention policy prunes.
+def _prunable_versions(listed: list[File], new: File, now_ms: int) -> list[File]:
+    """Return the versions from file watchers that their age does not protect, oldest first.
 
-    The newest `AUTOMATIC_VERSIONS_KEPT` versions stay. Of the others, the last version of each hour stays for a
+    Each member's newest `AUTOMATIC_VERSIONS_KEPT` versions stay. Of the others, the last version of each hour stays for a
     day, and after that the last version of each day. A skipped version stays until it has been merged.
     """
-    now_ms = min(new.shared_ms, listed[-1].shared_ms)  # Using the earlier time tolerates one fast clock.
-    automatic = [version for version in listed if version.is_automatic and version.shared_by == new.shared_by]
-    periods: set[tuple[int, int]] = set()
+    automatic = [version for version in listed if version.is_automatic]
+    counts: Counter[str] = Counter()
+    periods: set[tuple[str, int, int]] = set()
     pruned = []
-    for index, version in enumerate(reversed(automatic)):
+    for version in reversed(automatic):
+        counts[version.shared_by] += 1
         period_ms = HOUR_MS if now_ms - version.shared_ms < DAY_MS else DAY_MS
-        period = (period_ms, version.shared_ms // period_ms)
+        period = (version.shared_by, period_ms, version.shared_ms // period_ms)
         if (
             period in periods
-            and index >= limits.AUTOMATIC_VERSIONS_KEPT
+            and counts[version.shared_by] > limits.AUTOMATIC_VERSIONS_KEPT
             and version.lineage.stamp in new.lineage
         ):
             pruned.append(version)
         periods.add(period)
     # A revert keeps its source. Peers would take its removal for a withdrawal, and stop serving the content.
-    return [version for version in pruned if version.manifest_id != new.manifest_id]
+    return [version for version in reversed(pruned) if version.manifest_id != new.manifest_id]
 
 
 def intermediate_versions(listed: list[File]) -> list[int]:

@@ -58,7 +58,9 @@ def publish_version(state: State, command: PublishVersion, draft: Draft) -> Any:
         listed = (version.lineage for version in state.history(group, name))
         claimed = _intersection(claimed, next_lineage(era, head, listed))
     lineage = next_lineage(era, head, [claimed])
-    new = _add_version(state, draft, group, name, replace(new, lineage=lineage), actor)
+    new = _add_version(
+        state, draft, group, name, replace(new, lineage=lineage), actor, command.redundant_stamps
+    )
     return {"file": files.file_document(state, group, name, new)}
 
 
@@ -114,7 +116,15 @@ def _is_maintainer(file: File, user: str, member: Member) -> bool:
     return files.is_owner_or_admin(file, user, member) or member.is_key
 
 
-def _add_version(state: State, draft: Draft, group: str, name: str, new: File, actor: Member) -> File:
+def _add_version(
+    state: State,
+    draft: Draft,
+    group: str,
+    name: str,
+    new: File,
+    actor: Member,
+    redundant_stamps: tuple[int, ...] = (),
+) -> File:
     """Make `new` the current version, and return it with its number. Raises `RuleError` if the history is full."""
     before = state.files.get(group, name)
     era = state.groups[group].restored_floor
@@ -139,7 +149,9 @@ def _add_version(state: State, draft: Draft, group: str, name: str, new: File, a
     # A change of kind displaces the whole working copy on every syncing device, which goes beyond editing.
     if new.kind != before.kind and not manages:
         raise RuleError(Error.CANNOT_CHANGE_KIND, name=name, owner=before.owner)
-    pruned = history.plan_pruning(state, group, name, new, manages=manages)
+    pruned, evicted_until_ms = history.plan_pruning(
+        state, group, name, new, set(redundant_stamps), manages=manages
+    )
 
     new = replace(
         new,
@@ -150,6 +162,7 @@ def _add_version(state: State, draft: Draft, group: str, name: str, new: File, a
         editors=before.editors,
         editors_revision=before.editors_revision,
         withdrawn_revision=before.withdrawn_revision,
+        evicted_until_ms=max(before.evicted_until_ms, evicted_until_ms),
     )
     state.put_version(group, name, before)
     value = files.put_current_version(state, group, name, new)

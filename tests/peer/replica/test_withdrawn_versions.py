@@ -59,7 +59,9 @@ def publish_automatically(monkeypatch: pytest.MonkeyPatch) -> None:
     async def publish_as_watch(
         client: TrackerClient, version: PublishVersion, **options: Any
     ) -> t.FileResponse:
-        return await publish(client, replace(version, is_automatic=True), **options)
+        return await publish(
+            client, replace(version, is_automatic=True, redundant_stamps=tuple(range(100))), **options
+        )
 
     monkeypatch.setattr(TrackerClient, "publish_file", publish_as_watch)
     monkeypatch.setattr(history, "HOUR_MS", 1 << 60)  # No hour may end during the test.

@@ -336,6 +336,7 @@ async def test_removing_a_version_after_a_restore_does_not_block_lost_work(
 ) -> None:
     if how == "pruned":
         monkeypatch.setattr(limits, "AUTOMATIC_VERSIONS_KEPT", 1)
+        monkeypatch.setattr(limits, "HISTORY_RETENTION_MS", -limits.DAY_MS)  # No version counts as recent.
     ben = await start_syncing(devices, "ben")
     await ana.stop()
     snapshot = devices.trackers.snapshot()

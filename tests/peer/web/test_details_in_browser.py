@@ -12,8 +12,9 @@ import pytest
 from peer.storage.trash import TRASH
 from testkit import video
 from testkit.browser import WANTS_SCREENSHOTS, Browser, assert_accessible, take_screenshot
+from testkit.files import arrives, write
 from testkit.peers.devices import Devices
-from testkit.waiting import until
+from testkit.waiting import eventually, until
 from trimaran.errors import UnfinishedError
 
 DRAW = """([colour, type]) => {
@@ -299,3 +300,45 @@ async def test_restore_versions_and_resolve_conflicts(
     (synced / "route.txt").unlink()
     await page.get_by_role("button", name="Restore route.txt").click()
     await until(lambda: has("route.txt", "my route"), 60)
+
+
+@pytest.mark.slow
+async def test_a_file_is_undeleted_and_another_gets_its_earlier_version(
+    devices: Devices, browser: Browser, tmp_path: Path
+) -> None:
+    ana, ben = await devices.add("ana"), await devices.add("ben")
+    anas, bens = (
+        write(
+            tmp_path / "anas/work",
+            {"brief.md": "the agreed text", "budget.csv": "1", "notes.txt": "some long notes"},
+        ),
+        tmp_path / "bens/work",
+    )
+    await ana.sync.add("boats/work", anas)
+    await eventually(lambda: ben.ls("boats"), bool)
+    await ben.sync.add("boats/work", bens)
+    await until(lambda: all((bens / name).exists() for name in ("brief.md", "budget.csv", "notes.txt")))
+    (write(tmp_path, saved="pasted by mistake") / "saved").replace(bens / "brief.md")
+    await arrives(anas / "brief.md", "pasted by mistake")
+    (anas / "budget.csv").unlink()
+    await until(lambda: not (bens / "budget.csv").exists())
+
+    page = await browser.open(await ana.ui())
+    await page.get_by_role("link", name="Trash").click()
+    deleted = page.get_by_role("region", name="Deleted from work")
+    await deleted.get_by_role("cell", name="ana", exact=True).wait_for()
+    await assert_accessible(page)
+    await deleted.get_by_role("button", name="Restore budget.csv").click()
+    await deleted.wait_for(state="detached")
+    await arrives(anas / "budget.csv", "1")
+
+    await page.get_by_role("link", name="Files", exact=True).click()
+    await page.get_by_role("link", name="work", exact=True).click()
+    versions = (await open_details(page, "brief.md")).get_by_role("region", name="Versions")
+    await versions.get_by_text("ben edited brief.md").wait_for()
+    assert await versions.get_by_role("listitem").count() == 2
+    await assert_accessible(page)
+    await versions.get_by_role("button", name="Restore: version 1").click()
+    await page.get_by_role("button", name="Restore", exact=True).click()
+    await arrives(bens / "brief.md", "the agreed text")
+    assert "brief" not in (await ana.log("boats/work"))[-1].message, "the trackers must learn no path"

@@ -36,32 +36,44 @@ Orphaned = Annotated[
 ]
 
 
-def log(shared: SharedName, /, *, common: CommonOptions = DEFAULTS) -> None:
-    """List the versions of a share, oldest first.
+def log(
+    shared: Annotated[
+        str, Parameter(name="GROUP/NAME", help="A share, or GROUP/NAME/PATH for one file or directory in it.")
+    ],
+    /,
+    *,
+    common: CommonOptions = DEFAULTS,
+) -> None:
+    """List the versions of a share or of one file, oldest first.
 
-    AVAILABLE says whether an online peer has all of a version. A replaced version stays listed for at least 30 days.
-    Versions that a synced folder published are pruned to one per hour, and after a day to one per day.
+    AVAILABLE says whether a version can be restored now. With "maybe", online devices have parts of it.
+
+    A version that was shared by hand stays for at least 30 days after it was replaced. In a synced folder, so do each
+    file's last three earlier states, and its state before a deletion. Other saves are pruned to one per hour, and after
+    a day to one per day.
 
     For example:
 
         trimaran log crew/model
+        trimaran log crew/campaign/brief.odt
     """
     with CommandClient(common) as client:
-        versions = client.log(shared)
+        history = client.files.history(shared)
     rows = [
         (
-            version.version,
-            version.shared_by,
-            format_time(version.shared_at),
-            format_size(version.size_bytes),
-            "yes" if version.seeders else "no",
-            format_copies(version.copies),
-            version.message,
+            change.version,
+            format_time(change.shared_at),
+            "" if change.is_deleted else format_size(change.size_bytes),
+            "" if change.is_deleted else change.available,
+            format_copies(change.copies),
+            change.summary,
+            change.message,
         )
-        for version in versions
+        for change in history.changes
     ]
-    columns = ("VERSION", "SHARED BY", "WHEN", "SIZE", "AVAILABLE", "COPIES", "MESSAGE")
-    common.output.result_table(versions, columns, rows, empty=f"{shared} has no versions.")
+    columns = ("VERSION", "WHEN", "SIZE", "AVAILABLE", "COPIES", "CHANGE", "MESSAGE")
+    common.output.result_table(history.changes, columns, rows, empty=f"{shared} has no versions.")
+    common.output.note(*history.warnings)
 
 
 def diff(

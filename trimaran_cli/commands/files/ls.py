@@ -38,7 +38,9 @@ def ls(
     ] = None,
     /,
     *,
-    deleted: Annotated[bool, Parameter(help="List the group's deleted shares instead.")] = False,
+    deleted: Annotated[
+        bool, Parameter(help="List a group's deleted shares, or a share's deleted files.")
+    ] = False,
     peers: Annotated[bool, Parameter(help="Show which peers have the share GROUP/NAME.")] = False,
     common: CommonOptions = DEFAULTS,
 ) -> None:
@@ -57,16 +59,13 @@ def ls(
         trimaran ls crew/dataset/train
         trimaran ls crew/dataset --peers
         trimaran ls crew --deleted
+        trimaran ls crew/dataset --deleted
     """
     path = strip_scheme(path or "").rstrip("/")
     is_share = "/" in path
     if peers and not is_share:
         raise usage_error(
             "--peers needs a share.", f"For example: {command_line('ls', 'GROUP/NAME', peers=True)}"
-        )
-    if deleted and is_share:
-        raise usage_error(
-            "--deleted needs a group.", f"For example: {command_line('ls', 'GROUP', deleted=True)}"
         )
     out = common.output
     with CommandClient(common) as client:
@@ -75,6 +74,8 @@ def ls(
             share = client.files.info(path)
             out.result(share, lambda: _print_peers(out, share))
             _note_if_cached(out, share.as_of)
+        elif deleted and is_share:
+            _list_deleted_files(client, out, path)
         elif deleted:
             _list_deleted(client, out, path)
         elif is_share:
@@ -138,6 +139,20 @@ def _list_deleted(client: Client, out: Output, group: str) -> None:
     out.result_table(shares, columns, rows, empty=f"{group} has no deleted shares that you can see.")
     if shares:
         out.text_note(f"An admin can restore one: {command_line('restore', f'{group}/NAME')}")
+    out.text_note(f"For the files deleted from a folder: {command_line('ls', f'{group}/NAME', deleted=True)}")
+
+
+def _list_deleted_files(client: Client, out: Output, shared: str) -> None:
+    deleted = client.files.deleted_from(shared)
+    rows = [
+        (file.path, file.version, format_size(file.size_bytes), file.removed_by, format_time(file.removed_at))
+        for file in deleted.files
+    ]
+    columns = ("PATH", "VERSION", "SIZE", "DELETED BY", "WHEN")
+    out.result_table(deleted.files, columns, rows, empty=f"{shared} has no deleted files.")
+    out.note(*deleted.warnings)
+    if rows:
+        out.text_note(f"To restore one: {command_line('restore', f'{shared}@VERSION/PATH')}")
 
 
 def _print_peers(out: Output, share: FileInfo) -> None:

@@ -1,0 +1,198 @@
+"""RPC handlers that derive the history of each file by comparing the manifests of a share's listed versions."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import Counter, defaultdict
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from cluster.api import types as t
+from peer.manifest import FileEntry, Manifest
+from peer.paths import with_ancestors
+from peer.rpc.host import Host, handles
+from peer.rpc.shares import files
+from peer.rpc.shares.versions import differences, read_history
+from peer.session.engine import Engine
+from peer.storage.index import FileStatus
+from state_machine import limits
+from state_machine.schema.timestamps import rfc3339
+from trimaran import reports as r
+from trimaran.errors import TrimaranError
+from trimaran.formatting import format_count, format_names, format_time
+from trimaran.rpc.files import ENTRIES_MAX, Files
+from trimaran.values import parse_path_in_group, parse_shared_name
+
+FETCH_SECONDS: Final = 10.0  # The wait for all manifests that this device lacks.
+_VERBS: Final = {"added": "added", "changed": "edited", "removed": "deleted", "renamed": "renamed"}
+_EMPTY: Final = Manifest.of("folder", ())
+
+
+class _Step(NamedTuple):
+    """How a version differs from the newest readable version that it includes, if there is one."""
+
+    version: t.FileView
+    manifest: Manifest
+    previous: t.FileView | None
+    changes: list[r.Difference]
+    own: list[r.Difference]  # The changes that were not made by a pruned, unreadable or merged version.
+
+
+@handles(Files.history)
+async def history(host: Host, shared: str) -> r.History:
+    group, name, path = parse_path_in_group(shared)
+    engine = await host.engine()
+    versions = await files.versions(host, f"{group}/{name}")
+    warnings = await _fetch_manifests(engine, versions)
+    key = engine.agent.credentials.require_group(group)
+
+    def of_share() -> list[r.HistoryEntry]:
+        changes = {version.version: _history_entry(version, []) for version in versions}
+        for step in _steps(engine, versions):
+            changes[step.version.version] = _history_entry(step.version, step.own)
+        return list(changes.values())
+
+    def of_path() -> list[r.HistoryEntry]:
+        changes: list[r.HistoryEntry] = []
+        written = None  # The version of the last change.
+        for step in _steps(engine, versions, path):
+            if not step.changes:
+                # A restore can take the content from any seeded version that has it.
+                if written and step.version.seeders and step.version.includes(written):
+                    changes[-1] = replace(changes[-1], available="yes")
+                continue
+            written = step.version
+            entries = list(step.manifest.subtree(path))
+            contents = [entry for entry in entries if isinstance(entry, FileEntry) and entry.size_bytes]
+            size_bytes = sum(entry.size_bytes for entry in contents)
+            change = replace(
+                _history_entry(step.version, step.own),
+                size_bytes=size_bytes,
+                is_deleted=not entries,
+                copies=None,
+            )
+            if not step.own:
+                change = replace(change, changed_by="", summary=_summary("someone", step.changes), message="")
+            statuses = engine.store.index.statuses(key, {entry.file_hash for entry in contents})
+            if all(statuses.get(entry.file_hash) == FileStatus.UNCHANGED for entry in contents):
+                change = replace(change, available="yes")
+            changes.append(change)
+        return changes
+
+    return r.History(changes=await asyncio.to_thread(of_path if path else of_share), warnings=warnings)
+
+
+@handles(Files.deleted_from)
+async def deleted_files(host: Host, shared: str) -> r.DeletedFiles:
+    engine = await host.engine()
+    versions = await read_history(host, *parse_shared_name(shared))
+    warnings = await _fetch_manifests(engine, versions)
+    head = await engine.downloads.manifest_of(versions[-1])
+
+    def find() -> list[r.DeletedFile]:
+        found = {}
+        for step in _steps(engine, versions):
+            sizes: Counter[str] = Counter()
+            for change in step.changes:
+                if change.change != "removed":
+                    continue
+                # A directory that was deleted as a whole stands for its files.
+                for path in reversed(with_ancestors([change.path])):
+                    if path in sizes or not (any(step.manifest.subtree(path)) or any(head.subtree(path))):
+                        sizes[path] += change.old_bytes or 0
+                        break
+            is_own = any(change.change == "removed" for change in step.own)
+            for path, size_bytes in sizes.items():
+                assert step.previous is not None
+                found[path] = r.DeletedFile(
+                    path=path,
+                    version=step.previous.version,
+                    size_bytes=size_bytes,
+                    removed_by=step.version.shared_by if is_own else "",
+                    removed_at=step.version.shared_at,
+                )
+        if len(found) > ENTRIES_MAX:
+            warnings.append(f"Only the last {ENTRIES_MAX:,} deletions are listed.")
+        return sorted(found.values(), key=lambda file: file.version)[-ENTRIES_MAX:]
+
+    return r.DeletedFiles(files=await asyncio.to_thread(find), warnings=warnings)
+
+
+async def _fetch_manifests(engine: Engine, versions: Sequence[t.FileView]) -> list[str]:
+    """Fetch a folder's missing manifests from online peers, newest first. Return warnings about gaps in the history."""
+    head, deadline, missing = versions[-1], time.monotonic() + FETCH_SECONDS, 0
+    await engine.agent.ensure_token(head.group)
+    for version in reversed(versions):
+        if version.kind == "file" or await engine.downloads.saved_manifest(version):
+            continue
+        if (version.seeders or version.leechers) and time.monotonic() < deadline:
+            with suppress(TrimaranError):
+                await engine.manifest_fetches.manifest(version, deadline - time.monotonic())
+                continue
+        missing += 1
+    warnings = []
+    if missing:
+        warnings.append(
+            f"The changes in {format_count(missing, 'version')} are unknown, because no device has sent them."
+        )
+    if head.evicted_until:
+        warnings.append(
+            f"The history has reached a limit, and is complete only since {format_time(head.evicted_until)}."
+        )
+    return warnings
+
+
+def _steps(engine: Engine, versions: Sequence[t.FileView], path: str = "") -> Iterator[_Step]:
+    """Yield the readable versions of a folder with their changes at or below `path`, oldest first. Blocks."""
+    # Since this time, the retention policy has kept the versions that deleted files.
+    retained_since = max(
+        rfc3339(int(time.time() * 1000) - limits.HISTORY_RETENTION_MS), versions[-1].evicted_until or ""
+    )
+    readable: list[t.FileView] = []
+    for index, version in enumerate(versions):
+        manifest = engine.store.manifest(version.manifest_id)
+        if manifest is None or manifest.kind == "file":
+            continue
+        previous = next(filter(version.includes, reversed(readable)), None)
+        readable.append(version)
+        if previous is None and not path:
+            continue
+        old = engine.store.manifest(previous.manifest_id) if previous else None
+        changes = differences(old or _EMPTY, manifest, version.name, path)
+        is_next = previous is versions[index - 1] and version.continues(previous)
+        is_child = is_next and version.parent_id == versions[index - 1].version_id
+        stamp = version.lineage.stamp
+        own = []
+        for change in changes:
+            entry, _ = manifest.entry_at(change.path)
+            if entry is None:
+                is_own = is_child or (is_next and version.shared_at > retained_since)
+            else:
+                is_own = not version.parent_id or stamp in (entry.stamp, version.lineage.revert_stamp)
+            if is_own:
+                own.append(change)
+        yield _Step(version, manifest, previous, changes, own)
+
+
+def _history_entry(version: t.FileView, own: Sequence[r.Difference]) -> r.HistoryEntry:
+    change = msgspec.convert(version, r.HistoryEntry, from_attributes=True)
+    if version.seeders or version.leechers:
+        change = replace(change, available="yes" if version.seeders else "maybe")
+    verb = "changed" if version.parent_id else "shared"
+    summary = _summary(version.shared_by, own) if own else f"{version.shared_by} {verb} {version.name}"
+    return replace(change, changed_by=version.shared_by, summary=summary)
+
+
+def _summary(author: str, changes: Sequence[r.Difference]) -> str:
+    """Return a sentence such as "ben edited a.md, b.md and 3 more; deleted c.md"."""
+    paths = defaultdict(list)
+    for change in changes:
+        paths[_VERBS[change.change]].append(
+            f"{change.old_path} to {change.path}" if change.old_path else change.path
+        )
+    return f"{author} " + "; ".join(f"{verb} {format_names(names, 2)}" for verb, names in paths.items())

@@ -1,0 +1,144 @@
+"""The history of each file in a folder: its retention, its log, and the list of deleted files."""
+
+from __future__ import annotations
+
+from itertools import pairwise
+from pathlib import Path
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from cluster.api import types as t
+from peer.manifest import FileEntry, Manifest
+from peer.sync.publish.retention import STATES_KEPT, Retention
+from state_machine import limits
+from state_machine.schema.lineage import Lineage
+from testkit.files import arrives, write
+from testkit.peers.devices import Device, Devices
+from testkit.waiting import eventually
+
+SHARE = "boats/work"
+
+
+def listed(manifest: Manifest, stamp: int) -> t.FileView:
+    return t.FileView(
+        group="boats",
+        name="work",
+        kind="folder",
+        size_bytes=0,
+        pieces=0,
+        piece_bytes=0,
+        manifest_id=manifest.id,
+        seeders=0,
+        leechers=0,
+        shared_by="ana",
+        shared_at="",
+        lineage=Lineage(((0, stamp),)),
+    )
+
+
+# Each version writes (True) or deletes (False) some paths.
+EDITS = st.dictionaries(st.sampled_from("aaabc"), st.sampled_from([True, True, False]), min_size=1)
+
+
+@settings(max_examples=50, deadline=None)
+@given(st.lists(EDITS, min_size=20, max_size=50), st.sets(st.integers(1, 50), max_size=4))
+def test_pruning_all_redundant_versions_keeps_the_promised_states(
+    edits: list[dict[str, bool]], unreadable: set[int]
+) -> None:
+    manifest = Manifest.of("folder", ())
+    saved, history = {manifest.id: manifest}, [listed(manifest, 0)]
+    retention = Retention(saved.get)
+    states: dict[str, list[tuple[int, bool]]] = {path: [] for path in "abc"}
+    for stamp, edit in enumerate(edits, 1):
+        for path, is_written in edit.items():
+            if is_written or manifest.find(path):
+                states[path].append((stamp, is_written))
+                entry = FileEntry(path, 1, stamp.to_bytes(32)) if is_written else None
+                manifest = manifest.edited({path: entry}, ())
+        if stamp not in unreadable:
+            saved[manifest.id] = manifest
+        redundant = retention.redundant_stamps(history)
+        history = [version for version in history if version.lineage.stamp not in redundant]
+        history.append(listed(manifest, stamp))
+
+    kept = {version.lineage.stamp for version in history}
+    for changes in states.values():
+        assert kept.issuperset([stamp for stamp, is_written in changes if is_written][-STATES_KEPT:])
+        deletions = [
+            (before, stamp) for (before, _), (stamp, is_written) in pairwise(changes) if not is_written
+        ]
+        assert all(kept.issuperset(pair) for pair in deletions[-STATES_KEPT:])
+
+
+async def summaries(device: Device, shared: str) -> list[tuple[int, str]]:
+    return [(change.version, change.summary) for change in (await device.files.history(shared)).changes]
+
+
+async def test_autosaves_of_one_file_do_not_erase_the_history_of_another(
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "AUTOMATIC_VERSIONS_KEPT", 1)
+    monkeypatch.setattr("state_machine.rules.content.history.HOUR_MS", 1 << 60)  # No hour may end.
+    ana, work = await devices.add("ana"), write(tmp_path / "work", readme="hello")
+    await ana.sync.add(SHARE, work)
+    await eventually(lambda: ana.ls("boats"), bool)
+
+    async def save(path: str, text: str) -> None:
+        before = (await ana.log(SHARE))[-1].version
+        (write(tmp_path, saved=text) / "saved").replace(work / path)
+        await eventually(lambda: ana.log(SHARE), lambda log: log[-1].version > before and log[-1].seeders)
+
+    await save("contract", "agreed")
+    await save("contract", "mistake")
+    for number in range(STATES_KEPT + 2):
+        await save("draft", f"autosave {number}")
+
+    assert await summaries(ana, f"{SHARE}/contract") == [
+        (2, "ana added contract"),
+        (3, "ana edited contract"),
+    ]
+    assert 4 not in dict(await summaries(ana, SHARE))
+    await ana.restore(f"{SHARE}@2/contract")
+    await arrives(work / "contract", "agreed")
+
+
+async def test_a_member_without_the_folder_sees_who_changed_and_deleted_what(
+    devices: Devices, tmp_path: Path
+) -> None:
+    ana, ben, cleo = [await devices.add(user) for user in ("ana", "ben", "cleo")]
+    await devices.promote("ben")
+    files = {"brief": "one", "budget": "100", "raw/a": "aa", "raw/b": "bb", "readme": "hi", "todo": "sail"}
+    await ana.share(write(tmp_path / "anas/work", files))
+    await ben.get(SHARE, tmp_path / "bens")
+    await ben.share(work := write(tmp_path / "bens/work", brief="longer"), replace=True)
+    (work / "raw").rename(tmp_path / "raw")
+    (work / "todo").rename(work / "done")
+    await ben.share(write(work, budget=None), replace=True)
+    await ben.log(SHARE)  # This announces what is left of the earlier versions.
+
+    assert await summaries(cleo, SHARE) == [
+        (1, "ana shared work"),
+        (2, "ben edited brief"),
+        (3, "ben deleted budget, raw/a and 1 more; renamed todo to done"),
+    ]
+    changes = (await ben.files.history(f"{SHARE}/brief")).changes
+    assert [(change.changed_by, change.size_bytes, change.available) for change in changes] == [
+        ("ana", 3, "yes"),
+        ("ben", 6, "yes"),
+    ]
+    second = (await cleo.files.history(SHARE)).changes[1]
+    assert second.available == ("yes" if second.seeders else "maybe")
+    deleted = (await cleo.files.deleted_from(SHARE)).files
+    assert [(file.path, file.size_bytes, file.removed_by) for file in deleted] == [
+        ("budget", 3, "ben"),
+        ("raw", 4, "ben"),
+    ]
+
+    await ben.restore(f"{SHARE}@{deleted[1].version}/raw")
+    assert "raw/b" in await cleo.file_paths(SHARE)
+    assert [file.path for file in (await cleo.files.deleted_from(SHARE)).files] == ["budget"]
+
+    await ben.rm(f"{SHARE}@2")
+    assert await summaries(cleo, f"{SHARE}/brief") == [(1, "ana added brief"), (3, "someone edited brief")]
