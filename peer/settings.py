@@ -43,6 +43,7 @@ class Timings(FrozenStruct):
     settle_seconds: float = 2.0  # A synced file is published when it has not changed for this long.
     rescan_seconds: float = 60.0  # Between the periodic checks that find what no event has reported.
     rescan_pause_factor: float = 150.0  # Those scans also pause this many times as long as they ran.
+    absorb_seconds: float = 3600.0  # Small and deleted files stay whole in the trash for this long.
     peer_retry_seconds: float = 1.0  # Before the known peers are asked for a manifest again.
     reachability_check_seconds: float = 2.0  # Between checks of whether this device's addresses have changed.
     reachability_retry_seconds: float = 60.0  # After a tracker could not connect to this device.
@@ -80,6 +81,9 @@ class PeerSettings(FrozenStruct):
     advertise: tuple[str, ...] = ()
     up_bytes_per_second: int = 0  # For both rates, 0 means unlimited.
     down_bytes_per_second: int = 0
+    history_bytes: int | None = (
+        None  # The budget of the history store. None is the default, and 0 is unlimited.
+    )
     memory_bytes: int = 128 << 20
     compress: Compress = "auto"
     map_port: bool = False  # Whether to ask the router for a port mapping.
@@ -116,6 +120,7 @@ def peer_settings(options: HomeOptions) -> PeerSettings:
         advertise=peer_addresses(entries["advertise"].value, insecure=options.insecure),
         up_bytes_per_second=values["limit_upload"],
         down_bytes_per_second=values["limit_download"],
+        history_bytes=values["history_size"],
         compress=values["compress"],
         map_port=values["map_port"],
         public_links=PublicLinkAddress(

@@ -32,6 +32,7 @@ from trimaran.values import (
     parse_compression,
     parse_port,
     parse_rate,
+    parse_size,
     parse_url_setting,
     parse_urls,
 )
@@ -60,6 +61,11 @@ SETTINGS: Final = {
     "base_port": Setting(parse_port, "0", "The port of a tracker that start or join creates; 0 picks one."),
     "limit_upload": Setting(parse_rate, "0", "Upload limit per second, like 20M; 0 is unlimited."),
     "limit_download": Setting(parse_rate, "0", "Download limit per second, like 20M; 0 is unlimited."),
+    "history_size": Setting(
+        lambda text: None if text == "auto" else parse_size(text),
+        "auto",
+        "Space for old versions, like 20G; 0 is unlimited. auto is a tenth of the free space, up to 10G.",
+    ),
     "compress": Setting(parse_compression, "auto", "Compress pieces: auto, always or never."),
     "link_listen": Setting(parse_address, "", "HOST:PORT on which public links are served."),
     "link_url": Setting(parse_url_setting, "", "The base URL of public links, if not this device's address."),

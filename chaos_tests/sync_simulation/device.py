@@ -33,7 +33,11 @@ EXCLUDED_SUFFIX: Final = ".skip"
 EXCLUDED_PATH: Final = "d/mine"
 # Idle virtual time costs CPU time too, so the waits are shorter than in production.
 TIMINGS: Final = Timings(
-    settle_seconds=0.5, rescan_seconds=20.0, rescan_pause_factor=1.0, reachability_check_seconds=30.0
+    settle_seconds=0.5,
+    absorb_seconds=5.0,
+    rescan_seconds=20.0,
+    rescan_pause_factor=1.0,
+    reachability_check_seconds=30.0,
 )
 
 
@@ -48,6 +52,7 @@ class Device:
         self.home = root / name / "home"
         self.folder = root / name / NAME
         self.disk = Disk()
+        self.history_bytes: int | None = None
         self.edited_at = 0.0  # When the user last changed the folder.
         self.edited_paths: set[str] = set()
 
@@ -86,6 +91,7 @@ class Device:
             self._daemon.settings,
             advertise=(f"http://{self.address}:{PORT}",),
             compress="never",
+            history_bytes=self.history_bytes,
             timings=TIMINGS,
         )
 

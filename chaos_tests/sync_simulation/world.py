@@ -28,7 +28,6 @@ from .users import Users
 _OTHER_MODES: Final[tuple[SyncMode, ...]] = ("two-way", "two-way", "two-way", "receive-only", "mirror")
 _PUBLISH_SECONDS: Final = 12.0  # How long an event waits for the version that it has caused.
 _FIRST_SYNC_SECONDS: Final = 11.0  # This also covers the housekeeping that follows the start of a daemon.
-_SMALL_DISK_BYTES: Final = 400 << 20  # Too small for snapshots, so overwritten content is gone.
 
 
 class World:
@@ -103,10 +102,10 @@ class World:
         for device in self._devices:
             shutil.copytree(homes / device.name, device.home.parent)
             if self._random.random() < 0.3:
-                device.disk.size_bytes = _SMALL_DISK_BYTES
+                device.history_bytes = 1  # No snapshot fits, so overwritten content is gone.
             self._trace.note(
                 device.name,
-                f"is {device.mode}, excludes={device.excludes}, {device.disk.size_bytes >> 20} MiB",
+                f"is {device.mode}, excludes={device.excludes}, history_bytes={device.history_bytes}",
             )
             await device.start()
             if device is first:

@@ -1,6 +1,6 @@
 """Free space checks for downloads.
 
-When space runs out, old versions are evicted from the trash, but only if that makes the download fit.
+When space runs out, old versions are evicted from the trash and the history store, but only if that makes the download fit.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from peer.download import errors
 from peer.home.records import GroupKey
 from peer.manifest import FileEntry
 from peer.paths import METADATA_FOLDER
+from peer.storage.history import History
 from peer.storage.index import TrashRow
 from peer.storage.staging import staged_bytes
 from peer.storage.store import Store
@@ -53,6 +54,7 @@ class DiskSpace:
 
     _store: Store
     _trash: Trash
+    _history: History
 
     def __post_init__(self) -> None:
         # Downloads hold this while they check and claim space, so that each sees the claims of the others.
@@ -81,7 +83,8 @@ class DiskSpace:
             return
         root = folder.parent if folder.name == METADATA_FOLDER else folder
         trash = [row for row in self._trash_of(group, None) if trash_root(row) == root]
-        if not self._evict(group, trash, lacking_bytes):
+        frees_home = folder.stat().st_dev == self._store.home.folder.stat().st_dev
+        if lacking_bytes := self._history.make_room(trash, lacking_bytes, frees_home=frees_home):
             raise (
                 errors.disk_almost_full(lacking_bytes)
                 if is_automatic
@@ -95,18 +98,10 @@ class DiskSpace:
         excess_bytes = (
             self._store.index.used_bytes(group, str(folder)) + trash_bytes + added_bytes - quota_bytes
         )
-        if excess_bytes > 0 and not self._evict(group, trash, excess_bytes):
-            raise errors.over_quota(trash_bytes, excess_bytes)
+        if excess_bytes > 0 and (
+            lacking_bytes := self._history.make_room(trash, excess_bytes, frees_home=False)
+        ):
+            raise errors.over_quota(trash_bytes, lacking_bytes)
 
     def _trash_of(self, group: GroupKey, folder: Path | None) -> list[TrashRow]:
         return [row for row in self._trash.rows(folder) if row.group_key == str(group)]
-
-    def _evict(self, group: GroupKey, trash: list[TrashRow], needed_bytes: int) -> bool:
-        """Evict old versions from the trash, and return whether that freed `needed_bytes`.
-
-        Nothing is evicted if the evictable versions together are too small.
-        """
-        evictable_bytes = total_used_bytes(self._trash.evictable_rows(trash))
-        if evictable_bytes < needed_bytes:
-            return False
-        return self._trash.evict_old_versions(group, trash, needed_bytes) >= needed_bytes

@@ -36,7 +36,7 @@ from peer.download.space import DiskSpace
 from peer.errors import as_sentence, not_signed_in_error
 from peer.home.home import Home, record_owner_name
 from peer.home.identity import Identity
-from peer.home.records import GroupKey, ShareKey, WorkingCopy
+from peer.home.records import ShareKey, WorkingCopy
 from peer.home.state_db import StateDatabase
 from peer.public_links.links import PublicLinks
 from peer.public_links.server import PublicLinkServer
@@ -48,6 +48,7 @@ from peer.sharing.cleanup import Cleaner
 from peer.sharing.fetcher import Fetcher, MetadataClient
 from peer.sharing.offers import Offers
 from peer.sharing.server import PieceServer
+from peer.storage.history import History
 from peer.storage.index import Index, TrashRow
 from peer.storage.store import Store
 from peer.storage.threads import FileThreads
@@ -137,13 +138,16 @@ class Engine:
         )
         self.trash = Trash(self.store, lambda rows: soon(self._trash_deleted, rows))
         agent, store, trash = self.agent, self.store, self.trash
-        self.space = DiskSpace(store, trash)
+        self.history = History(store, trash, settings.history_bytes)
+        self.space = DiskSpace(store, trash, self.history)
         # Components hear of changes in a group view in the order of their creation. Offers must come first, so that
         # withdrawn content is no longer served or reused when the others react.
         self.offers = offers = Offers(
             agent, store, self.swarms, self.connections, self.authorizer, tasks, lambda: self.server.recheck()
         )
-        self.cleaner = Cleaner(agent, store, trash, offers, self._content_in_use)
+        self.cleaner = Cleaner(
+            agent, store, trash, self.history, offers, self.file_threads, self._content_in_use
+        )
         response_budget = ResponseBudget()
         self.fetcher = Fetcher(
             agent.views, store, offers, self.cleaner, MetadataClient(agent, self.peer_client, response_budget)
@@ -198,6 +202,7 @@ class Engine:
             agent,
             store,
             trash,
+            self.history,
             self.space,
             offers,
             self.swarms,
@@ -239,6 +244,7 @@ class Engine:
         await self.offers.load()
         await self.sync.watch()
         self.run_in_background(self.cleaner.run())
+        self.run_in_background(self.cleaner.keep_absorbing())
         self.run_in_background(self.readings.run_cleanup())
         self.run_in_background(self.public_links.run_revalidation())
         await self.agent.start()
@@ -342,9 +348,8 @@ class Engine:
         return manifest_ids | self.replicas.needed_manifests(), file_hashes
 
     def _trash_deleted(self, rows: Sequence[TrashRow]) -> None:
-        for group_key, share_id in {(row.group_key, row.share_id) for row in rows}:
-            name, _, group_id = group_key.rpartition("/")
-            self.run_in_background(self.offers.refresh(GroupKey(name, int(group_id)), share_id))
+        for group, share_id in {(row.group, row.share_id) for row in rows}:
+            self.run_in_background(self.offers.refresh(group, share_id))
 
     def serving_report(self) -> str:
         """Describe whether other peers can download from this device, for the Network row of `status`."""

@@ -70,6 +70,8 @@ class PeerStatus(NamedTuple):
     listen: str | None = None  # HOST:PORT
     reachable: bool | None = None  # Directly or through a relay. None while unknown.
     reachability: str = ""  # A description of `reachable` for the user, with the reason.
+    history_bytes: int = 0
+    history_budget_bytes: int = 0
 
 
 class LocalSession(AccountSession):
@@ -229,6 +231,8 @@ class LocalSession(AccountSession):
             listen=self.listen_address,
             reachable=self.engine.agent.reachability.is_reachable,
             reachability=" ".join(filter(None, reports)),
+            history_bytes=self.engine.history.used_bytes,
+            history_budget_bytes=self.engine.history.budget_bytes(),
         )
 
     def set_limits(self, limits: Limits) -> None:

@@ -5,12 +5,18 @@ from __future__ import annotations
 import asyncio
 import logging
 import sqlite3
+import time
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
+from cluster.client.errors import TrackerError
 from peer.sharing.offers import Offers
+from peer.storage.history import History
 from peer.storage.store import Store
+from peer.storage.threads import Author, FileThreads, OnRead
 from peer.storage.trash import Trash
 from peer.tracker.agent import TrackerAgent
 
@@ -22,7 +28,7 @@ CLEAN_AFTER_LIST_BYTES: Final = 16 << 20  # Fetching this many bytes of chunk li
 
 @dataclass(eq=False)
 class Cleaner:
-    """Deletes unused manifests, unused chunk lists and expired trash.
+    """Deletes unused manifests, unused chunk lists and expired trash, and maintains the history store.
 
     `find_needed` is called in the event loop, and returns the manifest ids and file hashes that reads,
     downloads and replicas still use. It must return a new set of ids, because the cleaner adds to it.
@@ -31,7 +37,9 @@ class Cleaner:
     _agent: TrackerAgent
     _store: Store
     _trash: Trash
+    _history: History
     _offers: Offers
+    _file_threads: FileThreads
     _find_needed: Callable[[], tuple[set[str], set[bytes]]]
 
     def __post_init__(self) -> None:
@@ -44,6 +52,26 @@ class Cleaner:
         while True:
             await self.clean(self._agent.clock.tracker_time_seconds())
             await asyncio.sleep(CLEAN_SECONDS)
+
+    async def keep_absorbing(self) -> None:
+        """Move published files from the trash to the history store, and keep that within its budget, until cancelled."""
+        changed = asyncio.Event()
+        self._trash.on_changed = partial(asyncio.get_running_loop().call_soon_threadsafe, changed.set)
+        while True:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(self._agent.timings.rescan_seconds):
+                    await changed.wait()
+            await asyncio.sleep(self._agent.timings.debounce_seconds)
+            changed.clear()
+            await self._file_threads.run(self._absorb, author=Author("", "absorb"))
+
+    def _absorb(self, on_read: OnRead) -> None:
+        try:
+            if self._history.used_bytes > self._history.budget_bytes():
+                self._history.collect()
+            self._history.absorb_due(time.time() - self._agent.timings.absorb_seconds, on_read)
+        except (OSError, sqlite3.Error) as error:
+            log.warning("updating the history store failed: %s", error)
 
     async def note_fetched_lists(self, size_bytes: int) -> None:
         """Count fetched chunk lists, and clean up early once they reach `CLEAN_AFTER_LIST_BYTES`.
@@ -58,10 +86,23 @@ class Cleaner:
     async def clean(self, trackers_seconds: float | None = None) -> None:
         """Delete unused manifests and chunk lists.
 
-        Given the trackers' Unix time, also delete expired trash.
+        Given the trackers' Unix time, also delete expired trash and the unused chunks of the history store.
         """
+        if trackers_seconds is not None:
+            await self._release_purged()
         async with self._lock:
             await asyncio.to_thread(self._clean, trackers_seconds, *self._find_needed())
+
+    async def _release_purged(self) -> None:
+        """Delete the snapshots of purged shares. A purge changes no group view, so this has to ask the trackers."""
+        index = self._store.index
+        for group, share_id in {
+            (row.group, row.share_id) for row in await asyncio.to_thread(index.unlisted_snapshots)
+        }:
+            with suppress(TrackerError, OSError):
+                removed = await self._agent.client.list_removed(group.name, file_id=share_id)
+                if any(share.purged for share in removed.files):
+                    await asyncio.to_thread(index.release_withdrawn, group, share_id)
 
     def _clean(self, trackers_seconds: float | None, manifest_ids: set[str], file_hashes: set[bytes]) -> None:
         """Delete what neither the arguments, an offer nor a working copy needs.
@@ -72,6 +113,7 @@ class Cleaner:
         try:
             if trackers_seconds is not None:
                 self._trash.delete_expired(trackers_seconds)
+                self._history.collect()
             manifest_ids |= self._offers.needed_manifests()
             for copy in self._store.database.copies():  # This includes those of other users of the home.
                 if copy.base is not None:

@@ -379,6 +379,8 @@ class Offers:
             with self._store.database.transaction():
                 store.index.set_scope(group, share_id, lost, ContentScope.WITHDRAWN)
                 store.index.set_scope(group, share_id, regained, ContentScope.GROUP)
+                if deleted:
+                    store.index.release_withdrawn(group, share_id)
                 self._save(saved, deleted)
 
         task = self._write_later(group, share_id, write)

@@ -14,7 +14,10 @@ import errno
 import fcntl
 import os
 import shutil
+import signal
 import stat
+import sys
+import time
 from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
@@ -128,6 +131,26 @@ def stores_executable_bit(folder: Path) -> bool:
         return False
     finally:
         probe.unlink(missing_ok=True)
+
+
+def may_be_written(descriptor: int, idle_seconds: float = 3600) -> bool:
+    """Return whether any process may have this file open for writing. Raises OSError.
+
+    Linux grants a read lease only if none has; see fcntl(2). Without leases, the file must have been idle for this long.
+    """
+    if sys.platform == "linux":
+        try:
+            # Breaking a lease sends SIGIO, which would kill the daemon. SIGURG is ignored by default.
+            fcntl.fcntl(descriptor, fcntl.F_SETSIG, signal.SIGURG)
+            fcntl.fcntl(descriptor, fcntl.F_SETLEASE, fcntl.F_RDLCK)
+            fcntl.fcntl(descriptor, fcntl.F_SETLEASE, fcntl.F_UNLCK)
+        except BlockingIOError:
+            return True
+        except OSError:
+            pass
+        else:
+            return False
+    return time.time() - os.fstat(descriptor).st_ctime < idle_seconds
 
 
 def remove_tree(path: Path) -> None:

@@ -1,10 +1,8 @@
 """The trash: entries that an update replaced or removed, kept in the working copy's metadata directory.
 
-An entry expires after 30 days by both the local clock and the trackers' clock. When space runs out, old
-versions of files that still exist are evicted early, after their hash is verified. Deleted files and local
-changes are never evicted. The index has a row for each entry.
-
-Synced folders also keep snapshots of the files that they publish here. Those are hidden from the user.
+An entry expires after 30 days by both the local clock and the trackers' clock. The index has a row for each
+entry. `History` absorbs or evicts the published files. An absorbed file keeps its row, and can still be restored from
+here. Local changes are never absorbed or evicted.
 
 A relative symlink stays inside its share only at its original depth. A link, or a folder that may contain
 links, is therefore stored under its full path inside a wrapper folder (see `Origin.entry`).
@@ -29,10 +27,19 @@ from typing import Final, NamedTuple
 from msgspec.structs import asdict, replace
 
 from cluster.api.durable_files import sync_folder, sync_open_folder
+from peer.chunks import Chunk, ChunkListError, buffer_for
 from peer.home.records import GroupKey, WorkingCopy
 from peer.paths import METADATA_FOLDER, PART_BYTES_MAX, base_name, staging_name
 from peer.storage import sqlite_files
-from peer.storage.atomic import PROCESS_UMASK, DirEntryRef, Tree, remove_tree, rename_new, sync_file_system
+from peer.storage.atomic import (
+    PROCESS_UMASK,
+    DirEntryRef,
+    Tree,
+    may_be_written,
+    remove_tree,
+    rename_new,
+    sync_file_system,
+)
 from peer.storage.index import (
     ContentScope,
     FileStatus,
@@ -138,18 +145,11 @@ def as_local_change(row: TrashRow, now: Signature) -> TrashRow:
         row,
         reason=TrashReason.CHANGED,
         content=b"",
+        is_chunked=False,
         scope=ContentScope.LOCAL,
         trashed_at=max(row.trashed_at, time.time()),
         **asdict(now),
     )
-
-
-def is_evictable_version(old_bytes: int, present_bytes: int) -> bool:
-    """Whether an old version may be evicted early: the current file must be at least half as large.
-
-    A file that shrank further may have been truncated by accident.
-    """
-    return 2 * present_bytes >= old_bytes
 
 
 class Trash:
@@ -166,9 +166,17 @@ class Trash:
         # folder a row without a file is not stale.
         self._busy: Counter[str] = Counter()
         self._busy_lock = threading.Lock()
+        self._release_lock = threading.Lock()  # Keeps `rows` from taking an absorbed file for a deleted one.
+        self.on_changed: Callable[[], object] = lambda: (
+            None
+        )  # Any thread calls this after entries have arrived.
 
     def rows(self, folder: Path | None = None) -> list[TrashRow]:
         """Return the entries, oldest first, after reconciling the index with manual deletions and edits."""
+        with self._release_lock:
+            return self._reconcile(folder)
+
+    def _reconcile(self, folder: Path | None) -> list[TrashRow]:
         rows, gone, changed = [], [], []
         for row in self._index.trash(None if folder is None else str(folder)):
             if self._busy[row.folder]:
@@ -177,13 +185,18 @@ class Trash:
             try:
                 now = Signature.from_stat(location(row).lstat())
             except OSError:
+                if row.is_chunked:
+                    rows.append(row)
                 # Without the metadata folder, the disk may just be unmounted.
-                if Path(trash_root(row), METADATA_FOLDER).is_dir():
+                elif Path(trash_root(row), METADATA_FOLDER).is_dir():
                     gone.append(row)
                 continue
             if was_modified(row, now):
                 row = as_local_change(row, now)
                 changed.append(row)
+            elif row.is_chunked:  # `release_files` was interrupted, and has to be repeated.
+                row = replace(row, is_chunked=False)
+                self._index.mark_chunked([row])
             rows.append(row)
         if gone or changed:
             self._index.delete_trash(gone)
@@ -201,6 +214,7 @@ class Trash:
         finally:
             with self._busy_lock:
                 self._busy[str(folder)] -= 1
+            self.on_changed()
 
     def add(self, folder: Path, rows: Mapping[Path, TrashRow]) -> None:
         """Move Trimaran's own files, or those of a replica, to the trash in `folder`. `rows` is by source path."""
@@ -233,7 +247,11 @@ class Trash:
 
     def delete(self, rows: Iterable[TrashRow]) -> list[TrashRow]:
         """Permanently delete entries, and return them. Those that a running update has yet to move are skipped."""
-        rows = [row for row in rows if not self._busy[row.folder] or os.path.lexists(location(row))]
+        rows = [
+            row
+            for row in rows
+            if row.is_chunked or not self._busy[row.folder] or os.path.lexists(location(row))
+        ]
         for row in rows:
             _remove_stored(row)
         deleted = [row for row in rows if not os.path.lexists(location(row))]
@@ -244,7 +262,8 @@ class Trash:
     def delete_expired(self, trackers_seconds: float) -> None:
         """Delete the entries past the retention period. `trackers_seconds` is the trackers' Unix time."""
         now = min(time.time(), trackers_seconds)  # Either clock may be wrong.
-        self.delete(row for row in self.rows() if now - row.trashed_at > TRASH_RETENTION_SECONDS)
+        rows = [*self.rows(), *(row for row in self._index.unlisted_snapshots() if not row.version)]
+        self.delete(row for row in rows if now - row.trashed_at > TRASH_RETENTION_SECONDS)
 
     def restore(self, row: TrashRow, folder: Path, path: str) -> None:
         """Move an entry out of the trash to `path` below `folder`, without following symlinks below `folder`.
@@ -252,75 +271,109 @@ class Trash:
         Raises FileExistsError if the path exists, or if one of its parents is a file or link.
         """
         folder.mkdir(parents=True, exist_ok=True)
-        with Tree(location(row).parent) as trash, Tree(folder) as tree:
+        with Tree(folder) as tree:
             try:
                 target = tree.at(path, folder_mode=0o777 & ~PROCESS_UMASK)
-                rename_new(DirEntryRef(trash.root, location(row).name), target)
+                if os.path.lexists(location(row)):
+                    with Tree(location(row).parent) as trash:
+                        rename_new(DirEntryRef(trash.root, location(row).name), target)
+                else:
+                    self._copy_out(row, folder / path, target)
             except OSError as error:
                 if error.errno in (errno.ENOTDIR, errno.ELOOP):
                     raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), path) from error
                 if error.errno != errno.EXDEV:
                     raise
-                _copy_to_other_disk(location(row), folder / path, target)
+                self._copy_out(row, folder / path, target)
             sync_open_folder(target.folder)
         _remove_stored(row)
         self._index.delete_trash([row])
         self._on_deleted([row])
 
-    def evictable_rows(self, rows: Sequence[TrashRow]) -> list[TrashRow]:
-        """Return the rows that may be evicted early, in eviction order.
+    def _copy_out(self, row: TrashRow, path: Path, target: DirEntryRef) -> None:
+        """Copy an entry from another disk or from its chunks to `path`, which `target` also names. It appears atomically."""
+        source, temporary = location(row), path.with_name(staging_name(secrets.token_hex(12)))
+        try:
+            if not os.path.lexists(source):
+                self._assemble(row, temporary)
+            elif source.is_dir() and not source.is_symlink():
+                shutil.copytree(source, temporary, symlinks=True)
+            else:
+                shutil.copy2(source, temporary, follow_symlinks=False)
+            if not sync_file_system(target.folder):
+                os.sync()
+            rename_new(DirEntryRef(target.folder, temporary.name), target)
+        finally:
+            remove_tree(temporary)
 
-        Snapshots go first, then intermediate versions of each file, then the oldest versions, then the newest.
+    def _assemble(self, row: TrashRow, path: Path) -> None:
+        """Create a file from the chunks of an absorbed entry."""
+        with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, row.mode), "wb") as file:
+            for chunk in self.chunks_of(row):
+                buffer = buffer_for([chunk])
+                if self._store.history_chunks.read(row.group, [chunk], buffer, chunk.offset):
+                    raise OSError(errno.EIO, "its content in the history store is damaged")
+                file.write(buffer)
+        os.utime(path, ns=(row.mtime_ns, row.mtime_ns))
+
+    def chunks_of(self, row: TrashRow) -> list[Chunk]:
+        """Return the chunks of a published file. Raises OSError if the home has lost its chunk list."""
+        with suppress(ChunkListError):
+            chunks = self._store.chunks(row.group, row.content, row.size_bytes)
+            if chunks is not None and is_file(row.content):
+                return [chunks[number] for number in range(len(chunks))]
+        raise OSError(errno.EIO, "its chunk list in the home is damaged")
+
+    # --- Removing published files early ---
+
+    def evictable_rows(self, rows: Iterable[TrashRow]) -> list[TrashRow]:
+        """Return the whole files that may leave the trash before they expire.
+
+        Those are the group's files, unless an unfinished update needs them. A `LOCAL`
+        file, as in a replica, must have a replacement of at least half its size, which rules out a truncation.
         """
-        by_path: dict[str, list[TrashRow]] = {}
+        journaled, evictable = self._index.journaled_paths(), []
         for row in rows:
+            if not is_file(row.content) or row.is_chunked or (row.folder, row.path) in journaled:
+                continue
             with suppress(OSError):
-                is_version = row.reason is TrashReason.REPLACED and is_file(row.content)
-                if is_version and is_evictable_version(
-                    row.size_bytes, Path(row.folder, row.path).lstat().st_size
-                ):
-                    by_path.setdefault(row.path, []).append(row)
-        ranked = [(-1, row.trashed_at, row) for row in rows if row.reason is TrashReason.SNAPSHOT]
-        for versions in by_path.values():
-            for row in versions:
-                if row is versions[-1]:
-                    rank = 2
-                elif row is versions[0]:
-                    rank = 1
-                else:
-                    rank = 0
-                ranked.append((rank, row.trashed_at, row))
-        return [row for *_, row in sorted(ranked, key=lambda ranking: ranking[:2])]
+                if row.scope is ContentScope.LOCAL:
+                    present_bytes = Path(row.folder, row.path).lstat().st_size
+                    if row.reason is not TrashReason.REPLACED or 2 * present_bytes < row.size_bytes:
+                        continue
+                if os.path.lexists(location(row)):
+                    evictable.append(row)
+        return evictable
 
-    def evict_old_versions(self, group: GroupKey, rows: Sequence[TrashRow], needed_bytes: int) -> int:
-        """Evict entries from `rows` until `needed_bytes` are freed, if possible. Return the bytes freed.
-
-        An entry that no longer matches its hash is kept, and reclassified as a local change.
-        """
-        freed_bytes, chosen = 0, []
-        for row in self.evictable_rows(rows):
-            if freed_bytes >= needed_bytes:
-                break
+    def evict(self, rows: Iterable[TrashRow]) -> list[TrashRow]:
+        """Delete the files that still match their hashes and are not being written, and return the other entries."""
+        verified, spared = [], []
+        for row in rows:
             with suppress(OSError), open_regular_file(str(location(row)), flags=os.O_NOFOLLOW) as file:
-                if self._store.has_content(group, file, row.content, row.size_bytes):
-                    chosen.append(row)
-                    freed_bytes += row.used_bytes
-                else:
-                    self._index.put_trash([as_local_change(row, Signature.from_stat(os.fstat(file)))])
-        self.delete(chosen)
-        return freed_bytes
+                if not self._store.has_content(row.group, file, row.content, row.size_bytes):
+                    self.reclassify(row)
+                elif not may_be_written(file, idle_seconds=0):
+                    verified.append(row)
+                    continue
+            spared.append(row)
+        if verified:
+            self.delete(verified)
+        return spared
+
+    def reclassify(self, row: TrashRow) -> None:
+        """Make an entry that does not match its hash a local change."""
+        self._index.put_trash([as_local_change(row, Signature.from_stat(location(row).lstat()))])
+
+    def release_files(self, rows: Sequence[TrashRow]) -> None:
+        """Delete the files of entries whose chunks are durable in the history store, and keep their rows."""
+        with self._release_lock:
+            self._index.mark_chunked(rows)
+            for row in filter(is_idle, rows):
+                _remove_stored(row)
 
 
-def _copy_to_other_disk(source: Path, path: Path, target: DirEntryRef) -> None:
-    """Copy an entry across file systems to `path`, which `target` also names. It appears atomically."""
-    temporary = path.with_name(staging_name(secrets.token_hex(12)))
-    try:
-        if source.is_dir() and not source.is_symlink():
-            shutil.copytree(source, temporary, symlinks=True)
-        else:
-            shutil.copy2(source, temporary, follow_symlinks=False)
-        if not sync_file_system(target.folder):
-            os.sync()
-        rename_new(DirEntryRef(target.folder, temporary.name), target)
-    finally:
-        remove_tree(temporary)
+def is_idle(row: TrashRow) -> bool:
+    """Whether a trashed file matches its row, and no program that opened it earlier can change it."""
+    with suppress(OSError), open_regular_file(str(location(row)), flags=os.O_NOFOLLOW) as file:
+        return not may_be_written(file) and not was_modified(row, Signature.from_stat(os.fstat(file)))
+    return False

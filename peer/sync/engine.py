@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
 from pathlib import Path
 
@@ -11,6 +12,7 @@ from peer.download.space import DiskSpace
 from peer.home.records import WorkingCopy
 from peer.sharing.fetcher import Fetcher
 from peer.sharing.offers import Offers
+from peer.storage.history import History
 from peer.storage.store import Store
 from peer.storage.threads import FileThreads
 from peer.storage.trash import Trash
@@ -23,13 +25,13 @@ from peer.sync.commands.links import follow_links
 from peer.sync.commands.shares import Shares
 from peer.sync.exec_hooks.hooks import Hooks
 from peer.sync.planning import situation as s
+from peer.sync.publish.capture import Capturer
 from peer.sync.publish.changes import ChangePublisher
 from peer.sync.publish.divergent import DivergentVersions
 from peer.sync.publish.hashing import Hashing
 from peer.sync.publish.replace_guard import ReplaceGuard
 from peer.sync.publish.sender import VersionSender
 from peer.sync.publish.share import SharePublisher
-from peer.sync.publish.snapshots import Snapshots
 from peer.sync.publish.spooled import SpooledFiles
 from peer.sync.receive.check import Checker
 from peer.sync.receive.fetch import FileFetcher
@@ -66,6 +68,7 @@ class SyncEngine:
         agent: TrackerAgent,
         store: Store,
         trash: Trash,
+        history: History,
         space: DiskSpace,
         offers: Offers,
         swarms: Swarms,
@@ -79,6 +82,7 @@ class SyncEngine:
         tasks: TaskSet,
     ) -> None:
         self._tasks, self._forgetting = tasks, KeyedLocks()
+        self._history = history
         self.copies = copies = WorkingCopies(agent, store, offers, downloads, tasks, records, is_in_replica)
         self.scanner = scanner = Scanner(store, offers, copies, scan_threads, tasks, agent.timings)
         hooks = Hooks(store.home)
@@ -101,10 +105,10 @@ class SyncEngine:
             Placer(agent, store, trash, space, offers, copies, scanner, guards, quota, file_threads),
         )
 
-        snapshots = Snapshots(store, trash)
-        hashing = Hashing(store, snapshots, file_threads)
+        capturer = Capturer(store.index, history, file_threads, tasks)
+        hashing = Hashing(store, capturer, file_threads)
         sender = VersionSender(agent, store, offers, copies, scanner)
-        publisher = ChangePublisher(store, downloads, copies, scanner, top_level, snapshots, hashing, sender)
+        publisher = ChangePublisher(store, downloads, copies, scanner, top_level, capturer, hashing, sender)
         divergent = DivergentVersions(store, downloads, copies, sender)
         guard = ReplaceGuard(agent, store, offers, fetcher, copies)
         spool = SpooledFiles(store, trash, copies, renames)
@@ -185,4 +189,5 @@ class SyncEngine:
                 await self.gets.stop_download(live, discards=True)
                 async with self.copies.suspended(live):
                     await self.copies.forget(live)
+            await asyncio.to_thread(self._history.forget, lambda key: key.name == group and is_lost(key.id))
         return count

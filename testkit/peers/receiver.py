@@ -17,6 +17,7 @@ from peer.home.state_db import StateDatabase
 from peer.paths import staging_name
 from peer.storage import atomic
 from peer.storage.atomic import Tree, remove_tree
+from peer.storage.history import History
 from peer.storage.index import Index, TrashRow
 from peer.storage.plan import Plan, Policy, Selector, make_plan, pair_moves, target_entries
 from peer.storage.staging import Staging
@@ -54,6 +55,7 @@ class Receiver:
         self.store = Store(Home(folder), Index(self.database), {1: self.copy}, lambda *_: None)
         self.deleted: list[TrashRow] = []
         self.trash = Trash(self.store, self.deleted.extend)
+        self.history = History(self.store, self.trash)
         self.staging: Staging | None = None
         self.fetched_bytes = 0
         self.now = 1e9

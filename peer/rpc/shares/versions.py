@@ -15,7 +15,7 @@ from peer.errors import require_valid_name
 from peer.manifest import Entry, FileEntry, Manifest
 from peer.rpc.host import Host, handles
 from peer.rpc.shares.files import show_file
-from peer.storage.index import TrashReason, TrashRow
+from peer.storage.index import TrashRow
 from peer.storage.trash import ID_CHARS, Trash, location, may_hold_links
 from state_machine import commands as c
 from state_machine.schema.timestamps import rfc3339
@@ -149,7 +149,7 @@ async def _trash(host: Host, paths: tuple[Path, ...]) -> tuple[Trash, list[Trash
     def find() -> list[TrashRow]:
         real = [*paths, *(Path(os.path.realpath(path.parent), path.name) for path in paths)]
         real += [Path(os.path.realpath(path)) for path in paths if path.is_dir()]
-        rows = [row for row in trash.rows() if row.reason is not TrashReason.SNAPSHOT]
+        rows = [row for row in trash.rows() if not row.is_snapshot]
         return [row for row in rows if not paths or any(map(Path(row.folder, row.path).is_relative_to, real))]
 
     return trash, await asyncio.to_thread(find)
@@ -158,7 +158,7 @@ async def _trash(host: Host, paths: tuple[Path, ...]) -> tuple[Trash, list[Trash
 def _report(row: TrashRow, stored_at: Path | None = None) -> r.TrashEntry:
     return r.TrashEntry(
         id=row.stored[:ID_CHARS],
-        group=row.group_key.rpartition("/")[0],
+        group=row.group.name,
         name=row.name,
         version=row.version,
         path=str(Path(row.folder, row.path)),
@@ -166,6 +166,7 @@ def _report(row: TrashRow, stored_at: Path | None = None) -> r.TrashEntry:
         reason=row.reason.value,  # type: ignore[arg-type]  # `_trash` omits snapshots.
         size_bytes=row.size_bytes,
         trashed_at=rfc3339(int(row.trashed_at * 1000)),
+        is_in_history=row.is_chunked and not stored_at,
     )
 
 
@@ -218,4 +219,6 @@ async def restore(host: Host, what: Path, to: Path | None) -> list[r.TrashEntry]
 @handles(declared.Trash.empty)
 async def empty(host: Host, below: Path | None) -> list[r.TrashEntry]:
     trash, rows = await _trash(host, (below,) if below else ())
-    return [_report(row) for row in await asyncio.to_thread(trash.delete, rows)]
+    deleted = await asyncio.to_thread(trash.delete, rows)
+    await asyncio.to_thread((await host.engine()).history.collect)
+    return [_report(row) for row in deleted]

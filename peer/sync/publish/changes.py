@@ -19,9 +19,9 @@ from peer.sync.follow_moves import local_moves
 from peer.sync.planning import next_version
 from peer.sync.planning.next_version import RowUpdates
 from peer.sync.planning.situation import Publish, Situation
+from peer.sync.publish.capture import Capturer
 from peer.sync.publish.hashing import Hashing, build_manifest, shareable
 from peer.sync.publish.sender import VersionSender
-from peer.sync.publish.snapshots import Snapshots
 from peer.sync.scan.scanner import Scanner
 from peer.sync.state.copies import LiveCopy, WorkingCopies
 from peer.sync.top_level.discovery import TopLevel
@@ -40,7 +40,7 @@ class ChangePublisher:
     _copies: WorkingCopies
     _scanner: Scanner
     _top_level: TopLevel
-    _snapshots: Snapshots
+    _capturer: Capturer
     _hashing: Hashing
     _sender: VersionSender
 
@@ -96,8 +96,8 @@ class ChangePublisher:
                 return
             await self._sender.record_version(live, version, manifest, updates, is_whole=head is None)
             if head is None:  # Snapshots belong to a share, which did not exist until now.
-                files = {path: row for path, row in updates.items() if row is not None}
-                await asyncio.to_thread(self._snapshots.take_snapshots, copy, files, ())
+                await self._capturer.capture_now(copy, updates, version.version)
+            self._capturer.capture_later(copy, updates, version.version)
             log.info("published %s@%d", copy.label, version.version)
         live.local.restart_timeouts(updates, time.monotonic())
         await self._scanner.scan(live, updates)

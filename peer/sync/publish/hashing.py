@@ -25,7 +25,7 @@ from peer.storage.threads import FileThreads
 from peer.sync import errors
 from peer.sync.planning import next_version
 from peer.sync.planning.next_version import RowUpdates, Tree
-from peer.sync.publish.snapshots import Snapshots
+from peer.sync.publish.capture import Capturer
 from peer.sync.state.copies import LiveCopy
 from trimaran.errors import DeniedError
 from trimaran.reports import Progress, State
@@ -39,7 +39,7 @@ class Hashing:
     """Hashes a whole working copy, or only its changes."""
 
     _store: Store
-    _snapshots: Snapshots
+    _capturer: Capturer
     _file_threads: FileThreads
 
     async def hash_whole_copy(self, live: LiveCopy, found: Scan) -> tuple[Tree, RowUpdates]:
@@ -104,9 +104,10 @@ class Hashing:
         # snapshot.
         unsettled = local.unsettled & hasher.rows.keys()
         moved = {row.content for row in deleted_rows}
-        preserved = await asyncio.to_thread(
-            self._snapshots.take_snapshots, copy, hasher.rows, unsettled, moved
-        )
+        edited: RowUpdates = {
+            path: row for path, row in hasher.rows.items() if row.content not in moved or path in unsettled
+        }
+        preserved = await self._capturer.capture_now(copy, edited, urgent=unsettled)
         local.restart_timeouts((unsettled - preserved).union(hasher.changed), time.monotonic())
         hashes |= {
             path: (files[path], row)

@@ -114,7 +114,9 @@ class VersionSender:
             sync_new_files(
                 copy.folder, (path for path, row in updates.items() if row and _may_be_unsynced(row))
             )
-            self._store.index.apply_row_changes(copy, updates, saves_copy=True)
+            with self._store.database.transaction(len(updates)):
+                self._store.index.apply_row_changes(copy, updates, saves_copy=True)
+                self._store.index.confirm_snapshots(copy, version.version)
 
         async def record() -> None:
             await self._offers.offer(copy.group, version, manifest)

@@ -9,7 +9,6 @@ from cluster.api.tasks import KeyedLocks
 from peer.download.space import DiskSpace, unfinished_bytes
 from peer.storage.index import TrashReason, disk_bytes
 from peer.storage.plan import Plan
-from peer.storage.trash import is_evictable_version
 from peer.sync.receive.job import UpdateJob
 from peer.sync.state.copies import WorkingCopies
 from trimaran.errors import TrimaranError
@@ -37,7 +36,6 @@ class FolderQuota:
             disk_bytes(step.old.signature.size_bytes)
             for step in plan.puts
             if step.old and step.new and step.reason is TrashReason.REPLACED and not copy.is_source
-            if is_evictable_version(step.old.signature.size_bytes, step.new.size_bytes)
         )
         added_bytes = plan.new_bytes - evictable_bytes
         async with self._lock(copy.folder):

@@ -147,8 +147,11 @@ function LocalTrash({ group }) {
       <td class="wide-only quiet">${formatTime(row.trashed_at)}</td><td class="number quiet">${formatSize(row.size_bytes)}</td>
       <td class="number"><button class="small" disabled=${busy} aria-label=${`Restore ${relativePath(row)}`}
           onClick=${() => restore(row)}>Restore</button>
-        <${Menu} label=${`Actions for ${relativePath(row)}`}
-          items=${[{ text: "Show in folder", onClick: () => reveal("ui.show_trashed", { id: row.id }) }]}/></td></tr>`,
+        ${
+          !row.is_in_history &&
+          html`<${Menu} label=${`Actions for ${relativePath(row)}`}
+          items=${[{ text: "Show in folder", onClick: () => reveal("ui.show_trashed", { id: row.id }) }]}/>`
+        }</td></tr>`,
       )}</tbody></table>`
     }
     ${

@@ -1,4 +1,4 @@
-"""Tests of trash retention: entries stay for 30 days, and only old versions of existing files are evicted early."""
+"""Tests of trash retention: entries stay for 30 days, and only published files are evicted early."""
 
 from __future__ import annotations
 
@@ -9,13 +9,16 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from peer.storage.index import BLOCK_BYTES, TrashReason
+from peer.storage.index import TrashReason
 from peer.storage.plan import Policy
 from peer.storage.trash import TRASH_RETENTION_SECONDS, location
 from testkit.peers.manifests import read_content, write_content
-from testkit.peers.receiver import CREW, Receiver
+from testkit.peers.receiver import Receiver
 
-ALL_BYTES = 1 << 40
+
+def evict_one(ben: Receiver) -> bool:
+    """Ask for a little space on the disk, and return whether the trash gave it up."""
+    return not ben.history.make_room(ben.trash.rows(), 1, frees_home=True)
 
 
 def get_versions(ben: Receiver, *versions: bytes) -> None:
@@ -44,18 +47,18 @@ def test_write_to_a_trashed_open_file_restarts_its_retention(ben: Receiver) -> N
         get_versions(ben, b"new")
         file.write(b" and mine")
     ben.trash.delete_expired(time.time())
-    assert ben.trash.evict_old_versions(CREW, ben.trash.rows(), ALL_BYTES) == 0
+    assert not evict_one(ben)
     assert ben.trashed() == [b"old and mine"]
 
 
 def test_eviction_order_is_intermediate_then_oldest_then_newest(ben: Receiver) -> None:
     get_versions(ben, b"1", b"2", b"3", b"4", b"5")
     for left in ([b"1", b"3", b"4"], [b"1", b"4"], [b"4"], []):
-        assert ben.trash.evict_old_versions(CREW, ben.trash.rows(), 1) == BLOCK_BYTES
+        assert evict_one(ben)
         assert ben.trashed() == left
 
 
-def test_possible_last_copies_are_never_evicted(ben: Receiver) -> None:
+def test_the_users_own_work_is_never_evicted(ben: Receiver) -> None:
     before = {name: name.encode() for name in ("dropped", "edited", "emptied", "shared", "deleted", "plain")}
     ben.get(before)
     shared_here = replace(ben.store.index.rows(ben.copy)["boat/shared"], is_published=True)
@@ -66,8 +69,9 @@ def test_possible_last_copies_are_never_evicted(ben: Receiver) -> None:
         Policy.REPLACE,
     )
     (ben.target / "deleted").unlink()
-    ben.trash.evict_old_versions(CREW, ben.trash.rows(), ALL_BYTES)
-    assert set(ben.trashed()) == {b"dropped", b"my edit", b"emptied", b"shared", b"deleted"}
+    while evict_one(ben):
+        pass
+    assert set(ben.trashed()) == {b"my edit", b"shared"}
 
 
 def test_edit_with_unchanged_size_and_mtime_is_detected_before_eviction(ben: Receiver) -> None:
@@ -78,7 +82,7 @@ def test_edit_with_unchanged_size_and_mtime_is_detected_before_eviction(ben: Rec
     (ben.target / "file").write_bytes(b"own")
     os.utime(ben.target / "file", ns=(10**18, 10**18))
     get_versions(ben, b"new")
-    assert ben.trash.evict_old_versions(CREW, ben.trash.rows(), ALL_BYTES) == 0
+    assert not evict_one(ben)
     assert (ben.trashed(), ben.trash.rows()[0].reason) == ([b"own"], TrashReason.CHANGED)
 
 

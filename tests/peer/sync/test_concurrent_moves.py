@@ -133,7 +133,12 @@ async def test_changes_follow_a_move_in_a_version_that_was_skipped(devices: Devi
 async def test_nobody_waits_for_a_carried_file_that_its_author_has_deleted(
     devices: Devices, tmp_path: Path, is_published: bool
 ) -> None:
-    ana, ben, anas, bens = await devices.add("ana"), await devices.add("ben"), tmp_path / "a", tmp_path / "b"
+    ana, ben, anas, bens = (
+        await devices.add("ana", history_bytes=1 << 20),
+        await devices.add("ben"),
+        tmp_path / "a",
+        tmp_path / "b",
+    )
     write(anas, {"drafts/text": "text", "drafts/film": "too large for a snapshot" * 50_000})
     await ana.sync.add("boats/work", anas, allow_mass_deletion=True)
     await ben.sync.add("boats/work", bens, exclude=["drafts/film"])

@@ -111,7 +111,7 @@ async def test_nobody_waits_for_a_conflict_copy_that_its_author_has_overwritten(
     await ben.stop()
     await edit(ana, plan="ana's")
     await ana.stop()
-    await ben.start()
+    await ben.start(history_bytes=1 << 20)
     write(directory_of(ben), plan="too large for a snapshot" * 50_000)
     await eventually(lambda: ben.log(SHARE), lambda versions: versions[-1].seeders and len(versions) == 3)
     await ben.stop()

@@ -134,7 +134,7 @@ async def test_an_unmounted_directory_gets_nothing(
 async def test_a_version_that_the_user_published_is_never_evicted(
     devices: Devices, plan: Path, crew: Path, tmp_path: Path
 ) -> None:
-    ana, ben, size = await devices.add("ana"), await devices.add("ben"), 200_000
+    ana, ben, size = await devices.add("ana"), await devices.add("ben", history_bytes=1), 200_000
     await ben.sync.add("boats", crew, mode="receive-only", quota_bytes=500_000)
     await ben.share(write(crew, {"plan.odt": "b" * size}) / "plan.odt")
     await ben.get("boats/plan.odt", crew)  # This finds it there, and it is still his own.
@@ -221,27 +221,26 @@ async def test_patterns_apply_inside_directories(devices: Devices, crew: Path, t
     await arrives(crew / "texts/a.txt", "a.txt")
 
 
-async def test_replaced_files_are_evicted_for_the_quota_and_deleted_files_are_not(
-    devices: Devices, crew: Path, tmp_path: Path
+@pytest.mark.parametrize("history_bytes", [1, None])
+async def test_replaced_and_deleted_files_make_way_under_a_quota(
+    devices: Devices, crew: Path, tmp_path: Path, history_bytes: int | None
 ) -> None:
-    ana, ben = await devices.add("ana"), await devices.add("ben", timings=RESCANNING)
+    ana, ben = (
+        await devices.add("ana"),
+        await devices.add("ben", timings=RESCANNING, history_bytes=history_bytes),
+    )
     data, size = write_paths(tmp_path / "data", "keep"), 200_000
     await ben.sync.add("boats", crew, mode="receive-only", quota_bytes=700_000)
     for text in "12345":
         await ana.share(write(data, table=text * size), replace=True)
         await arrives(crew / "data/table", text * size)
-    await ben.until_sync(lambda report: report.present == 1)
-    assert [text[0] for text in await in_trash(ben)] == ["1", "4"]
-
     for old, new in (("table", "a"), ("a", "b"), ("b", "c")):
         await ana.share(write(data, {old: None, new: new * size}), replace=True)
-        if new == "a":
-            await ben.until_sync(lambda report: report.present == 1 and (crew / "data/a").exists())
-    (held,) = (await ben.until_skipped("data", "over-quota")).skipped
-    assert "trimaran trash list" in held.reason
-    assert "5" * size in await in_trash(ben)
-    await ben.trash.empty()
-    await arrives(crew / "data/c", "c" * size)
+        await arrives(crew / "data" / new, new * size)
+    assert sum(path.stat().st_size for path in crew.glob(".trimaran/trash/*")) <= 2 * size
+    if history_bytes is None:
+        await ben.get("boats/data@2", tmp_path / "old")
+        assert (tmp_path / "old/data/table").read_text() == "2" * size
 
 
 async def test_removed_shares_count_toward_the_quota(devices: Devices, crew: Path, tmp_path: Path) -> None:

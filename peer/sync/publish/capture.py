@@ -1,0 +1,75 @@
+"""Decides when the history store takes snapshots of the files that this device publishes."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Container
+from dataclasses import dataclass
+from functools import partial
+from typing import Final
+
+from msgspec.structs import replace
+
+from cluster.api.batching import batched
+from cluster.api.tasks import TaskSet
+from peer.home.records import WorkingCopy
+from peer.storage.history import BATCH_FILES, ENTRIES_MAX, History
+from peer.storage.index import Index, Row, disk_bytes
+from peer.storage.threads import Author, FileThreads, OnRead
+from peer.sync.planning.next_version import RowUpdates
+
+FOREGROUND_BYTES_MAX: Final = 64 << 20  # A publish waits for this much, and for one batch of files at most.
+# The pause after each new chunk in the background. At about 30 MB/s, it leaves the disk and the CPU to transfers.
+PAUSE_SECONDS: Final = 0.002
+
+
+@dataclass(eq=False)
+class Capturer:
+    """Captures small changes before they are published, and the rest afterwards. This is a best effort."""
+
+    _index: Index
+    _history: History
+    _file_threads: FileThreads
+    _tasks: TaskSet
+
+    async def capture_now(
+        self, copy: WorkingCopy, rows: RowUpdates, version: int = 0, urgent: Container[str] = ()
+    ) -> set[str]:
+        """Capture the `urgent` and the smallest files, and return the paths that have a snapshot."""
+        files = await asyncio.to_thread(_smallest, rows, FOREGROUND_BYTES_MAX, urgent)
+        # Without a share id, no withdrawal could find the snapshots.
+        if not (files and copy.share_id):
+            return set()
+        return await asyncio.to_thread(self._history.capture, copy, dict(files[:BATCH_FILES]), version)
+
+    def capture_later(self, copy: WorkingCopy, rows: RowUpdates, version: int) -> None:
+        """Capture the published files that have no snapshot yet, in the background."""
+        # The working copy may belong to another share by the time that the work starts.
+        work = partial(self._capture_slowly, replace(copy), rows, version)
+        self._tasks.start(self._file_threads.run(work, author=Author("", "capture")))
+
+    def _capture_slowly(self, copy: WorkingCopy, rows: RowUpdates, version: int, on_read: OnRead) -> None:
+        def pause(written_bytes: int) -> None:
+            on_read(written_bytes)
+            if written_bytes:
+                time.sleep(PAUSE_SECONDS)
+
+        for batch in batched(
+            _smallest(rows, self._history.file_bytes_max())[: ENTRIES_MAX // 2], BATCH_FILES
+        ):
+            known = self._index.trash_with_content(copy.group, (row.content for _, row in batch))
+            taken = {(row.share_id, row.content) for row in known if row.is_snapshot}
+            if files := {path: row for path, row in batch if (copy.share_id, row.content) not in taken}:
+                self._history.capture(copy, files, version, pause)
+
+
+def _smallest(rows: RowUpdates, total_bytes: int, urgent: Container[str] = ()) -> list[tuple[str, Row]]:
+    """Return the `urgent` files and then the smallest ones, as far as they fit into `total_bytes`."""
+    files = [(path, row) for path, row in rows.items() if row and row.is_file and row.signature.size_bytes]
+    chosen = []
+    for path, row in sorted(files, key=lambda item: (item[0] not in urgent, item[1].signature.size_bytes)):
+        if (size_bytes := disk_bytes(row.signature.size_bytes)) <= total_bytes:
+            chosen.append((path, row))
+            total_bytes -= size_bytes
+    return chosen
