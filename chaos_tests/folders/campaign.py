@@ -4,7 +4,7 @@ Ana shares a folder, and Ben syncs it. Both edit and delete files, Ana renames t
 working copies. Peers are restarted and killed, also during an update, and Ben's disk fills up (this needs root).
 The invariants are:
 
-- No user data is lost: it stays in a folder or in the trash until its owner overwrites or deletes it.
+- No user data is lost: it stays in a folder, the trash or the history store until its owner overwrites or deletes it.
 - Every file on Ben's disk is complete, and is something that a user wrote.
 - Ben reaches the latest version, or his sync status gives the reason why not.
 """
@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import io
 import os
 import shutil
 import tempfile
@@ -35,6 +36,7 @@ from hypothesis.stateful import (
 
 import trimaran
 from chaos_tests.small_disks import SmallDisks, fill
+from peer.chunks import chunk_file
 from peer.paths import METADATA_FOLDER, conflict_original_path
 from testkit.peers.processes import Peer
 from testkit.trackers.processes import Trackers
@@ -311,9 +313,17 @@ class Folders(RuleBasedStateMachine):
             found |= set(on_disk.values())
             if self.must_survive <= found:
                 break
-        assert not [content[:40] for content in self.must_survive - found], "lost"
+        lost = [content[:40] for content in self.must_survive - found if not self.is_in_history(content)]
+        assert not lost, "lost"
         assert not [path for path, content in on_disk.items() if content not in self.written], "incomplete"
         assert contents(self.source) == self.published
+
+    def is_in_history(self, content: bytes) -> bool:
+        """Whether Ben's history store has every chunk of a published file."""
+        stored = set(contents(self.world.peers["ben"].home / "history").values())
+        chunks = chunk_file(io.BytesIO(content), len(content))
+        parts = {content[chunks[number].offset :][: chunks[number].length] for number in range(len(chunks))}
+        return content not in self.written_by_ben and parts <= stored
 
     def teardown(self) -> None:
         try:

@@ -29,7 +29,7 @@ app = App(name="trash", help="List, restore and delete the files that updates ha
 def list_trash(below: Below = None, /, *, common: CommonOptions = DEFAULTS) -> None:
     """List the files that updates have replaced or deleted on this device.
 
-    They stay for 30 days, in `.trimaran/trash` in the synced folder or beside the download. When space runs out, `replaced` files are evicted early.
+    They stay for 30 days, in `.trimaran/trash` or in the history store. When space runs out, published files are evicted early.
     Files that were `dropped`, or that you had `changed` or `shared`, never are.
 
     For example:
