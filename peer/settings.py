@@ -43,7 +43,7 @@ class Timings(FrozenStruct):
     settle_seconds: float = 2.0  # A synced file is published when it has not changed for this long.
     rescan_seconds: float = 60.0  # Between the periodic checks that find what no event has reported.
     rescan_pause_factor: float = 150.0  # Those scans also pause this many times as long as they ran.
-    absorb_seconds: float = 3600.0  # Small and deleted files stay whole in the trash for this long.
+    absorb_seconds: float = 3600.0  # Small and deleted files stay whole in the trash at least this long.
     peer_retry_seconds: float = 1.0  # Before the known peers are asked for a manifest again.
     reachability_check_seconds: float = 2.0  # Between checks of whether this device's addresses have changed.
     reachability_retry_seconds: float = 60.0  # After a tracker could not connect to this device.

@@ -45,6 +45,7 @@ class Cleaner:
     def __post_init__(self) -> None:
         self._lock = asyncio.Lock()
         self._fetched_list_bytes = 0  # The bytes of chunk lists fetched since the last early cleanup.
+        self._absorbed_at = 0.0  # The Unix time of the last pass over the small and the deleted files.
 
     async def run(self) -> None:
         """Clean up periodically until cancelled."""
@@ -69,7 +70,12 @@ class Cleaner:
         try:
             if self._history.used_bytes > self._history.budget_bytes():
                 self._history.collect()
-            self._history.absorb_due(time.time() - self._agent.timings.absorb_seconds, on_read)
+            trashed_before = time.time() - self._agent.timings.absorb_seconds
+            if trashed_before > self._absorbed_at:
+                self._absorbed_at = time.time()
+            else:
+                trashed_before = 0  # The small and the deleted files may be many, and are not urgent.
+            self._history.absorb_due(trashed_before, on_read)
         except (OSError, sqlite3.Error) as error:
             log.warning("updating the history store failed: %s", error)
 

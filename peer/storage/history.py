@@ -143,8 +143,10 @@ class History:
 
         Of the versions of a file that do not fit, the newest stays in the trash, and the others are deleted.
         """
-        rows = [row for row in self._trash.evictable_rows(rows) if row.scope and is_idle(row)]
-        for batch in batched((row for row in rows if row.stored not in self._rejected), BATCH_FILES):
+        rows = [row for row in self._trash.evictable_rows(rows) if row.scope]
+        deferred = self._deferred(rows)
+        new = (row for row in rows if row.stored not in self._rejected and row not in deferred)
+        for batch in batched(filter(is_idle, new), BATCH_FILES):
             with self._admitting(batch) as admitted:
                 self._rejected |= {row.stored for row in batch} - {row.stored for row in admitted}
                 copied = []
@@ -161,9 +163,25 @@ class History:
                     self._flush(copied)
                     self._save_usage()
                     self._trash.release_files(copied)
-        rejected = [row for row in rows if row.stored in self._rejected]
+        rejected = [row for row in rows if row.stored in self._rejected or row in deferred]
         newest = {(row.file_key, row.reason): row for row in rejected}
         self._trash.evict(row for row in rejected if row is not newest[row.file_key, row.reason])
+
+    def _deferred(self, rows: Sequence[TrashRow]) -> set[TrashRow]:
+        """Return the last states of files that stay in the trash, because such states already take half of the store.
+
+        Otherwise the files of a large deletion would evict one another, although their own disk has space for them.
+        """
+        sizes, deferred = self._index.absorbed_sizes() if rows else {}, set()
+        remaining_bytes = self.file_bytes_max() - sum(sizes.values())
+        for key, row in {row.file_key: row for row in rows}.items():
+            added_bytes = row.size_bytes - sizes.get(key, 0)
+            if added_bytes > remaining_bytes or len(sizes) > ENTRIES_MAX // 2:
+                deferred.add(row)
+            else:
+                sizes[key] = row.size_bytes
+                remaining_bytes -= added_bytes
+        return deferred
 
     @contextmanager
     def _admitting(self, rows: Iterable[TrashRow]) -> Iterator[list[TrashRow]]:

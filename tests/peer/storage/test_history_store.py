@@ -12,6 +12,7 @@ from itertools import count
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from peer.home.records import GroupKey
 from peer.storage.history import History
@@ -119,6 +120,24 @@ def test_a_file_too_large_for_the_budget_keeps_one_earlier_version(ben: Receiver
     for save in range(4):
         update(ben, file=blob(save))
     assert ben.trashed() == [blob(2)]
+
+
+@pytest.mark.parametrize("is_own", [False, True])
+def test_a_deletion_larger_than_the_budget_can_be_undone_while_the_disk_has_space(
+    ben: Receiver, is_own: bool
+) -> None:
+    ben.history.configured_bytes = 200_000
+    photos = {f"photo{number}": blob(number) for number in range(10)}
+    update(ben, **photos)
+    rows = ben.store.index.rows(ben.copy)
+    ben.store.index.apply_row_changes(
+        ben.copy, {path: replace(row, is_published=is_own) for path, row in rows.items()}
+    )
+    while photos:
+        photos.popitem()
+        update(ben, **photos)
+    assert ben.history.used_bytes <= 200_000
+    assert all(serves(ben, blob(number)) for number in range(10))
 
 
 def test_a_file_that_is_open_for_writing_is_neither_absorbed_nor_evicted(ben: Receiver) -> None:
