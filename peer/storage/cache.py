@@ -2,20 +2,15 @@
 copy.
 
 The chunks of one response form a *segment*, the unit of eviction. A segment enters memory first, and a
-background thread writes it to a file in the home, so a slow or full disk never blocks a reader. The memory
+background thread writes it to a `ChunkStore`, so a slow or full disk never blocks a reader. The memory
 tier evicts in FIFO order and the disk tier in LRU order.
 
 The index exists only in memory, so the cache starts empty. It serves local reads and downloads, never other
 peers.
-
-A *chunk* is a hashed part of a file, and a *working copy* is a share's files in the user's own folders. A
-*version* is identified by its group and manifest id. Lookups are scoped to a group, because knowing a hash
-grants no access.
 """
 
 from __future__ import annotations
 
-import os
 import shutil
 import threading
 from collections import Counter, OrderedDict
@@ -28,8 +23,9 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from cluster.api.durable_files import drop_cache
-from peer.chunks import Chunk, blake3_digest
+from peer.chunks import Chunk
 from peer.home.records import GroupKey
+from peer.storage.chunk_store import ChunkStore
 
 T = TypeVar("T")
 
@@ -62,6 +58,7 @@ class ReadCache:
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
+        self._files = ChunkStore(folder)
         self._lock = threading.Lock()
         self._segment_ids = count()
         # Maps (group, chunk hash) to (segment, offset, length). If several segments contain a chunk, only the
@@ -125,13 +122,10 @@ class ReadCache:
                 oldest = next(iter(self._on_disk))
                 self._evict_from_disk(oldest)
                 evicted.append(oldest)
-        _delete(evicted)
+        self._delete(evicted)
         try:
             if budget_bytes >= 0:
-                with segment.path.open("wb") as file:
-                    file.write(data)
-                    # This only starts writeback. Eviction from memory drops the pages again.
-                    drop_cache(file.fileno())
+                self._files.put(segment.path.name, data)
                 with self._lock:
                     # A segment that left memory during the write is no longer indexed, and must not return.
                     if segment in self._in_memory:
@@ -140,7 +134,7 @@ class ReadCache:
         finally:
             # Remove the file if the write failed or the segment is no longer cached.
             if segment not in self._on_disk:
-                _delete([segment])
+                self._delete([segment])
 
     def in_memory(self, group: GroupKey, chunks: Sequence[Chunk]) -> memoryview:
         """Return a zero-copy view of the longest prefix of `chunks` that is contiguous in memory. It may be
@@ -172,12 +166,12 @@ class ReadCache:
             part = buffer[chunk.offset - base : chunk.offset - base + length]
             if (data := segment.data) is not None:
                 part[:] = data[offset : offset + length]
-            elif not _read_verified(segment.path, offset, part, chunk.digest):
+            elif not self._files.read_at(segment.path.name, offset, part, chunk.digest):
                 # The file is damaged, or the segment has just been evicted.
                 missing.append(chunk)
                 with self._lock:
                     self._evict_from_disk(segment)
-                self._submit(_delete, [segment])
+                self._submit(self._delete, [segment])
         return missing
 
     def drop(self, version: tuple[GroupKey, str]) -> None:
@@ -191,7 +185,7 @@ class ReadCache:
             for segment in dropped:
                 self._evict_from_disk(segment)
                 self._evict_from_memory(segment)
-        self._submit(_delete, dropped)
+        self._submit(self._delete, dropped)
 
     def release_memory(self) -> None:
         """Evict all segments from the memory tier."""
@@ -244,11 +238,8 @@ class ReadCache:
         if not self._segment_counts[segment.version]:
             del self._segment_counts[segment.version]
 
-
-def _delete(segments: list[_Segment]) -> None:
-    for segment in segments:
-        with suppress(OSError):
-            segment.path.unlink()
+    def _delete(self, segments: list[_Segment]) -> None:
+        self._files.delete(segment.path.name for segment in segments)
 
 
 def _drop_page_cache(segment: _Segment) -> None:
@@ -257,11 +248,3 @@ def _drop_page_cache(segment: _Segment) -> None:
     """
     with segment.path.open("rb", buffering=0) as file:
         drop_cache(file.fileno())
-
-
-def _read_verified(path: Path, offset: int, part: memoryview, digest: bytes) -> bool:
-    try:
-        with path.open("rb", buffering=0) as file:
-            return os.preadv(file.fileno(), [part], offset) == len(part) and blake3_digest(part) == digest
-    except OSError:
-        return False

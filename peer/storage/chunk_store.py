@@ -1,7 +1,7 @@
-"""A content-addressed directory with one file per chunk, like Git's loose objects.
+"""A directory of immutable files that hold chunks: the disk layer of the read cache and of the history store.
 
-It has no index and no policy: `History` and `ReadCache` decide which chunks stay. Deleting a chunk needs no free
-space. Writes are neither atomic nor durable, so every read is verified.
+`History` stores one chunk in each file, like Git's loose objects, and `ReadCache` one segment. They decide what stays.
+Deleting needs no free space. Writes are neither atomic nor durable, so every read is verified.
 """
 
 from __future__ import annotations
@@ -29,11 +29,11 @@ class ChunkStore:
     folder: Path
 
     def put(self, name: str, data: bytes | memoryview) -> bool:
-        """Store or repair a verified chunk, and return whether it had to be written. Raises OSError."""
+        """Store or repair a file of verified chunks, and return whether it had to be written. Raises OSError."""
         # The file is not truncated, because another thread may be writing or reading the same bytes.
         descriptor = os.open(f"{self.folder}/{name}", os.O_RDWR | os.O_CREAT, 0o600)
         try:
-            if os.pread(descriptor, len(data), 0) == data:
+            if os.fstat(descriptor).st_size and os.pread(descriptor, len(data), 0) == data:
                 return False
             written_bytes = 0
             while written_bytes < len(data):
@@ -44,18 +44,22 @@ class ChunkStore:
         return True
 
     def read(self, group: GroupKey, chunks: Sequence[Chunk], buffer: memoryview, base: int) -> list[Chunk]:
-        """Read chunks into a buffer that starts at file offset `base`. Return those that are missing or damaged."""
+        """Read chunks by their `chunk_name` into a buffer that starts at file offset `base`. Return those that are missing or damaged."""
         missing = []
         for chunk in chunks:
             part = buffer[chunk.offset - base :][: chunk.length]
-            with suppress(OSError), (self.folder / chunk_name(group, chunk)).open("rb", buffering=0) as file:
-                if file.readinto(part) == chunk.length and blake3_digest(part) == chunk.digest:
-                    continue
-            missing.append(chunk)
+            if not self.read_at(chunk_name(group, chunk), 0, part, chunk.digest):
+                missing.append(chunk)
         return missing
 
+    def read_at(self, name: str, offset: int, part: memoryview, digest: bytes) -> bool:
+        """Fill `part` from a file, and return whether it then has this hash."""
+        with suppress(OSError), (self.folder / name).open("rb", buffering=0) as file:
+            return os.preadv(file.fileno(), [part], offset) == len(part) and blake3_digest(part) == digest
+        return False
+
     def delete(self, names: Iterable[str]) -> None:
-        """Delete chunks, ignoring errors."""
+        """Delete files, ignoring errors."""
         for name in names:
             with suppress(OSError):
                 (self.folder / name).unlink()
