@@ -31,6 +31,7 @@ _DAY_SECONDS: Final = 24 * _HOUR_SECONDS
 _AUTOSAVED: Final = "draft"
 _DOCUMENTS: Final = ("brief", "budget", "contract")
 _FILE_BYTES: Final = 4000
+_HISTORY_BYTES: Final = 1 << 20  # Half of what one full day writes.
 
 
 class _State(NamedTuple):
@@ -55,6 +56,7 @@ class _Month:
         ana.folder.mkdir()
         (ana.folder / "readme").write_text("This file never changes.")
         for device in self._devices:
+            device.history_bytes = _HISTORY_BYTES
             await device.start()
             await device.add_folder()
             await _until(lambda: self._tracker.history, "the first version")
@@ -70,12 +72,19 @@ class _Month:
                 if minute == other_minute:
                     await self._edit_document(day)
                 await self._save(ana, _AUTOSAVED, self._random.randbytes(_FILE_BYTES))
-            print(f"Day {day + 1}: {len(self._tracker.history)} versions are listed.", flush=True)
+            stored_bytes = max(map(_stored_bytes, self._devices))
+            print(
+                f"Day {day + 1}: {len(self._tracker.history)} versions, up to {stored_bytes} bytes in a store.",
+                flush=True,
+            )
+            assert 0 < stored_bytes <= _HISTORY_BYTES
 
     async def _edit_document(self, day: int) -> None:
         """Write a state that no hourly or daily version has, because it is replaced or deleted at once."""
         device = self._random.choice([device for device in self._devices if device.is_running])
-        path = self._random.choice(_DOCUMENTS) if day else "notes"
+        path = self._random.choice(_DOCUMENTS)
+        if day == 0:  # This file must outlast a whole month of the same member's autosaves.
+            device, path = self._devices[0], "notes"
         await self._save(device, path, self._random.randbytes(_FILE_BYTES))
         await self._save(device, path, self._random.randbytes(_FILE_BYTES) if day % 4 else None)
 
@@ -130,6 +139,10 @@ def _promised(path: str, states: list[_State]) -> list[_State]:
         by_hour = {state.published_at[:13]: state for state in states if state.published_at > max(by_day)}
         promised += [*by_day.values(), *by_hour.values()]
     return list(dict.fromkeys(promised))
+
+
+def _stored_bytes(device: Device) -> int:
+    return sum(entry.stat().st_size for entry in disk.walk(device.home / "history") if entry.is_file())
 
 
 def _read(file: Path) -> bytes | None:

@@ -24,7 +24,7 @@ from state_machine import limits
 from state_machine.schema.timestamps import rfc3339
 from trimaran import reports as r
 from trimaran.errors import TrimaranError
-from trimaran.formatting import format_count, format_names, format_time
+from trimaran.formatting import format_count, format_names, format_size, format_time
 from trimaran.rpc.files import ENTRIES_MAX, Files
 from trimaran.values import parse_path_in_group, parse_shared_name
 
@@ -50,11 +50,15 @@ async def history(host: Host, shared: str) -> r.History:
     versions = await files.versions(host, f"{group}/{name}")
     warnings = await _fetch_manifests(engine, versions)
     key = engine.agent.credentials.require_group(group)
+    # The size of each file that the result concerns. For a whole folder, those are its current files.
+    sizes = {version.size_bytes for version in versions if version.kind == "file"}
 
     def of_share() -> list[r.HistoryEntry]:
         changes = {version.version: _history_entry(version, []) for version in versions}
         for step in _steps(engine, versions):
             changes[step.version.version] = _history_entry(step.version, step.own)
+        if head := engine.store.manifest(versions[-1].manifest_id):
+            sizes.update(*(page.sizes for page in head.pages))
         return list(changes.values())
 
     def of_path() -> list[r.HistoryEntry]:
@@ -69,6 +73,7 @@ async def history(host: Host, shared: str) -> r.History:
             written = step.version
             entries = list(step.manifest.subtree(path))
             contents = [entry for entry in entries if isinstance(entry, FileEntry) and entry.size_bytes]
+            sizes.update(entry.size_bytes for entry in contents)
             size_bytes = sum(entry.size_bytes for entry in contents)
             change = replace(
                 _history_entry(step.version, step.own),
@@ -84,7 +89,14 @@ async def history(host: Host, shared: str) -> r.History:
             changes.append(change)
         return changes
 
-    return r.History(changes=await asyncio.to_thread(of_path if path else of_share), warnings=warnings)
+    changes = await asyncio.to_thread(of_path if path else of_share)
+    bytes_max = await asyncio.to_thread(engine.history.file_bytes_max)
+    if max(sizes, default=0) > bytes_max:
+        warnings.append(
+            f"Files over {format_size(bytes_max)} are too large for this device's history. "
+            "To keep their earlier versions, the group needs a replica."
+        )
+    return r.History(changes=changes, warnings=warnings)
 
 
 @handles(Files.deleted_from)

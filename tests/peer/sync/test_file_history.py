@@ -142,3 +142,14 @@ async def test_a_member_without_the_folder_sees_who_changed_and_deleted_what(
 
     await ben.rm(f"{SHARE}@2")
     assert await summaries(cleo, f"{SHARE}/brief") == [(1, "ana added brief"), (3, "someone edited brief")]
+
+
+async def test_the_log_says_when_a_file_is_too_large_for_the_history(
+    devices: Devices, tmp_path: Path
+) -> None:
+    ana = await devices.add("ana", history_bytes=100_000)
+    await ana.share(write(tmp_path / "work", video=bytes(60_000), brief="small"))
+    for shared in (SHARE, f"{SHARE}/video"):
+        [warning] = (await ana.files.history(shared)).warnings
+        assert "too large" in warning
+    assert not (await ana.files.history(f"{SHARE}/brief")).warnings
