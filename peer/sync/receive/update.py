@@ -134,6 +134,10 @@ class Receiver:
             if job.download is not None and copy.staging:
                 copy.staging.done_bytes = job.download.done_bytes
             live.download, live.claimed_bytes = None, 0
+            if (
+                job.followed
+            ):  # An interrupted update has not scanned these paths, and no event may report them.
+                self._scanner.schedule(live, job.followed)
 
     def _prepare_metadata(self, job: UpdateJob, folder: FolderConfig | None) -> None:
         """Create the metadata directory, and first the synced directory itself if it is new. Blocks."""
