@@ -1,6 +1,6 @@
 """Web UI actions on local files: the trash, sync conflicts, and "Show in folder".
 
-The browser identifies a share, a conflict or a trash entry, and never supplies an absolute path. A stolen
+The browser identifies a share, a conflict or a trash entry, and any other path is rejected. A stolen
 token therefore cannot use these actions to move a file to an arbitrary location or to probe the disk.
 `Actions` dispatches to the handlers in `LocalFiles`.
 
@@ -15,13 +15,13 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from pathlib import Path
-from typing import Any, Final, Literal
+from typing import Any, Final
 
 from peer.rpc.host import Host
-from peer.rpc.shares import conflicts, files, versions, working_copies
+from peer.rpc.shares import conflicts, files, spooling, versions, working_copies
 from peer.storage.trash import TRASH
 from peer.web import file_manager
-from peer.web.write_locations import check_share_path
+from peer.web.write_locations import check_directory, check_share_path
 from state_machine.schema.operations import Body
 from trimaran.errors import NotFoundError
 from trimaran.reports import TrashEntry
@@ -52,9 +52,12 @@ class PathArguments(Body):
 
 class ResolveArguments(Body):
     group: str
-    name: str
-    path: str  # As in the `unsynced/GROUP` document.
-    keep: Literal["copy", "original"]
+    path: str  # As in `SyncFolder.conflicts`.
+    keep: conflicts.Keep
+
+
+class MoveArguments(PathArguments, kw_only=True):
+    new_name: str | None  # None moves the file to the trash.
 
 
 class LocalFiles:
@@ -66,6 +69,7 @@ class LocalFiles:
         # Maps an action's name to its argument type and its handler.
         self.actions: dict[str, tuple[type, Callable[[Any], Awaitable[object]]]] = {
             "ui.resolve_conflict": (ResolveArguments, self._resolve_conflict),
+            "ui.move_file": (MoveArguments, self._move_file),
             "ui.two_way_folder": (GroupArguments, self._two_way_folder),
             "ui.trash": (ListArguments, self._list_trash),
             "ui.restore": (TrashedArguments, self._restore),
@@ -75,9 +79,14 @@ class LocalFiles:
         }
 
     async def _resolve_conflict(self, arguments: ResolveArguments) -> None:
-        live = await conflicts.find_conflict(self._host, arguments.group, arguments.name, arguments.path)
+        live = await conflicts.find_conflict(self._host, arguments.group, arguments.path)
         await check_share_path(Path(live.copy.path))
         await conflicts.resolve_conflict(self._host, live, arguments.path, arguments.keep)
+
+    async def _move_file(self, arguments: MoveArguments) -> None:
+        live = await spooling.publishing_copy(self._host, arguments.group, arguments.name)
+        await check_directory(Path(live.copy.path, arguments.path).parent)
+        await spooling.move_file(self._host, live, arguments.path, arguments.new_name)
 
     async def _two_way_folder(self, arguments: GroupArguments) -> str | None:
         """Return the path of the folder that syncs the whole group in both directions, if there is one."""
@@ -90,9 +99,13 @@ class LocalFiles:
         Raises NotFoundError if the share is not blocked in that way.
         """
         group, name = parse_shared_name(shared)
-        if (report := await conflicts.group_folder(self._host, group)) is not None:
-            found = conflicts.list_issues(report)
-            if any(issue.name == name and issue.remedy == "replace" for issue in found):
+        report = await conflicts.group_folder(self._host, group)
+        if report is not None and report.mode != "mirror" and not report.command:
+            codes = {share.code for share in report.skipped if share.name == name}
+            codes |= {
+                issue.code for issue in report.conflicts if issue.path.startswith(f"{report.folder}/{name}/")
+            }
+            if codes & {"pinned", "unsafe-path", "target-exists"}:
                 return Path(report.folder)
         raise NotFoundError(f"{name} has no conflict. Nothing was changed.", code="no-conflict")
 

@@ -4,9 +4,7 @@
     copy/GROUP/NAME                   `is_part` if only some files of a shared folder are present.
     speed                             The total `down` and `up` rates, in bytes per second.
     limits                            The bandwidth limits.
-    synced/GROUP                      A list of the group's synced folders, including those of single shares.
-    unsynced/GROUP                    For all synced folders of the group: the first `issues` (conflicts and
-                                      blocked files), their total `issue_count`, and the `unpublished` edits.
+    synced                            The list of synced folders.
 
 `WebUiServer` runs both polling loops on the event loop while a tab is open.
 
@@ -24,14 +22,12 @@ from collections.abc import AsyncIterator
 from typing import Final
 
 from peer.rpc.host import Host
-from peer.rpc.shares import conflicts, files, sync, working_copies
+from peer.rpc.shares import files, sync, working_copies
 from peer.rpc.shares.range_reads import read_bytes_per_second
 from peer.web.documents import DocumentStore
-from trimaran.reports import SyncFolder
 
 TRANSFERS_SECONDS: Final = 1.0
 SYNCED_SECONDS: Final = 2.0
-ISSUES_MAX: Final = 200
 TIME_FRACTION_MAX: Final = 0.02  # The fraction of wall-clock time that each polling loop may use.
 PAUSE_SECONDS_MAX = 30.0  # One stalled poll must not stop the updates for minutes.
 
@@ -56,31 +52,9 @@ async def poll_transfers(store: DocumentStore, host: Host) -> None:
 
 
 async def poll_synced_folders(store: DocumentStore, host: Host) -> None:
-    """Update the documents of synced folders until cancelled."""
+    """Update the document of synced folders until cancelled."""
     async for _ in _ticks(SYNCED_SECONDS):
-        reports = await sync.list_folders(host)
-        groups = {report.group for report in reports}
-        store.replace_all(
-            "synced/",
-            {group: [report for report in reports if report.group == group] for group in groups},
-        )
-        store.replace_all("unsynced/", {group: _unsynced_document(group, reports) for group in groups})
-
-
-def _unsynced_document(group: str, reports: list[SyncFolder]) -> dict[str, object]:
-    """Return the `unsynced/GROUP` document. Issues for which the web UI can offer a fix (`remedy`) come first."""
-    issues, unpublished = [], []
-    for report in reports:
-        if report.group == group:
-            issues += conflicts.list_issues(report)
-            # Split each local path into the share's name and the path inside that share.
-            unpublished += [conflicts.locate(report, path) for path in report.unpublished]
-    issues.sort(key=lambda issue: not issue.remedy)
-    return {
-        "issues": issues[:ISSUES_MAX],
-        "issue_count": len(issues),
-        "unpublished": [{"name": name, "path": path} for name, path in unpublished],
-    }
+        store.put("synced", await sync.list_folders(host))
 
 
 async def _ticks(seconds_min: float) -> AsyncIterator[None]:

@@ -18,13 +18,14 @@ from pathlib import Path
 import msgspec
 
 from peer.errors import require_valid_name, translate_system_error
-from peer.home.records import ShareRequest
+from peer.home.records import ShareRequest, WorkingCopy
 from peer.paths import check_name
 from peer.rpc.admin import groups, replication
 from peer.rpc.folders import default_parent
 from peer.rpc.host import Host, Seconds, handles
 from peer.rpc.shares import conflicts, files
 from peer.sharing.file_rights import FilePermissions
+from peer.storage import sqlite_files
 from peer.storage.atomic import Tree, rename_new
 from peer.storage.trash import Trash, make_trash
 from peer.storage.unsafe_paths import first_unsafe_path, git_markers_above, reject_group_folder, reject_homes
@@ -36,6 +37,7 @@ from trimaran.errors import (
     ConflictError,
     DeniedError,
     NoSpaceError,
+    NotFoundError,
     UnavailableError,
 )
 from trimaran.hints import command_line
@@ -77,7 +79,7 @@ async def publishing_copy(host: Host, group: str, name: str) -> LiveCopy:
         if folder is not None and folder.publishes and base is not None and base.kind == "folder":
             return live
     raise ConflictError(
-        f"{name} is not in two-way sync on this device, so files cannot be added to it. Nothing was uploaded.",
+        f"{name} is not in two-way sync on this device, so its files cannot be changed here.",
         code="not-synced",
         hint="Choose Sync first, or add the file at the top of the group.",
     )
@@ -105,11 +107,7 @@ async def save_into(
     target = f"{copy.top}/{path}"
 
     def place(trash: Trash) -> None:
-        # This check holds the working copy's lock, so that concurrent uploads cannot each add a part of a repository.
-        if unsafe := first_unsafe_path("share", [path, *git_markers_above(Path(copy.path), [path])]):
-            raise DeniedError(
-                f"Other programs act on {unsafe!r} automatically. Nothing was uploaded.", code="unsafe-path"
-            )
+        _reject_unsafe_path(copy, path)
         with Tree(copy.folder) as tree, Tree(spooled.parent) as source:
             if (copy.folder / target).is_file():
                 trash.put(copy, tree, target)
@@ -120,6 +118,39 @@ async def save_into(
     finally:
         await asyncio.to_thread(spooled.unlink, missing_ok=True)
     return copy.folder / target
+
+
+async def move_file(host: Host, live: LiveCopy, path: str, new_name: str | None) -> None:
+    """Rename a synced file within its directory, or move it to the trash. Raises `TrimaranError` and `OSError`."""
+    copy, index = live.copy, (await host.engine()).store.index
+    source = f"{copy.top}/{path}"
+
+    def move(trash: Trash) -> None:
+        row = index.rows_around(copy, [source]).get(source)
+        if row is None or not row.is_file:
+            raise NotFoundError(f"{path} is not a synced file. Nothing was changed.", code="no-such-path")
+        with Tree(copy.folder) as tree:
+            if new_name is None:
+                trash.put(copy, tree, source, row)
+                return
+            require_valid_name(new_name, check_name)
+            new_path = str(Path(path).with_name(new_name))
+            _reject_unsafe_path(copy, new_path)
+            sqlite_files.require_closed(str(copy.folder / source))
+            rename_new(tree.at(source), tree.at(f"{copy.top}/{new_path}"))
+
+    await conflicts.change_files(host, live, move)
+
+
+def _reject_unsafe_path(copy: WorkingCopy, path: str) -> None:
+    """Raise `DeniedError` for a new path that other programs act on. Blocks.
+
+    Hold the working copy's lock, so that concurrent requests cannot each add a part of a repository.
+    """
+    if unsafe := first_unsafe_path("share", [path, *git_markers_above(Path(copy.path), [path])]):
+        raise DeniedError(
+            f"Other programs act on {unsafe!r} automatically. Nothing was changed.", code="unsafe-path"
+        )
 
 
 async def _spool(

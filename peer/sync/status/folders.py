@@ -174,6 +174,8 @@ class FolderReports:
         worst = next((state for state in _WORST_FIRST if state in states), SyncState.UP_TO_DATE)
         if folder.is_paused:
             worst = SyncState.PAUSED
+        elif report.questions:
+            worst = SyncState.NEEDS_ANSWER
         return replace(
             report,
             sync_state=known_state(self._agent, worst),

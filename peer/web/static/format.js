@@ -22,7 +22,7 @@ export function formatTimeLeft(seconds) {
     return "";
   }
   if (seconds < 60) {
-    return "less than a minute left";
+    return "under 1 minute left";
   }
   const minutes = Math.round(seconds / 60);
   return minutes < 90

@@ -1,5 +1,5 @@
 // The view of one group: its breadcrumb and toolbar, the Files, People and Trash tabs, notices about
-// downloads, and the dialog that lists its synced folders.
+// downloads, and the state of its synced folders.
 //
 // A share is a named file or folder in the group. `group.role` is null while the user's join request is
 // pending, and a "reader" can only download. A problem with `consent` is a download that needs confirmation.
@@ -8,42 +8,40 @@
 import { html, useEffect, useRef, useState } from "/preact.js";
 import { callAction } from "/api.js";
 import { Folder, Shares } from "/browser.js";
-import {
-  Dialog,
-  ErrorNote,
-  Icon,
-  Menu,
-  SafeName,
-  highlightCommands,
-  showPrompt,
-  showToast,
-  useAction,
-} from "/components.js";
+import { ErrorNote, Icon, Menu, SafeName } from "/components.js";
 import { Details } from "/details.js";
-import { formatList, pluralize, shellQuote } from "/format.js";
 import { Stepper } from "/gallery.js";
 import { runSingleJob } from "/jobs.js";
 import { InviteDialog } from "/links.js";
 import { People } from "/people.js";
 import { Redundancy } from "/replicas.js";
-import { canWrite, isAccessKey } from "/roles.js";
+import { isAccessKey } from "/roles.js";
 import { folderRoute, routeTo, setSearch, shareRef } from "/routes.js";
 import { DropZone, FilePicker, sharePath, uploadAndShare, uploadInto } from "/sharing.js";
 import { itemOfShare } from "/sources.js";
-import { Conflicts, Trash } from "/trash.js";
+import { StartDialog } from "/selective_sync.js";
+import { SyncState } from "/sync.js";
+import { Trash } from "/trash.js";
 
 const SEARCH_DEBOUNCE_MS = 200;
 const NOTES_SHOWN = 3;
-const SKIPPED_SHOWN = 100;
 
 /**
  * `files` lists the group's shares. `rows` (transfers) and `problems` are Maps by share name.
  * `localOf(file)` returns a share's local state, and `synced` lists the group's synced folders.
- * `unsynced` has their conflicts and unpublished edits.
  */
-export function Group({ group, files, rows, problems, localOf, synced, unsynced, route, me, defaultFolder }) {
-  const [chosenMode, setSyncMode] = useState("two-way");
-  const syncMode = canWrite(group) ? chosenMode : "receive-only";
+export function Group({
+  group,
+  files,
+  rows,
+  problems,
+  localOf,
+  synced,
+  route,
+  me,
+  defaultFolder,
+  isOffline,
+}) {
   const [tab = "files", ...path] = route.parts.slice(2);
   const { search } = route;
   const [dialog, setDialog] = useState("");
@@ -95,6 +93,9 @@ export function Group({ group, files, rows, problems, localOf, synced, unsynced,
     return html`<${DropZone} group=${group.name} onFiles=${mayShare && share}
       onFolder=${() => setDialog("dropped")}>${fileList()}<//>`;
   };
+  const shareName = folder ? folder.name : "";
+  const covering = synced.filter(({ name }) => !name || name === shareName);
+  const summarized = shareName ? covering : synced;
   const mayInvite = mayShare && !group.is_key && !isAccessKey(me);
   return html`<div class="title"><${Breadcrumb} group=${group.name} path=${tab === "files" ? path : []}/>
       ${tab === "files" && html`<${Search} key=${JSON.stringify(path)} search=${search} within=${path.at(-1) ?? group.name}/>`}
@@ -111,13 +112,12 @@ export function Group({ group, files, rows, problems, localOf, synced, unsynced,
             target.value = "";
           }}/>`
       }</div>
-    <${Redundancy} group=${group} files=${files}/>
+    ${!isOffline && html`<${Redundancy} group=${group} files=${files}/>`}
     <div class="tab-line"><${Tabs} group=${group} tab=${tab}/>
       ${folder && html`<button class="plain" onClick=${() => setOpened(itemOfShare(folder))}><${Icon} name="clock"/>Versions</button>`}
-      <${SyncButton} synced=${synced} onClick=${() => setDialog("sync")}/></div>
-    <${Conflicts} group=${group} unsynced=${unsynced}/>
-    <${Notes} group=${group.name} rows=${rows} problems=${problems}
-      newNames=${unsynced?.unpublished.map((edit) => edit.name).filter((name) => !fileOf(name))}/>
+      ${!covering.length && html`<button class="plain" onClick=${() => setDialog("sync")}><${Icon} name="sync"/>${summarized.length ? "Sync all" : "Sync"}</button>`}
+      ${summarized.length > 0 && html`<a class="sync-link" href=${routeTo("sync")}><${SyncState} folders=${summarized}/></a>`}</div>
+    <${Notes} group=${group.name} rows=${rows} problems=${problems}/>
     ${tabContent()}
     ${
       openedFile &&
@@ -139,15 +139,8 @@ export function Group({ group, files, rows, problems, localOf, synced, unsynced,
     }
     ${
       dialog === "sync" &&
-      html`<${SyncDialog} group=${group.name} defaultFolder=${defaultFolder}
-        synced=${synced} mode=${syncMode} onMode=${canWrite(group) && setSyncMode}
-      onChoose=${() => setDialog("sync-folder")}
-      onClose=${close}/>`
-    }
-    ${
-      dialog === "sync-folder" &&
-      html`<${FilePicker} title=${`Choose a folder to sync ${group.name} to`} confirmLabel="Sync to" onClose=${close}
-      onChosen=${(chosen) => syncTo(group.name, chosen, syncMode)}/>`
+      html`<${StartDialog} group=${group} name=${shareName} files=${files} defaultFolder=${defaultFolder}
+        existingPath=${rows.get(shareName)?.path} onClose=${close}/>`
     }`;
 }
 
@@ -198,7 +191,7 @@ function Tabs({ group, tab }) {
 }
 
 /** Download errors and confirmation prompts, and notices about shares that the group does not have yet. */
-function Notes({ group, rows, problems, newNames = [] }) {
+function Notes({ group, rows, problems }) {
   const waiting = [...rows.values()].filter((row) => row.is_source && !row.manifest_id);
   const note = ([name, problem]) => {
     const shared = shareRef({ group, name });
@@ -220,133 +213,9 @@ function Notes({ group, rows, problems, newNames = [] }) {
       }<//>`;
   };
   return html`${[...problems].slice(0, NOTES_SHOWN).map(note)}
-    ${newNames.length > 0 && html`<p class="note waiting" role="status">Not published yet: ${formatList([...new Set(newNames)])}</p>`}
     ${
       waiting.length > 0 &&
       html`<p class="note waiting" role="status"><span><strong>${waiting[0].name}</strong> is ${waiting[0].reason}
       ${waiting.length > 1 && ` (and ${waiting.length - 1} more; see Transfers)`}</span></p>`
     }`;
-}
-
-/** Whether another device still needs changes that only this folder has. */
-function isSending(folder) {
-  return folder.only_copies.length > 0 && folder.waiting_for.length > 0;
-}
-
-function SyncButton({ synced, onClick }) {
-  const groupFolder = synced.find((folder) => !folder.name);
-  const skippedCount = groupFolder?.skipped.filter((entry) => !entry.is_intentional).length;
-  // A single share also has a `reason` during a normal wait, such as for a file that is being written.
-  const isStalled =
-    groupFolder?.reason || synced.some((folder) => folder.name && folder.sync_state === "blocked");
-  const warning =
-    (synced.some((folder) => folder.sync_state === "offline") && "offline") ||
-    (isStalled && "stalled") ||
-    (synced.some(isSending) && "only copy") ||
-    (skippedCount > 0 && `${skippedCount} skipped`);
-  const isUpToDate =
-    synced.length > 0 && synced.every((folder) => folder.sync_state === "up-to-date" && !isSending(folder));
-  return html`<button class="plain" onClick=${onClick}><${Icon} name=${isUpToDate ? "done" : "down"}/>${synced.length > 0 ? "Syncing" : "Sync"}
-    ${
-      warning &&
-      html`<span class="state waiting wide-only">· ${warning}</span>
-      <span class="state waiting narrow-only">!</span>`
-    }</button>`;
-}
-
-/** Sync a group to a folder that the user has picked. Two-way sync publishes its content, so ask first. */
-async function syncTo(group, chosen, mode) {
-  const prompt = {
-    title: `Share everything in ${chosen.name} with ${group}?`,
-    text: "The files that are already in this folder are published, and every member who may write can edit them.",
-    yes: "Sync both ways",
-  };
-  if (mode === "two-way" && !(await showPrompt(prompt))) {
-    return;
-  }
-  await runSingleJob("Syncing to", chosen, () =>
-    callAction("sync.add", { shared: group, path: chosen.path, mode }),
-  );
-}
-
-const SYNC_EFFECTS = {
-  "two-way": "Your changes and new files there are published to the group.",
-  "receive-only": "Your changes there stay on this device.",
-  mirror: "Your changes there are moved to the trash.",
-  "send-only": "Your changes there are published, and nothing is downloaded.",
-};
-
-const SYNC_STATES = {
-  "up-to-date": { tone: "good", text: "Up to date" },
-  syncing: { tone: "moving", text: "Syncing…" },
-  waiting: { tone: "waiting", text: "Waiting" },
-  offline: { tone: "waiting", text: "Offline" },
-  blocked: { tone: "bad", text: "Blocked" },
-  skipped: { tone: "", text: "Skipped" },
-};
-
-/** One synced folder, with its path, state, skipped files and Stop button. */
-function SyncedFolder({ folder }) {
-  const [busy, error, run] = useAction();
-  const { folder: path, skipped } = folder;
-  const shared = folder.name ? shareRef(folder) : folder.group;
-  const state = SYNC_STATES[folder.sync_state];
-  const needsCommandLine = folder.command || folder.mode === "mirror";
-  const stop = async () => {
-    await callAction("sync.remove", { shared, path });
-    showToast(`Stopped syncing ${path}. The files stay.`);
-  };
-  return html`<section class="synced-folder" aria-label=${path}>
-    <div class="row"><h3 class="grow"><${SafeName}>${folder.name || "The whole group"}<//></h3>
-      <span class="state ${state.tone}">${state.text}</span>
-      ${!needsCommandLine && html`<button disabled=${busy} onClick=${() => run(stop)}>Stop syncing</button>`}</div>
-    <p><code>${path}</code></p>
-    <p class="quiet">${SYNC_EFFECTS[folder.mode]}</p>
-    ${folder.reason && html`<p class="note waiting"><span>${highlightCommands(folder.reason)}</span></p>`}
-    ${folder.only_copies.length > 0 && html`<p>No other device has all of <${SafeName}>${formatList(folder.only_copies)}<//>.</p>`}
-    ${
-      folder.waiting_for.length > 0 &&
-      html`<p class="note waiting"><span>${isSending(folder) ? "Keep this device online for " : "Waiting for "}
-      <${SafeName}>${formatList(folder.waiting_for)}<//>.</span></p>`
-    }
-    ${
-      !folder.name &&
-      skipped.length > 0 &&
-      html`<h4>${pluralize(skipped.length, "file")} skipped</h4><ul class="held" tabindex="0" aria-label="Skipped files">
-      ${skipped
-        .slice(0, SKIPPED_SHOWN)
-        .map(
-          (entry) =>
-            html`<li key=${entry.name}><${SafeName}>${entry.name}<//>: <span class="quiet">${highlightCommands(entry.reason)}</span></li>`,
-        )}</ul>`
-    }
-    ${
-      needsCommandLine &&
-      html`<p class="quiet">This folder ${folder.command ? "runs a command" : "is a mirror"}.
-        ${" "}To stop syncing it, run: <code>trimaran sync remove ${shellQuote(shared)} ${shellQuote(path)}</code></p>`
-    }
-    ${error && html`<${ErrorNote} error=${error}/>`}</section>`;
-}
-
-/**
- * The dialog that lists the group's synced folders, and offers to sync the whole group. `mode` is the mode for a
- * new synced folder. `onMode` changes it, and is falsy if the user may not publish.
- */
-function SyncDialog({ group, defaultFolder, synced, mode, onMode, onChoose, onClose }) {
-  const [busy, error, run] = useAction();
-  const start = async () => (await run(() => callAction("sync.add", { shared: group, mode }))) && onClose();
-  const hasGroupFolder = synced.some((folder) => !folder.name);
-  const offer = html`${synced.length > 0 && html`<h3>Also sync the whole group</h3>`}
-    <p>Current and future files are downloaded automatically to <code>${defaultFolder}</code> in your home folder. ${SYNC_EFFECTS[mode]}</p>
-    ${
-      onMode &&
-      html`<label class="row"><input type="checkbox" checked=${mode === "two-way"}
-      onChange=${() => onMode(mode === "two-way" ? "receive-only" : "two-way")}/>Publish my changes</label>`
-    }
-    ${error && html`<${ErrorNote} error=${error}/>`}
-    <div class="buttons"><button onClick=${onChoose}>Another folder…</button>
-      <button class="main" disabled=${busy} onClick=${start}>Start syncing</button></div>`;
-  return html`<${Dialog} title=${synced.length > 0 ? `Syncing ${group}` : `Sync ${group}`} onClose=${onClose}>
-    ${synced.map((folder) => html`<${SyncedFolder} key=${folder.folder} folder=${folder}/>`)}
-    ${!hasGroupFolder && offer}<//>`;
 }

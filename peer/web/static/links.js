@@ -67,7 +67,7 @@ export function InviteDialog({ group, onClose }) {
     return html`<p>Send this link to one person. It is shown only once.</p><${CopyField} text=${created.link} label="Link"/>
     <p class="quiet">It adds one ${created.read_only ? "reader" : "member"} and expires on ${formatTime(created.expires_at)}. ${
       created.makes_accounts
-        ? html`They install Trimaran, run <code>trimaran ui</code>, and paste it there.`
+        ? html`They install Trimaran, run <code>trimaran ui</code>, and paste it there. Tell them where you got Trimaran: the name on PyPI is not ours.`
         : "It works only for people who have an account on this cluster. New users first need an invite from the cluster's owner."
     }</p>`;
   };

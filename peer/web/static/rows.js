@@ -2,7 +2,7 @@
 // Transfers view both use it. A row shows a status only when something is in progress or needs attention.
 //
 // `local` is this device's state for a share, as `localOf` returns it: {row, copy, start, problem, failure,
-// conflicts, edits}.
+// conflicts, edits, missing}.
 //
 // A share (`file`) is a named file or folder in a group, and an `entry` is a path inside one. `row` is the
 // share's transfer, whose `manifest_id` identifies the local version. `copy.is_part` marks a partial
@@ -16,7 +16,7 @@ import { formatList, formatRate, formatSize, formatTime, formatTimeLeft, plurali
 import { runSingleJob } from "/jobs.js";
 import { createPublicLink } from "/links.js";
 import { canWrite } from "/roles.js";
-import { folderRoute, shareRef } from "/routes.js";
+import { folderRoute, routeTo, shareRef } from "/routes.js";
 import { hasChanges, shareChanges } from "/sharing.js";
 import { showInFolder } from "/trash.js";
 
@@ -33,7 +33,7 @@ const attention = (text, fields) => ({ tone: "waiting", text: withoutCommands(te
  *   part        The downloaded fraction, from 0 to 1.
  *   get         The label of the download button, if there is one.
  */
-export function shareStatus(file, { row, copy, start, problem, failure }) {
+export function shareStatus(file, { row, copy, start, problem, failure, missing = [] }) {
   const isOld = row && file && row.manifest_id !== file.manifest_id;
   if (row && !row.manifest_id && row.is_source) {
     return attention(`Not shared yet: ${row.reason}`);
@@ -67,8 +67,9 @@ export function shareStatus(file, { row, copy, start, problem, failure }) {
     if (row?.sync_state === "syncing") {
       return { tone: "moving", text: "Syncing…", isHere: true };
     }
-    if (row?.is_watched && row.reason && row.state !== "missing") {
-      return attention(row.reason, HERE);
+    // The panel of synced folders has the reason.
+    if (row?.is_watched && row.state !== "missing") {
+      return isOld ? attention("You have an older version", HERE) : HERE;
     }
   }
   if (!row) {
@@ -96,8 +97,9 @@ export function shareStatus(file, { row, copy, start, problem, failure }) {
         isActive: true,
         text: [
           percent,
-          rate > 0 && formatRate(rate),
           formatTimeLeft((row.size_bytes - row.done_bytes) / rate),
+          rate > 0 && formatRate(rate),
+          file?.kind === "folder" && formatList(missing.map(baseName)),
         ]
           .filter(Boolean)
           .join(" · "),
@@ -134,19 +136,19 @@ const baseName = (path) => path.split("/").pop();
 
 /**
  * The display status of a row. Conflicts and unpublished edits take precedence over a row that is otherwise at
- * rest. `conflict` is set in the row of a conflict copy.
+ * rest.
  */
 export function itemStatus(item, local) {
   const status = item.entry ? MARKS[item.mark] : shareStatus(item.file, local);
   if (!status.isHere && item.mark !== "part") {
     return status;
   }
-  const conflicts = local.conflicts.filter(({ path }) => isAtOrBelow(path, item));
-  const conflict = conflicts.find(({ path }) => baseName(path) === item.name);
+  const conflicts = local.conflicts.filter((path) => isAtOrBelow(path, item));
   if (conflicts.length) {
-    return attention(conflict ? "Conflict copy" : pluralize(conflicts.length, "conflict"), {
+    const isCopy = conflicts.map(baseName).includes(item.name);
+    return attention(isCopy ? "Conflict copy" : pluralize(conflicts.length, "conflict"), {
       ...HERE,
-      conflict,
+      hasConflict: true,
     });
   }
   const edits = local.edits.filter((path) => isAtOrBelow(path, item));
@@ -191,6 +193,24 @@ const rename = (file) =>
     yes: "Rename",
     field: { label: "New name", value: file.name },
     work: (name) => name === file.name || callAction("client.mv", { shared: shareRef(file), new_name: name }),
+  });
+
+const renameEntry = ({ group, name, path }) =>
+  showPrompt({
+    title: `Rename ${baseName(path)}`,
+    yes: "Rename",
+    field: { label: "New name", value: baseName(path) },
+    work: (typed) =>
+      typed === baseName(path) || callAction("ui.move_file", { group, name, path, new_name: typed }),
+  });
+
+const deleteEntry = ({ group, name, path }) =>
+  showPrompt({
+    title: `Delete ${baseName(path)}?`,
+    text: "It is deleted for everyone. You can restore it under Trash.",
+    yes: "Delete",
+    danger: true,
+    work: () => callAction("ui.move_file", { group, name, path, new_name: null }),
   });
 
 /** Stop seeding a share from this device. Ask for confirmation if this is the last copy. */
@@ -243,14 +263,9 @@ function menuOf({ item, local: { row }, status, group, onOpen, onGet }) {
       showToast(`${file.name} was removed.`);
     }
   };
-  const keepItem = (text, keep) => {
-    const { name, path } = status.conflict;
-    const resolve = () => callAction("ui.resolve_conflict", { group: share.group, name, path, keep });
-    return { text, onClick: () => runSingleJob("Resolving", item, resolve) };
-  };
+  const mayEdit = entry?.kind === "file" && isOnDisk && row?.is_watched && file.may_replace;
   return [
-    status.conflict && keepItem("Keep this copy", "copy"),
-    status.conflict && keepItem("Keep the original", "original"),
+    status.hasConflict && { text: "Resolve the conflict…", onClick: () => location.assign(routeTo("sync")) },
     onOpen && item.kind !== "folder" && { text: "Open", onClick: () => onOpen(item) },
     status.get && file && { text: status.get, onClick: onGet },
     hasChanges(group, file, row) &&
@@ -273,6 +288,8 @@ function menuOf({ item, local: { row }, status, group, onOpen, onGet }) {
     mayLink &&
       status.isHere &&
       row?.state !== "changed" && { text: "Create a public link", onClick: () => createPublicLink(file) },
+    mayEdit && { text: "Rename", onClick: () => renameEntry(entry) },
+    mayEdit && { text: "Delete", danger: true, onClick: () => deleteEntry(entry) },
     isManaged && { text: "Rename", onClick: () => rename(file) },
     isManaged && {
       text: file.editors === "all" ? "Stop letting all members edit" : "Let all members edit",

@@ -1,22 +1,20 @@
 // Views for recovering files: the Trash tab (this device's trash, and the shares that were removed from the
-// group), the conflict list of a synced folder, and the "Show in folder" action.
+// group), and the "Show in folder" action.
 //
 // A share is a named file or folder in a group. A removed share can be restored only from a replica, a device
-// that stores the group's files and their history. An issue is a conflict or a skipped share.
+// that stores the group's files and their history.
 
-import { html, useEffect, useState } from "/preact.js";
+import { html, useState } from "/preact.js";
 import { callAction } from "/api.js";
 import {
   CopyField,
   Dialog,
   ErrorNote,
   Menu,
-  highlightCommands,
   showDialog,
   showPrompt,
   showToast,
   useAction,
-  withoutCommands,
 } from "/components.js";
 import { formatDate, formatSize, formatTime, pluralize } from "/format.js";
 import { useQuery } from "/queries.js";
@@ -26,7 +24,6 @@ import { shareRef, versionRef } from "/routes.js";
 const FOLDERS_SHOWN = 10;
 const DELETED_SHOWN = 20;
 const REMOVED_MAX = 200;
-const CONFLICTS_SHOWN = 3;
 const REASONS = {
   replaced: "Replaced by a new version",
   dropped: "Deleted in a new version",
@@ -35,7 +32,6 @@ const REASONS = {
 };
 const reasonOf = ({ reason, path }) =>
   reason === "changed" && /\.conflict-[^/]*$/.test(path) ? "Conflict" : REASONS[reason];
-const baseName = (path) => path.split("/").pop();
 
 const showMessage = (title, content) => {
   showDialog((close) => html`<${Dialog} title=${title} onClose=${close}>${content}<//>`);
@@ -201,64 +197,4 @@ function RemovedShares({ group }) {
       <td class="number">${restoreControl(file)}</td></tr>`,
     )}</tbody></table>
     ${shown.length < files.length && html`<div><button onClick=${() => setAll(true)}>Show all ${files.length}</button></div>`}</section>`;
-}
-
-/** The conflicts and blocked files of the group's synced folders, from the document `unsynced`. */
-export function Conflicts({ group, unsynced }) {
-  const [isAll, setAll] = useState(false);
-  const count = unsynced?.issue_count;
-  if (!count) {
-    return null;
-  }
-  const shown = unsynced.issues.slice(0, isAll ? count : CONFLICTS_SHOWN);
-  return html`<section class="conflicts" aria-label="Conflicts">
-    <div class="row"><h2 class="grow">${pluralize(count, "file")} on this device ${count === 1 ? "is" : "are"} out of sync</h2>
-      ${
-        count > CONFLICTS_SHOWN &&
-        html`<button class="small" aria-expanded=${isAll} onClick=${() => setAll(!isAll)}>
-        ${isAll ? "Show fewer" : "Show more"}</button>`
-      }</div>
-    <ul>${shown.map((issue) => html`<${Conflict} key=${`${issue.path}/${issue.remedy}`} group=${group.name} ...${issue}/>`)}
-      ${isAll && count > shown.length && html`<li>and ${pluralize(count - shown.length, "other")}</li>`}</ul></section>`;
-}
-
-/** One conflict. `remedy` selects its buttons: "choose" a side, "replace" the local file, or "resume". */
-function Conflict({ group, name, path, reason, remedy, is_here }) {
-  const [busy, error, run, clearError] = useAction();
-  const [isDone, setDone] = useState(false);
-  const shared = shareRef({ group, name });
-  // The row disappears after the next sync pass. If it does not, enable its buttons again.
-  useEffect(() => {
-    const timer = isDone && setTimeout(() => setDone(false), 15_000);
-    return () => clearTimeout(timer);
-  }, [isDone]);
-  const resolve = async (action, args, message) => {
-    if (!(await run(() => callAction(action, args)))) {
-      return;
-    }
-    setDone(true);
-    showToast(message);
-  };
-  const keepOne = (keep, message) => resolve("ui.resolve_conflict", { group, name, path, keep }, message);
-  // The download lists the affected files and asks for confirmation.
-  const replace = () => run(() => callAction("ui.get_instead", { shared }));
-  const button = (text, onClick) => {
-    return html`<button class="small" disabled=${busy || isDone} aria-label=${`${text}: ${path}`}
-    onClick=${onClick}>${text}</button>`;
-  };
-  return html`<li class="row"><span class="grow"><strong><bdi>${path}</bdi></strong>: ${
-    remedy === "choose"
-      ? "a conflict copy. The file was modified on two devices at once, and the one that you discard goes to the trash."
-      : highlightCommands(remedy ? withoutCommands(reason) : reason)
-  }</span>
-    <span class="buttons">${
-      remedy === "choose" &&
-      html`
-      ${button("Keep this copy", () => keepOne("copy", `${baseName(path)} has replaced the original, which is in the trash.`))}
-      ${button("Keep the original", () => keepOne("original", `${baseName(path)} is in the trash.`))}`
-    }
-    ${remedy === "replace" && button("Use the group's", replace)}
-    ${remedy === "resume" && button("Resume", () => resolve("transfers.resume", { shared }, `Downloading ${name}…`))}
-    ${is_here && button("Show in folder", () => showInFolder(group, name, path.split("/").slice(1).join("/")))}</span>
-    ${error && html`<${ErrorNote} error=${error} onClose=${clearError}/>`}</li>`;
 }

@@ -11,7 +11,7 @@ import { Details } from "/details.js";
 import { Devices } from "/devices.js";
 import { pluralize } from "/format.js";
 import { useQuery } from "/queries.js";
-import { COLUMNS, Cells } from "/rows.js";
+import { COLUMNS, Cells, shareStatus } from "/rows.js";
 import { Swarm } from "/swarm.js";
 import { Table, arraySource } from "/table.js";
 
@@ -71,6 +71,7 @@ export function Transfers({ rows, groups, fileOf, localOf, me }) {
     ${
       running &&
       html`<section class="card"><h2>Downloading <${SafeName}>${running.name}<//></h2>
+      <p class="quiet"><${SafeName}>${shareStatus(running.file, localOf(running.row, running.row)).text ?? ""}<//></p>
       <${Swarm} swarm=${running.row.swarm}/></section>`
     }
     <div class="browser">

@@ -271,17 +271,21 @@ async def test_restore_versions_and_resolve_conflicts(
     await shown.get_by_text("a2", exact=True).wait_for()
     await close(page)
 
-    await page.get_by_role("button", name="Keep this copy: plans/a.conflict-").click()
-    await page.get_by_role("button", name="Keep the original: plans/b.conflict-").click()
-    await page.get_by_role("button", name="Use the group's: route.txt").click()
+    async def answer(item: str, label: str) -> None:
+        await page.get_by_role("link", name="Synced folders").click()
+        group = page.get_by_role("group", name=item)
+        assert "trimaran" not in await group.inner_text()
+        await group.get_by_role("button", name=label).click()
+
+    await answer("plans/a.txt", "Keep ben's")
+    await answer("plans/b.txt", "Keep ana's")
+    await answer("route.txt", "Use the group's")
     await page.get_by_text("Yours: 'route.txt'").wait_for()
     await page.get_by_role("button", name="Accept this version").click()
     await until(lambda: has("route.txt", "the group's route"), 60)
-    await page.get_by_role("button", name="Use the group's: tools").wait_for()
-    assert "trimaran" not in await page.get_by_role("region", name="Conflicts").inner_text()
-    await page.get_by_role("button", name="Use the group's: tools").click()
+    await answer("tools", "Use the group's")
     await page.get_by_role("alert").filter(has_text=".vscode").get_by_text("Accept this version").click()
-    await page.get_by_role("region", name="Conflicts").wait_for(state="detached")
+    await page.get_by_role("link", name="Up to date").wait_for()
     await until(lambda: has("tools/.vscode/tasks.json", "{}"), 60)
     assert {file.name: file.read_text() for file in (synced / "plans").iterdir()} == {
         "a.txt": "my a",

@@ -199,7 +199,7 @@ async def test_controls_depend_on_the_role_and_redundancy_tracks_the_replicas(
     await refresh_and_expect("boats: tolerates the loss of one device")
     with monkeypatch.context() as patch:
         patch.setattr(replication, "_devices_of", same_device)
-        await refresh_and_expect("2 of 3 steps done")
+        await refresh_and_expect("No redundancy right now: trackers")
         await expect_in_checklist("run on the same device")
 
     await anas.get_by_role("link", name="Files").click()

@@ -175,10 +175,7 @@ async def test_show_in_folder_stays_in_working_copies_and_opens_no_shared_file(
         assert await page.do("ui.show_in_folder", group="boats", name="x.app", path=path) == "not-here"
     for action in ("ui.show_trashed", "ui.restore"):
         assert await page.do(action, id=str(folder)) == "not-in-trash"
-    assert (
-        await page.do("ui.resolve_conflict", group="boats", name="x.app", path="x.app", keep="original")
-        == "no-conflict"
-    )
+    assert await page.do("ui.resolve_conflict", group="boats", path="x.app", keep="original") == "no-conflict"
     assert await page.do("ui.get_instead", shared="boats/x.app") == "no-conflict"
     assert not log.exists()
     shown = await page.do("ui.show_in_folder", group="boats", name="x.app", path="a,b.desktop")

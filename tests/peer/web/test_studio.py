@@ -183,8 +183,8 @@ async def test_a_studio_needs_no_terminal(browser: Browser, desktops: list[Deskt
     await ana.page.get_by_role("link", name="Campaign").click()
     await ana.page.get_by_text("Conflict copy", exact=True).wait_for()
     await assert_accessible(ana.page)
-    await take_screenshot(ana.page, "conflict")
-    await choose(ana.page, "brief.conflict-.*", "Keep this copy")
+    await choose(ana.page, "brief.conflict-.*", "Resolve the conflict…")
+    await click(ana.page, "Keep Cho's")
     await until_content("Cho's longer brief", *everywhere("brief.txt"))
 
     # Ben restores one file, and uploads another into the open folder.

@@ -538,17 +538,17 @@ async def test_start_and_stop_syncing_a_group(
     await button(page, "Sync").click()
     await page.get_by_label("Publish my changes").uncheck()
     await button(page, "Another folder…").click()
-    for name in ("Trimaran", "boats", "Sync to boats"):
+    for name in ("Trimaran", "boats", "Sync to boats", "Start syncing"):
         await button(page.get_by_role("dialog"), name).click()
-    await button(page, "Syncing").wait_for()
     await until((folder / "route.gpx").exists)
     await ana.share(make_file(tmp_path, "notes.txt", 100), "boats")
-    await page.get_by_text("1 skipped").click()
-    await page.get_by_role("dialog").get_by_text("exists with different content").wait_for()
+    await page.get_by_role("link", name="Some files not synced").click()
+    await page.get_by_role("group", name="notes.txt").get_by_text("exists with different content").wait_for()
     await assert_accessible(page)
-    await page.get_by_role("button", name="Stop syncing").click()
-    await button(page, "Start syncing").wait_for()
-    await page.keyboard.press("Escape")
+    await button(page, "Stop").click()
+    await button(page, "Stop syncing").click()
+    await page.get_by_text("This device syncs no folders").wait_for()
+    await page.get_by_role("link", name="boats").click()
     await button(page, "Sync").wait_for()
     assert (folder / "notes.txt").read_text() == "mine"
     await ben.sync.add("boats", folder, mode="receive-only", command="exit 3")
@@ -569,14 +569,14 @@ async def test_every_synced_folder_is_listed_and_can_be_stopped(
         await ana.sync.add(f"boats/{name}", home_folder / name)
     await ana.sync.add("boats/site", home_folder / "deployed", mode="mirror")
     page = await browser.open(await ana.ui())
-    await button(page, "Syncing").click()
+    await button(page, "Sync all").click()
     await button(page, "Start syncing").click()
 
     def row(path: str) -> Any:
-        return page.get_by_role("dialog").get_by_role("region", name=str(home_folder / path))
+        return page.get_by_role("region", name=str(home_folder / path))
 
     await page.get_by_role("dialog").wait_for(state="detached")
-    await button(page, "Syncing").click()
+    await page.get_by_role("link", name="Synced folders").click()
     for path in ("Trimaran/boats", "site", "plans", "deployed"):
         await row(path).get_by_text("Up to date").wait_for()
     await row("deployed").get_by_text(f"sync remove boats/site {home_folder / 'deployed'}").wait_for()
@@ -584,7 +584,8 @@ async def test_every_synced_folder_is_listed_and_can_be_stopped(
     await page.set_viewport_size(PHONE)
     assert await page.evaluate(FIND_HORIZONTAL_OVERFLOW) == []
     for path in ("site", "Trimaran/boats"):
-        await button(row(path), "Stop syncing").click()
+        await button(row(path), "Stop").click()
+        await button(page, "Stop syncing").click()
         await row(path).wait_for(state="detached")
     assert {Path(folder.folder).name for folder in await ana.sync.list()} == {"plans", "deployed"}
 
@@ -614,7 +615,7 @@ async def test_two_way_sync_and_watched_folders(
     page = await browser.open(await ana.ui())
     await button(page, "Sync").click()
     await button(page, "Another folder…").click()
-    for name in ("work", "Sync to work", "Sync both ways"):
+    for name in ("work", "Sync to work", "Start syncing", "Sync both ways"):
         await button(page.get_by_role("dialog"), name).click()
     await wait_until_local(page, "plan.txt")
     assert await editors_and_sizes() == {"plan.txt": ("all", 10)}

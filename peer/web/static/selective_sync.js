@@ -1,0 +1,161 @@
+// The dialogs that start a synced folder and change its selection, and their tree of files.
+//
+// A selection is the list of deselected paths, relative to the synced folder. The daemon stores each as an
+// `exclude` pattern that matches only that path.
+
+import { html, useState } from "/preact.js";
+import { callAction } from "/api.js";
+import { Dialog, ErrorNote, Icon, SafeName, iconOf, showPrompt, showToast, useAction } from "/components.js";
+import { formatList, formatSize, pluralize } from "/format.js";
+import { useQuery } from "/queries.js";
+import { canWrite } from "/roles.js";
+import { FilePicker } from "/sharing.js";
+
+const ENTRIES_SHOWN = 500;
+const EXACT_PATTERN = /^\/(?:\\.|[^\\*?[\] ])+(?<!\/)$/;
+
+export const SYNC_EFFECTS = {
+  "two-way": "Changes sync both ways.",
+  "receive-only": "Your changes stay on this device.",
+  mirror: "Your changes are moved to the trash.",
+  "send-only": "Your changes are published, and nothing is downloaded.",
+};
+
+/** Return GROUP or GROUP/NAME, as the daemon's actions name a synced folder. */
+export const targetOf = ({ group, name }) => (name ? `${group}/${name}` : group);
+
+/** This must agree with `exact_pattern` in the daemon. */
+const exactPattern = (path) => `/${path.replace(/[\\*?[\] ]/g, "\\$&")}`;
+
+export const deselectedPaths = (folder) =>
+  folder.exclude
+    .filter((pattern) => EXACT_PATTERN.test(pattern))
+    .map((pattern) => pattern.slice(1).replace(/\\(.)/g, "$1"));
+
+const isWithin = (path, parent) => `${path}/`.startsWith(`${parent}/`);
+
+/** The tree of a group, whose shares are `files`, or of its share `name`. */
+function Tree({ group, name, files, deselected, onChange }) {
+  const tree = { target: targetOf({ group, name }), deselected, onChange };
+  const bytes = files.reduce((sum, file) => sum + (!name || file.name === name ? file.size_bytes : 0), 0);
+  return html`<div class="tree" role="group" aria-label="Files to sync">
+    <${Branch} tree=${tree} prefix="" shares=${!name && files} outside=${[]}/></div>
+    <p class="quiet">${name || group} has ${formatSize(bytes)} in all.</p>`;
+}
+
+/** The entries of one directory. `outside` has the siblings of the directory and of those above it. */
+function Branch({ tree, prefix, shares, outside }) {
+  const request = {
+    shared: `${tree.target}/${prefix}`,
+    sort: "size",
+    descending: true,
+    limit: ENTRIES_SHOWN,
+  };
+  const { data, error } = useQuery(!shares && "ui.browse", request, null, 0);
+  if (!shares && !data) {
+    return error ? html`<${ErrorNote} error=${error}/>` : html`<p class="quiet">Fetching the list…</p>`;
+  }
+  const entries = (shares || data.entries.map((entry) => ({ ...entry, name: entry.path.split("/").pop() })))
+    .toSorted((a, b) => b.size_bytes - a.size_bytes)
+    .slice(0, ENTRIES_SHOWN);
+  const hidden = (shares ? shares.length : data.total) - entries.length;
+  const paths = [...outside, ...entries.map(({ name }) => prefix + name)];
+  return html`<ul>${entries.map(
+    (entry) => html`<${TreeEntry} key=${entry.name} tree=${tree} entry=${entry} path=${prefix + entry.name}
+      outside=${paths.filter((path) => path !== prefix + entry.name)}/>`,
+  )}
+    ${hidden > 0 && html`<li class="quiet">and ${pluralize(hidden, "smaller item")}</li>`}</ul>`;
+}
+
+function TreeEntry({ tree, entry, path, outside }) {
+  const [isOpen, setOpen] = useState(false);
+  const cover = tree.deselected.find((other) => isWithin(path, other));
+  const isMixed = !cover && tree.deselected.some((other) => isWithin(other, path));
+  const toggle = () => {
+    const others = tree.deselected.filter((other) => !isWithin(other, path) && !isWithin(path, other));
+    if (cover) {
+      // The rest of a deselected directory around this entry stays deselected.
+      others.push(...outside.filter((other) => isWithin(other, cover)));
+    } else if (!isMixed) {
+      others.push(path);
+    }
+    tree.onChange(others);
+  };
+  return html`<li><div class="tree-row">
+      ${
+        entry.kind === "folder" &&
+        html`<button class="plain" aria-expanded=${isOpen} aria-label=${`Contents of ${entry.name}`}
+        onClick=${() => setOpen(!isOpen)}><${Icon} name="right"/></button>`
+      }
+      <label class="name"><input type="checkbox" checked=${!cover && !isMixed} indeterminate=${isMixed} onChange=${toggle}/>
+        <${Icon} name=${iconOf(entry)}/><${SafeName}>${entry.name}<//></label>
+      <span class="quiet">${formatSize(entry.size_bytes)}</span></div>
+    ${isOpen && html`<${Branch} tree=${tree} prefix=${`${path}/`} outside=${outside}/>`}</li>`;
+}
+
+/** Changes which files of a synced folder are on this device. */
+export function SelectionDialog({ folder, files, onClose }) {
+  const [before] = useState(deselectedPaths(folder));
+  const [deselected, setDeselected] = useState(before);
+  const [busy, error, run] = useAction();
+  const patterns = [...folder.include, ...folder.exclude.filter((pattern) => !EXACT_PATTERN.test(pattern))];
+  const apply = async () => {
+    const kept = await callAction("sync.select", {
+      shared: targetOf(folder),
+      path: folder.folder,
+      add: before.filter((path) => !deselected.includes(path)),
+      remove: deselected.filter((path) => !before.includes(path)),
+    });
+    showToast(kept.length ? `Unpublished files stay in ${formatList(kept)}.` : "The selection is saved.");
+    onClose();
+  };
+  return html`<${Dialog} title="Choose the files on this device" onClose=${onClose}>
+    <p>What you deselect is removed from this device only. Unpublished edits stay.</p>
+    <${Tree} group=${folder.group} name=${folder.name} files=${files} deselected=${deselected} onChange=${setDeselected}/>
+    ${patterns.length > 0 && html`<p class="quiet">These patterns also apply: ${formatList(patterns)}</p>`}
+    ${error && html`<${ErrorNote} error=${error}/>`}
+    <div class="buttons"><button onClick=${onClose}>Cancel</button>
+      <button class="main" disabled=${busy} onClick=${() => run(apply)}>Apply</button></div><//>`;
+}
+
+/** Starts to sync a group, or its share `name`. `existingPath` is this device's working copy of that share. */
+export function StartDialog({ group, name, files, defaultFolder, existingPath, onClose }) {
+  const [publishes, setPublishes] = useState(canWrite(group));
+  const [deselected, setDeselected] = useState([]);
+  const [path, setPath] = useState(existingPath);
+  const [isPicking, setPicking] = useState(false);
+  const [busy, error, run] = useAction();
+  const start = async () => {
+    const prompt = {
+      title: `Share everything in this folder with ${group.name}?`,
+      text: `Any files that are already in ${path} are published, and every member who may write can edit them.`,
+      yes: "Sync both ways",
+    };
+    if (path && publishes && !(await showPrompt(prompt))) {
+      return;
+    }
+    const { warnings } = await callAction("sync.add", {
+      shared: targetOf({ group: group.name, name }),
+      path,
+      mode: publishes ? "two-way" : "receive-only",
+      exclude: deselected.map(exactPattern),
+    });
+    showToast(warnings[0] ?? `Started to sync ${name || group.name}.`);
+    onClose();
+  };
+  if (isPicking) {
+    return html`<${FilePicker} title=${`Choose a folder to sync ${name || group.name} to`} confirmLabel="Sync to"
+      onChosen=${(chosen) => setPath(name && chosen.name !== name ? `${chosen.path}/${name}` : chosen.path)}
+      onClose=${() => setPicking(false)}/>`;
+  }
+  return html`<${Dialog} title=${`Sync ${name || group.name}`} onClose=${onClose}>
+    <p>The selected files, and new ones, are downloaded to <code>${path ?? (name ? `${defaultFolder}/${name}` : defaultFolder)}</code></p>
+    ${files.length > 0 && html`<${Tree} group=${group.name} name=${name} files=${files} deselected=${deselected} onChange=${setDeselected}/>`}
+    ${
+      canWrite(group) &&
+      html`<label class="row"><input type="checkbox" checked=${publishes} onChange=${() => setPublishes(!publishes)}/>Publish my changes</label>`
+    }
+    ${error && html`<${ErrorNote} error=${error}/>`}
+    <div class="buttons"><button onClick=${() => setPicking(true)}>Another folder…</button>
+      <button class="main" disabled=${busy} onClick=${() => run(start)}>Start syncing</button></div><//>`;
+}

@@ -1,0 +1,264 @@
+// The panel of synced folders: the state of each, what it waits for, and the questions and conflicts that need an
+// answer. A `folder` is a `SyncFolder` report from the daemon, whose paths are absolute.
+
+import { html, useEffect, useState } from "/preact.js";
+import { callAction } from "/api.js";
+import {
+  ErrorNote,
+  Icon,
+  SafeName,
+  highlightCommands,
+  showPrompt,
+  showToast,
+  useAction,
+  withoutCommands,
+} from "/components.js";
+import { formatList, pluralize, shellQuote } from "/format.js";
+import { useQuery } from "/queries.js";
+import { folderRoute, routeTo, shareRef } from "/routes.js";
+import { SYNC_EFFECTS, SelectionDialog, deselectedPaths, targetOf } from "/selective_sync.js";
+import { showInFolder } from "/trash.js";
+
+const ITEMS_SHOWN = 5;
+const ANSWER_PENDING_MS = 15_000;
+const CONFLICT_MARKER = /\.conflict-([\p{L}\p{N}_-]+)-\d{4}-\d\d-\d\d(?:-\d+)?(?=\.|$)/u;
+// The group's version resolves these problems. Its download lists the affected files, and asks for confirmation.
+const REPLACEABLE = ["pinned", "unsafe-path", "target-exists"];
+
+/** The display of each state. Several folders are summarized by the first state that any of them has. */
+const STATES = {
+  blocked: { tone: "bad", icon: "warning", text: "Blocked" },
+  offline: { tone: "waiting", icon: "warning", text: "Offline" },
+  "needs-answer": { tone: "waiting", icon: "warning", text: "Needs an answer" },
+  paused: { tone: "", icon: "pause", text: "Paused" },
+  waiting: { tone: "waiting", icon: "clock", text: "Waiting" },
+  syncing: { tone: "moving", icon: "sync", text: "Syncing…" },
+  sending: { tone: "moving", icon: "up", text: "Sending" },
+  partial: { tone: "waiting", icon: "warning", text: "Some files not synced" },
+  skipped: { tone: "", icon: "close", text: "Not synced" },
+  "up-to-date": { tone: "good", icon: "done", text: "Up to date" },
+};
+
+/** Whether only the command line may change a folder. */
+const isProtected = (folder) => Boolean(folder.command) || folder.mode === "mirror";
+const isSending = (folder) => folder.only_copies.length > 0 && folder.waiting_for.length > 0;
+const act = (action, folder) =>
+  callAction(`sync.${action}`, { shared: targetOf(folder), path: folder.folder });
+
+export const conflictsOf = (folder) =>
+  folder.conflicts.filter(({ code }) => code === "conflict" && folder.mode !== "mirror");
+
+/** Count the questions and conflicts of some folders. */
+export const countAnswers = (folders) =>
+  folders.reduce((sum, folder) => sum + folder.questions.length + conflictsOf(folder).length, 0);
+
+/** Split an absolute path into its share's `name`, and the `inner` path. `path` starts with the share's name on disk. */
+export function locate(folder, absolutePath) {
+  const path = absolutePath.slice((folder.name ? folder.folder.lastIndexOf("/") : folder.folder.length) + 1);
+  const [top, ...inner] = path.split("/");
+  return { name: folder.name || top.replace(CONFLICT_MARKER, ""), path, inner: inner.join("/") };
+}
+
+function shortPath(folder, absolutePath) {
+  const { path, inner } = locate(folder, absolutePath);
+  return (folder.name && inner) || path;
+}
+
+/** Format the devices that a folder waits for, such as "Ana's laptop (offline)". */
+const awaitedDevices = (folder) => formatList(folder.waiting_for.map((device) => device.replace("/", "'s ")));
+
+function stateOf(folder) {
+  const isIdle = ["up-to-date", "partial"].includes(folder.sync_state);
+  if (isIdle && conflictsOf(folder).length) {
+    return "needs-answer";
+  }
+  const hasOnlineReceiver =
+    isSending(folder) && folder.waiting_for.some((device) => !device.endsWith("(offline)"));
+  return isIdle && hasOnlineReceiver ? "sending" : folder.sync_state;
+}
+
+/** The state of one or more folders, as a label. */
+export function SyncState({ folders }) {
+  const state = Object.keys(STATES).find((candidate) => folders.map(stateOf).includes(candidate));
+  const { tone, icon, text } = STATES[state];
+  const count = folders.flatMap((folder) => folder.unpublished).length;
+  const waits = ["offline", "paused"].includes(state) && count > 0;
+  // A report lists at most 100 paths.
+  const changes = count < 100 ? pluralize(count, "change waits", "changes wait") : "many changes wait";
+  return html`<span class="sync-state state ${tone}"><${Icon} name=${icon}/>${waits ? `${text}: ${changes}` : text}</span>`;
+}
+
+/** `groups` is a Map of group documents, and `filesOf(group)` returns a group's shares. */
+export function SyncPanel({ folders, groups, filesOf }) {
+  const [busy, error, run, clearError] = useAction();
+  const managed = folders.filter((folder) => !isProtected(folder));
+  const arePaused = managed.every((folder) => folder.sync_state === "paused");
+  const toggleAll = () =>
+    run(() => Promise.all(managed.map((folder) => act(arePaused ? "resume" : "pause", folder))));
+  return html`<div class="title"><h1>Synced folders</h1>
+      ${managed.length > 1 && html`<button class="plain" disabled=${busy} onClick=${toggleAll}>${arePaused ? "Resume all" : "Pause all"}</button>`}</div>
+    ${error && html`<${ErrorNote} error=${error} onClose=${clearError}/>`}
+    ${folders.map(
+      (
+        folder,
+      ) => html`<${SyncedFolder} key=${`${folder.group}${folder.folder}`} folder=${folder} filesOf=${filesOf}
+        members=${groups.get(folder.group)?.members ?? []}/>`,
+    )}
+    ${
+      !folders.length &&
+      html`<div class="empty"><h2>This device syncs no folders</h2><p>Open a group or one of its folders, and choose Sync.</p></div>`
+    }`;
+}
+
+function SyncedFolder({ folder, members, filesOf }) {
+  const [busy, error, run, clearError] = useAction();
+  const [isChoosing, setChoosing] = useState(false);
+  const { group, name, folder: path } = folder;
+  const isPaused = folder.sync_state === "paused";
+  const isDirectory = !name || filesOf(group).some((file) => file.name === name && file.kind === "folder");
+  const stop = () =>
+    showPrompt({
+      title: `Stop syncing ${name || group}?`,
+      text: `The files stay in ${path}, and in the group.`,
+      yes: "Stop syncing",
+      work: () => act("remove", folder),
+    });
+  const toggle = async () => {
+    await act(isPaused ? "resume" : "pause", folder);
+    showToast(`${isPaused ? "Resumed" : "Paused"} syncing ${name || group}.`);
+  };
+  const controls = isProtected(folder)
+    ? html`<p class="quiet">This folder ${folder.command ? "runs a command" : "is a mirror"}.
+        ${" "}To stop syncing it, run: <code>trimaran sync remove ${shellQuote(targetOf(folder))} ${shellQuote(path)}</code></p>`
+    : html`<span class="buttons">
+        ${isDirectory && folder.mode !== "send-only" && html`<button onClick=${() => setChoosing(true)}>Choose files…</button>`}
+        <button class=${isPaused ? "main" : ""} disabled=${busy} onClick=${() => run(toggle)}>${isPaused ? "Resume" : "Pause"}</button>
+        <button onClick=${stop}>Stop</button></span>`;
+  return html`<section class="card synced-folder" aria-label=${path}>
+    <div class="row"><${Icon} name=${isDirectory ? "folder" : "file"}/><div class="grow">
+        <h2><a href=${folderRoute(group, name && isDirectory ? [name] : [])}><${SafeName}>${name ? `${group} › ${name}` : group}<//></a></h2>
+        <p class="quiet">${path}</p></div>
+      <span role="status"><${SyncState} folders=${[folder]}/></span></div>
+    <${Items} folder=${folder} members=${members}/>
+    <${Activity} folder=${folder}/>
+    ${error && html`<${ErrorNote} error=${error} onClose=${clearError}/>`}
+    <div class="row controls"><p class="quiet grow">${SYNC_EFFECTS[folder.mode]}</p>${controls}</div>
+    ${isChoosing && html`<${SelectionDialog} folder=${folder} files=${filesOf(group)} onClose=${() => setChoosing(false)}/>`}</section>`;
+}
+
+/** What a folder is waiting for, and what it leaves out, as labelled rows. */
+function Activity({ folder }) {
+  const names = (paths) => formatList(paths.map((path) => shortPath(folder, path)));
+  const asked = folder.questions.flatMap((question) => question.paths);
+  const rows = [
+    ["Not published yet", names(folder.unpublished.filter((path) => !asked.includes(path)))],
+    ["To download", names(folder.missing)],
+    ["Complete only here", formatList(folder.only_copies)],
+    [isSending(folder) ? "Stay online for" : "Waiting for", awaitedDevices(folder)],
+    ["Left out here", formatList(deselectedPaths(folder))],
+    ["Ignored", names(folder.ignored.map(({ path }) => path))],
+  ].filter(([, text]) => text);
+  return (
+    rows.length > 0 &&
+    html`<dl>${rows.map(([label, text]) => html`<dt class="quiet">${label}</dt><dd><${SafeName}>${text}<//></dd>`)}</dl>`
+  );
+}
+
+/** The questions, conflicts and problems of a folder. */
+function Items({ folder, members }) {
+  const [limit, setLimit] = useState(ITEMS_SHOWN);
+  const conflicts = conflictsOf(folder);
+  const paths = folder.conflicts
+    .filter((issue) => !conflicts.includes(issue))
+    .map((issue) => ({ ...issue, ...locate(folder, issue.path), title: shortPath(folder, issue.path) }));
+  // The reason of a share repeats that of its first path, its question, or the outage.
+  const isExplained = ({ name, code }) =>
+    paths.some((issue) => issue.name === name && issue.code === code) ||
+    folder.questions.some((question) => question.kind === code) ||
+    folder.sync_state === "offline";
+  const shares = [...folder.skipped, ...folder.command_failures]
+    .filter((share) => (folder.name || !share.is_intentional) && !isExplained(share))
+    .map((share) => ({ ...share, title: share.name }));
+  if (folder.sync_state === "blocked" && !shares.length) {
+    shares.push({ title: "Nothing can be synced", reason: folder.reason });
+  }
+  const items = [
+    ...folder.questions.map(
+      (question) => html`<${Question} key=${question.id} folder=${folder} question=${question}/>`,
+    ),
+    ...conflicts.map(
+      ({ path }) => html`<${Conflict} key=${path} folder=${folder} path=${path} members=${members}/>`,
+    ),
+    ...[...shares, ...paths].map(
+      (issue) => html`<${Problem} key=${`${issue.code}/${issue.title}`} folder=${folder} ...${issue}/>`,
+    ),
+  ];
+  return html`${items.slice(0, limit)}
+    ${items.length > limit && html`<div><button class="small" onClick=${() => setLimit(limit * 4)}>Show more of ${items.length}</button></div>`}`;
+}
+
+/** One thing that needs attention. `answers` are pairs of a label and a function, and falsy ones are skipped. */
+function Item({ title, answers, onShow, children }) {
+  const [busy, error, run, clearError] = useAction();
+  const [isAnswered, setAnswered] = useState(false);
+  // An answered item disappears with the next report. If it does not, its buttons are enabled again.
+  useEffect(() => {
+    const timer = isAnswered && setTimeout(() => setAnswered(false), ANSWER_PENDING_MS);
+    return () => clearTimeout(timer);
+  }, [isAnswered]);
+  const button = ([label, work]) => html`<button class="small" key=${label} disabled=${busy || isAnswered}
+    onClick=${async () => setAnswered(Boolean(await run(work)))}>${label}</button>`;
+  return html`<div class="note waiting" role="group" aria-label=${title}>
+    <div class="grow"><strong><${SafeName}>${title}<//></strong><div>${children}</div></div>
+    <span class="buttons">${answers.filter(Boolean).map(button)}
+      ${onShow && html`<button class="plain" title="Show in folder" aria-label="Show in folder" onClick=${onShow}><${Icon} name="folder"/></button>`}</span>
+    ${error && html`<${ErrorNote} error=${error} onClose=${clearError}/>`}</div>`;
+}
+
+function Question({ folder, question: { id, message, paths, count, answers } }) {
+  const names = paths.map((path) => shortPath(folder, path));
+  const send = (answer) => callAction("sync.answer", { shared: targetOf(folder), answer, question: id });
+  return html`<${Item} title=${message} answers=${Object.entries(answers).map(([answer, label]) => [label, () => send(answer)])}>
+    ${
+      count <= ITEMS_SHOWN
+        ? html`<${SafeName}>${formatList(names)}<//>`
+        : html`<details><summary><${SafeName}>${names[0]}<//> and ${pluralize(count - 1, "other")}</summary>
+          <ul class="held" tabindex="0" aria-label="Affected files">${names.map((name) => html`<li><${SafeName}>${name}<//></li>`)}</ul></details>`
+    }<//>`;
+}
+
+/** A conflict copy. Its name tells its author, and the file's history tells the author of the other side. */
+function Conflict({ folder, path, members }) {
+  const { group } = folder;
+  const { name, inner } = locate(folder, path);
+  const shared = `${shareRef({ group, name })}/${inner.replace(CONFLICT_MARKER, "")}`;
+  const first = useQuery("files.history", { shared }).data?.changes.at(-1)?.changed_by;
+  const shown = shortPath(folder, path);
+  const label = shown.match(CONFLICT_MARKER)?.[1];
+  const second = members.find(({ user }) => user.replace(/[^\p{L}\p{N}_-]/gu, "-") === label)?.user ?? label;
+  const areNamed = first && second && first !== second;
+  const keep = (side) => () => callAction("ui.resolve_conflict", { group, path, keep: side });
+  const answers = [
+    [areNamed ? `Keep ${first}'s` : "Keep the current file", keep("original")],
+    [areNamed ? `Keep ${second}'s` : "Keep the conflict copy", keep("copy")],
+    ["Keep both", keep("both")],
+  ];
+  return html`<${Item} title=${shown.replace(CONFLICT_MARKER, "")} answers=${answers} onShow=${() => showInFolder(group, name, inner)}>
+    ${areNamed ? `${first} and ${second} both changed it.` : "It was changed on two devices."}
+    ${" "}The version that you discard goes to the trash.<//>`;
+}
+
+/** A path or a share that cannot be synced. `inner` is set for a path. */
+function Problem({ folder, title, name, inner, code, reason }) {
+  const shared = shareRef({ group: folder.group, name });
+  const replace = async () => {
+    await callAction("ui.get_instead", { shared });
+    location.hash = routeTo("group", folder.group);
+  };
+  const answers = [
+    REPLACEABLE.includes(code) && !folder.name && !isProtected(folder) && ["Use the group's", replace],
+    code === "paused" && ["Resume the download", () => callAction("transfers.resume", { shared })],
+  ];
+  return html`<${Item} title=${title} answers=${answers} onShow=${inner && (() => showInFolder(folder.group, name, inner))}>
+    ${highlightCommands(answers.some(Boolean) ? withoutCommands(reason) : reason)}<//>`;
+}

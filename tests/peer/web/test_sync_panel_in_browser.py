@@ -1,0 +1,143 @@
+"""A member manages a synced folder in the browser, without a terminal."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from testkit.browser import Browser, assert_accessible, take_screenshot
+from testkit.files import arrives, names, write
+from testkit.peers.devices import Devices
+from testkit.trackers.in_memory import unreachable
+from testkit.waiting import eventually, until
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(autouse=True)
+def prompt_reports(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("peer.web.transfers.SYNCED_SECONDS", 0.2)
+    monkeypatch.setattr("peer.web.transfers.PAUSE_SECONDS_MAX", 0.2)
+
+
+async def click(within: Any, *labels: str) -> None:
+    for label in labels:
+        await within.get_by_role("button", name=label, exact=True).click()
+
+
+async def until_title(page: Any, title: str) -> None:
+    await eventually(page.title, lambda found: found == title)
+
+
+async def test_select_pause_and_resolve_conflicts(
+    devices: Devices, browser: Browser, home_folder: Path
+) -> None:
+    ana, ben = await devices.add("Ana"), await devices.add("Ben")
+    edited = ("brief.md", "budget.csv", "notes.txt")
+    anas = write(home_folder / "anas", dict.fromkeys(edited, "first"))
+    write(
+        anas,
+        {"raw video/take1.mov": bytes(300_000), "raw video/take2.mov": "2", "photos/cover.jpg": bytes(9000)},
+    )
+    await ana.sync.add("boats/Campaign", anas)
+    bens = home_folder / "Trimaran/boats/Campaign"
+
+    # Ben syncs one share, with only one file of a subfolder.
+    page = await browser.open(await ben.ui())
+    await page.get_by_role("link", name="Campaign").click()
+    await page.get_by_role("heading", name="Campaign").wait_for()
+    await click(page, "Sync", "Contents of raw video")
+    dialog = page.get_by_role("dialog")
+    await dialog.get_by_role("checkbox", name="raw video").uncheck()
+    await dialog.get_by_role("checkbox", name="take2.mov").check()
+    await assert_accessible(page)
+    await take_screenshot(page, "selective-sync")
+    await click(page, "Start syncing")
+    await page.get_by_role("link", name="Up to date").click()
+    assert names(bens / "raw video") == {"take2.mov"} and (bens / "photos").exists()
+
+    await ana.until_sync(lambda report: report.only_copies)
+    await click(page, "Choose files…")
+    await dialog.get_by_role("checkbox", name="photos").uncheck()
+    await dialog.get_by_role("checkbox", name="raw video").check()
+    await click(page, "Apply")
+    await dialog.wait_for(state="detached")
+    assert not (bens / "photos").exists()
+    await arrives(bens / "raw video/take1.mov", bytes(300_000))
+
+    await click(page, "Pause")
+    await page.get_by_text("Paused", exact=True).wait_for()
+    write(bens, dict.fromkeys(edited, "Ben's text"))
+    await page.get_by_text("Paused: 3 changes wait").wait_for()
+    (before,) = await ana.ls("boats")
+    write(anas, dict.fromkeys(edited, "by Ana"))
+    await eventually(lambda: ana.ls("boats"), lambda files: files[0].size_bytes == before.size_bytes + 3)
+    await click(page, "Resume")
+
+    await until_title(page, "(3) Trimaran")
+    await page.get_by_text("Ana and Ben both changed it").nth(2).wait_for()
+    await page.get_by_text("Needs an answer").wait_for()
+    await assert_accessible(page)
+    await take_screenshot(page, "synced-folders")
+    for name, answer in zip(edited, ("Keep Ana's", "Keep Ben's", "Keep both"), strict=True):
+        await click(page.get_by_role("group", name=name), answer)
+    await until_title(page, "Trimaran")
+    await arrives(anas / "budget.csv", "Ben's text")
+    (kept,) = bens.glob("notes (Ben *).txt")
+    await arrives(anas / kept.name, "Ben's text")
+    await until(lambda: names(anas) == {*edited, kept.name, "photos", "raw video"})
+    assert (bens / "brief.md").read_text() == (bens / "notes.txt").read_text() == "by Ana"
+    assert names(anas / "photos") == {"cover.jpg"}
+
+
+async def test_answer_questions_and_change_files(
+    devices: Devices, browser: Browser, home_folder: Path
+) -> None:
+    ana, ben = await devices.add("Ana"), await devices.add("Ben")
+    photos = {f"{number}.jpg": f"photo {number}" for number in range(20)}
+    anas, bens = write(home_folder / "anas", brief="brief", draft="draft"), home_folder / "Campaign"
+    write(anas / "photos", photos)
+    await ana.sync.add("boats/Campaign", anas)
+    await ben.sync.add("boats/Campaign", bens)
+    page = await browser.open(await ben.ui())
+    await page.get_by_role("link", name="Up to date").click()
+
+    # A rename removes all files at once, so that the question cannot change under the click.
+    (bens / "photos").rename(home_folder / "by accident")
+    write(bens, {".env": "PASSWORD=1"})
+    await until_title(page, "(2) Trimaran")
+    await page.get_by_text("Needs an answer").wait_for()
+    await assert_accessible(page)
+    await click(page, "Ignore", "Bring back")
+    for name, content in photos.items():
+        await arrives(bens / "photos" / name, content)
+    await page.get_by_text("Up to date").wait_for()
+    assert names(anas / "photos") == set(photos)
+
+    (bens / "photos").rename(home_folder / "on purpose")
+    await click(page, "Delete for everyone")
+    await until(lambda: names(anas) == {"brief", "draft"})
+
+    await page.get_by_role("link", name="Campaign").click()
+    await click(page, "Actions for brief")
+    await page.get_by_role("menuitem", name="Rename").click()
+    await page.get_by_label("New name").fill(".envrc")
+    await click(page, "Rename")
+    await page.get_by_text("Other programs act on").wait_for()
+    await page.get_by_label("New name").fill("plan")
+    await click(page, "Rename")
+    await page.get_by_role("button", name="Actions for plan").wait_for()
+    await click(page, "Actions for draft")
+    await page.get_by_role("menuitem", name="Delete").click()
+    await click(page, "Delete")
+    await until(lambda: names(anas) == {"plan"})
+
+    await ben.until_sync(lambda report: report.sync_state == "up-to-date")
+    await unreachable(devices.trackers)
+    write(bens, plan="written offline")
+    await page.get_by_role("link", name="Offline: 1 change waits").click()
+    await page.get_by_text("Not published yet").wait_for()
+    assert "https://" not in await page.get_by_role("main").inner_text()
+    await assert_accessible(page)
