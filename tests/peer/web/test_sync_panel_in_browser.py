@@ -102,7 +102,8 @@ async def test_answer_questions_and_change_files(
     await ana.sync.add("boats/Campaign", anas)
     await ben.sync.add("boats/Campaign", bens)
     page = await browser.open(await ben.ui())
-    await page.get_by_role("link", name="Up to date").click()
+    await ben.until_sync(lambda report: report.present and report.sync_state == "up-to-date")
+    await page.get_by_role("link", name="Synced folders").click()
 
     # A rename removes all files at once, so that the question cannot change under the click.
     (bens / "photos").rename(home_folder / "by accident")
