@@ -5,6 +5,7 @@
     speed                             The total `down` and `up` rates, in bytes per second.
     limits                            The bandwidth limits.
     synced                            The list of synced folders.
+    user_home                         The directory that their paths abbreviate as `~`.
 
 `WebUiServer` runs both polling loops on the event loop while a tab is open.
 
@@ -17,6 +18,7 @@ one version, and a *replica* is background storage of a group's files for redund
 from __future__ import annotations
 
 import asyncio
+import os
 import time
 from collections.abc import AsyncIterator
 from typing import Final
@@ -53,6 +55,7 @@ async def poll_transfers(store: DocumentStore, host: Host) -> None:
 
 async def poll_synced_folders(store: DocumentStore, host: Host) -> None:
     """Update the document of synced folders until cancelled."""
+    store.put("user_home", os.environ.get("HOME"))
     async for _ in _ticks(SYNCED_SECONDS):
         store.put("synced", await sync.list_folders(host))
 

@@ -171,6 +171,7 @@ class FolderReports:
                 report.command_failures.append(entry)
             elif status.code not in _LISTED_ELSEWHERE and not is_pending:
                 report.skipped.append(entry)
+        report.questions.extend(open_questions(self._copies, folder))
         worst = next((state for state in _WORST_FIRST if state in states), SyncState.UP_TO_DATE)
         if folder.is_paused:
             worst = SyncState.PAUSED
@@ -182,7 +183,6 @@ class FolderReports:
             present=present,
             pending=pending,
             skipped=sorted(report.skipped, key=lambda skipped: skipped.name),
-            questions=list(open_questions(self._copies, folder)),
             conflicts=sorted(report.conflicts, key=lambda conflict: conflict.path),
             unpublished=sorted(report.unpublished)[:PATHS_MAX],
             missing=sorted(report.missing)[:PATHS_MAX],

@@ -149,7 +149,7 @@ export function StartDialog({ group, name, files, defaultFolder, existingPath, o
       onClose=${() => setPicking(false)}/>`;
   }
   return html`<${Dialog} title=${`Sync ${name || group.name}`} onClose=${onClose}>
-    <p>The selected files, and new ones, are downloaded to <code>${path ?? (name ? `${defaultFolder}/${name}` : defaultFolder)}</code></p>
+    <p>The selected files, and new ones, are downloaded to <code>${path ?? ["~", defaultFolder, name].filter(Boolean).join("/")}</code></p>
     ${files.length > 0 && html`<${Tree} group=${group.name} name=${name} files=${files} deselected=${deselected} onChange=${setDeselected}/>`}
     ${
       canWrite(group) &&

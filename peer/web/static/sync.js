@@ -89,7 +89,7 @@ export function SyncState({ folders }) {
 }
 
 /** `groups` is a Map of group documents, and `filesOf(group)` returns a group's shares. */
-export function SyncPanel({ folders, groups, filesOf }) {
+export function SyncPanel({ folders, groups, filesOf, userHome }) {
   const [busy, error, run, clearError] = useAction();
   const managed = folders.filter((folder) => !isProtected(folder));
   const arePaused = managed.every((folder) => folder.sync_state === "paused");
@@ -101,7 +101,7 @@ export function SyncPanel({ folders, groups, filesOf }) {
     ${folders.map(
       (
         folder,
-      ) => html`<${SyncedFolder} key=${`${folder.group}${folder.folder}`} folder=${folder} filesOf=${filesOf}
+      ) => html`<${SyncedFolder} key=${`${folder.group}${folder.folder}`} folder=${folder} filesOf=${filesOf} userHome=${userHome}
         members=${groups.get(folder.group)?.members ?? []}/>`,
     )}
     ${
@@ -110,7 +110,7 @@ export function SyncPanel({ folders, groups, filesOf }) {
     }`;
 }
 
-function SyncedFolder({ folder, members, filesOf }) {
+function SyncedFolder({ folder, members, filesOf, userHome }) {
   const [busy, error, run, clearError] = useAction();
   const [isChoosing, setChoosing] = useState(false);
   const { group, name, folder: path } = folder;
@@ -137,7 +137,7 @@ function SyncedFolder({ folder, members, filesOf }) {
   return html`<section class="card synced-folder" aria-label=${path}>
     <div class="row"><${Icon} name=${isDirectory ? "folder" : "file"}/><div class="grow">
         <h2><a href=${folderRoute(group, name && isDirectory ? [name] : [])}><${SafeName}>${name ? `${group} › ${name}` : group}<//></a></h2>
-        <p class="quiet">${path}</p></div>
+        <p class="quiet">${path.startsWith(`${userHome}/`) ? `~${path.slice(userHome.length)}` : path}</p></div>
       <span role="status"><${SyncState} folders=${[folder]}/></span></div>
     <${Items} folder=${folder} members=${members}/>
     <${Activity} folder=${folder}/>
@@ -153,7 +153,7 @@ function Activity({ folder }) {
   const rows = [
     ["Not published yet", names(folder.unpublished.filter((path) => !asked.includes(path)))],
     ["To download", names(folder.missing)],
-    ["Complete only here", formatList(folder.only_copies)],
+    ["No other full copy", formatList(folder.only_copies)],
     [isSending(folder) ? "Stay online for" : "Waiting for", awaitedDevices(folder)],
     ["Left out here", formatList(deselectedPaths(folder))],
     ["Ignored", names(folder.ignored.map(({ path }) => path))],
@@ -237,15 +237,19 @@ function Conflict({ folder, path, members }) {
   const label = shown.match(CONFLICT_MARKER)?.[1];
   const second = members.find(({ user }) => user.replace(/[^\p{L}\p{N}_-]/gu, "-") === label)?.user ?? label;
   const areNamed = first && second && first !== second;
-  const keep = (side) => () => callAction("ui.resolve_conflict", { group, path, keep: side });
+  const keep = (side) => async () => {
+    await callAction("ui.resolve_conflict", { group, path, keep: side });
+    showToast(
+      side === "both" ? "The conflict copy is now a separate file." : "The other version is in the trash.",
+    );
+  };
   const answers = [
     [areNamed ? `Keep ${first}'s` : "Keep the current file", keep("original")],
     [areNamed ? `Keep ${second}'s` : "Keep the conflict copy", keep("copy")],
     ["Keep both", keep("both")],
   ];
   return html`<${Item} title=${shown.replace(CONFLICT_MARKER, "")} answers=${answers} onShow=${() => showInFolder(group, name, inner)}>
-    ${areNamed ? `${first} and ${second} both changed it.` : "It was changed on two devices."}
-    ${" "}The version that you discard goes to the trash.<//>`;
+    ${areNamed ? `${first} and ${second} both changed it.` : "It was changed on two devices."}<//>`;
 }
 
 /** A path or a share that cannot be synced. `inner` is set for a path. */

@@ -276,6 +276,7 @@ async def test_restore_versions_and_resolve_conflicts(
         group = page.get_by_role("group", name=item)
         assert "trimaran" not in await group.inner_text()
         await group.get_by_role("button", name=label).click()
+        await group.wait_for(state="detached")
 
     await answer("plans/a.txt", "Keep ben's")
     await answer("plans/b.txt", "Keep ana's")

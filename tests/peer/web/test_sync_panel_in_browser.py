@@ -34,7 +34,7 @@ async def until_title(page: Any, title: str) -> None:
 async def test_select_pause_and_resolve_conflicts(
     devices: Devices, browser: Browser, home_folder: Path
 ) -> None:
-    ana, ben = await devices.add("Ana"), await devices.add("Ben")
+    ana, ben = await devices.add("Ana", machine="laptop"), await devices.add("Ben")
     edited = ("brief.md", "budget.csv", "notes.txt")
     anas = write(home_folder / "anas", dict.fromkeys(edited, "first"))
     write(
@@ -83,6 +83,7 @@ async def test_select_pause_and_resolve_conflicts(
     await take_screenshot(page, "synced-folders")
     for name, answer in zip(edited, ("Keep Ana's", "Keep Ben's", "Keep both"), strict=True):
         await click(page.get_by_role("group", name=name), answer)
+        await page.get_by_role("group", name=name).wait_for(state="detached")
     await until_title(page, "Trimaran")
     await arrives(anas / "budget.csv", "Ben's text")
     (kept,) = bens.glob("notes (Ben *).txt")
@@ -95,7 +96,7 @@ async def test_select_pause_and_resolve_conflicts(
 async def test_answer_questions_and_change_files(
     devices: Devices, browser: Browser, home_folder: Path
 ) -> None:
-    ana, ben = await devices.add("Ana"), await devices.add("Ben")
+    ana, ben = await devices.add("Ana", machine="laptop"), await devices.add("Ben")
     photos = {f"{number}.jpg": f"photo {number}" for number in range(20)}
     anas, bens = write(home_folder / "anas", brief="brief", draft="draft"), home_folder / "Campaign"
     write(anas / "photos", photos)
@@ -111,7 +112,9 @@ async def test_answer_questions_and_change_files(
     await until_title(page, "(2) Trimaran")
     await page.get_by_text("Needs an answer").wait_for()
     await assert_accessible(page)
-    await click(page, "Ignore", "Bring back")
+    await click(page, "Ignore")
+    await until_title(page, "(1) Trimaran")
+    await click(page, "Bring back")
     for name, content in photos.items():
         await arrives(bens / "photos" / name, content)
     await page.get_by_text("Up to date").wait_for()
@@ -130,6 +133,7 @@ async def test_answer_questions_and_change_files(
     await page.get_by_label("New name").fill("plan")
     await click(page, "Rename")
     await page.get_by_role("button", name="Actions for plan").wait_for()
+    await page.get_by_role("button", name="Actions for brief").wait_for(state="detached")
     await click(page, "Actions for draft")
     await page.get_by_role("menuitem", name="Delete").click()
     await click(page, "Delete")
