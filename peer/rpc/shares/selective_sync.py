@@ -49,6 +49,7 @@ async def select(
     await engine.sync.folders.change(folder, changed)
     for live in affected:
         await _free_space(host, live, changed, deselected)
+    await asyncio.to_thread(engine.history.collect)
     return await asyncio.to_thread(on_disk)
 
 

@@ -151,7 +151,10 @@ function Activity({ folder }) {
   const names = (paths) => formatList(paths.map((path) => shortPath(folder, path)));
   const asked = folder.questions.flatMap((question) => question.paths);
   const rows = [
-    ["Not published yet", names(folder.unpublished.filter((path) => !asked.includes(path)))],
+    [
+      folder.mode === "receive-only" ? "Changed only here" : "Not published yet",
+      names(folder.unpublished.filter((path) => !asked.includes(path))),
+    ],
     ["To download", names(folder.missing)],
     ["No other full copy", formatList(folder.only_copies)],
     [isSending(folder) ? "Stay online for" : "Waiting for", awaitedDevices(folder)],

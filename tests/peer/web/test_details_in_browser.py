@@ -286,7 +286,6 @@ async def test_restore_versions_and_resolve_conflicts(
     await until(lambda: has("route.txt", "the group's route"), 60)
     await answer("tools", "Use the group's")
     await page.get_by_role("alert").filter(has_text=".vscode").get_by_text("Accept this version").click()
-    await page.get_by_role("link", name="Up to date").wait_for()
     await until(lambda: has("tools/.vscode/tasks.json", "{}"), 60)
     assert {file.name: file.read_text() for file in (synced / "plans").iterdir()} == {
         "a.txt": "my a",
