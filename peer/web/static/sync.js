@@ -235,10 +235,13 @@ function Conflict({ folder, path, members }) {
   const { group } = folder;
   const { name, inner } = locate(folder, path);
   const shared = `${shareRef({ group, name })}/${inner.replace(CONFLICT_MARKER, "")}`;
-  const first = useQuery("files.history", { shared }).data?.changes.at(-1)?.changed_by;
+  const changes = useQuery("files.history", { shared }, folder.sync_state).data?.changes ?? [];
+  const authors = changes.map((change) => change.changed_by);
   const shown = shortPath(folder, path);
   const label = shown.match(CONFLICT_MARKER)?.[1];
   const second = members.find(({ user }) => user.replace(/[^\p{L}\p{N}_-]/gu, "-") === label)?.user ?? label;
+  // A merge of divergent versions has no author. It has restored the side that did not become the copy.
+  const first = authors.at(-1) || authors.findLast((author) => author && author !== second);
   const areNamed = first && second && first !== second;
   const keep = (side) => async () => {
     await callAction("ui.resolve_conflict", { group, path, keep: side });

@@ -11,7 +11,6 @@ import pytest
 from peer.chunks import blake3_digest
 from peer.manifest import FileEntry, LinkEntry, Manifest
 from peer.patterns import SECRETS, Patterns
-from peer.rpc.shares.conflicts import list_issues
 from peer.sync.receive.fetch import FileFetcher
 from peer.sync.receive.merge import Merger
 from testkit.case_insensitive import ignore_case
@@ -170,7 +169,7 @@ async def test_a_download_does_not_install_a_skipped_link(devices: Devices, tmp_
     await vic.get(SHARE, vics, replace=True)
     assert links_in(vics) == set()
     report = await vic.until_sync(lambda report: report.conflicts)
-    assert [(issue.path, issue.remedy) for issue in list_issues(report)] == [("project/private", "")]
+    assert [(Path(issue.path).name, issue.code) for issue in report.conflicts] == [("private", "unsafe-link")]
 
 
 async def test_the_web_ui_does_not_offer_a_link_to_an_excluded_path(devices: Devices, tmp_path: Path) -> None:
@@ -179,7 +178,7 @@ async def test_the_web_ui_does_not_offer_a_link_to_an_excluded_path(devices: Dev
         await mal.publish("project", Manifest.of("folder", [], ["docs"], [LinkEntry("door", "private")]))
         await vic.sync.add("boats", tmp_path / "vics", exclude=["private"])
         report = await vic.until_sync(lambda report: report.conflicts)
-    assert [(issue.path, issue.remedy) for issue in list_issues(report)] == [("project/door", "")]
+    assert [(Path(issue.path).name, issue.code) for issue in report.conflicts] == [("door", "unsafe-link")]
 
 
 async def test_get_does_not_perform_a_blocked_rename(devices: Devices, tmp_path: Path) -> None:

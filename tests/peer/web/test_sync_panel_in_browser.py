@@ -146,3 +146,25 @@ async def test_answer_questions_and_change_files(
     await page.get_by_text("Not published yet").wait_for()
     assert "https://" not in await page.get_by_role("main").inner_text()
     await assert_accessible(page)
+
+
+async def test_a_conflict_between_divergent_versions_names_both_authors(
+    devices: Devices, browser: Browser, home_folder: Path
+) -> None:
+    ana, ben = await devices.add("Ana"), await devices.add("Ben")
+    anas, bens = write(home_folder / "anas", brief="first"), home_folder / "bens"
+    await ana.sync.add("boats/Campaign", anas)
+    await ben.sync.add("boats/Campaign", bens)
+    await ben.until_sync(lambda report: report.present)
+    await ben.stop()
+    write(anas, brief="by Ana")
+    await eventually(lambda: ana.ls("boats"), lambda files: files[0].size_bytes == len("by Ana"))
+    await ana.stop()
+    write(bens, brief="Ben's text")
+    await ben.start()
+    await eventually(lambda: ben.ls("boats"), lambda files: files[0].shared_by == "Ben")
+    await ana.start()
+
+    page = await browser.open(await ben.ui())
+    await page.get_by_role("link", name="Synced folders").click()
+    await page.get_by_text("Ana and Ben both changed it").wait_for()
