@@ -20,6 +20,7 @@ from trimaran.settings import HomeOptions
 
 from . import tracker
 from .disk import DISKS, Disk, Killed
+from .files import Entry
 from .loop import Process
 from .network import NETWORK, PORT
 
@@ -55,6 +56,7 @@ class Device:
         self.history_bytes: int | None = None
         self.edited_at = 0.0  # When the user last changed the folder.
         self.edited_paths: set[str] = set()
+        self.changed_modes: set[Entry] = set()
 
     @property
     def publishes(self) -> bool:

@@ -101,6 +101,8 @@ class Observer:
         tree = self._contents.on_disk(device.folder)
         if tree != self._last_read.get(device):
             self._last_read[device] = tree
+            # A file keeps its local mode when the group moves it.
+            device.edited_paths.update(path for path, entry in tree.items() if entry in device.changed_modes)
             self._trace.note(device.name, "  has:", describe(tree))
             self._oracle.check_disk(device, tree)
         return tree

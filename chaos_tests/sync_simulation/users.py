@@ -60,6 +60,7 @@ class Users:
                 path = choose(files)
                 with self._changing(device, "chmods", path):
                     (device.folder / path).chmod(0o644 if tree[path].executable else 0o755)
+                device.changed_modes.add(tree[path]._replace(executable=not tree[path].executable))
             case "mkdir":
                 path = choose(names)
                 if path not in tree and _can_create(device, tree, path):
