@@ -62,6 +62,7 @@ nav:
       - reference/settings.md
       - reference/json.md
       - reference/sync.md
+      - reference/ignore.md
       - reference/exit-codes.md
       - reference/python.md
       - reference/fsspec.md

@@ -86,6 +86,9 @@ def secret_file(path: Path) -> str:
     return ""
 
 
+# A password database is always encrypted, so a member gains nothing by planting one for the user to overwrite.
+# Unlike with other secrets, edits to one that the group already has therefore need no consent.
+ENCRYPTED_SUFFIX: Final = ".kdbx"
 # Certificates and Keynote files use these too, so the content decides.
 _KEY_SUFFIXES: Final = (".pem", ".key")
 # The header of PEM, OpenSSH and OpenPGP keys.

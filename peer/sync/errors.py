@@ -235,7 +235,7 @@ def stale_copy(copy: WorkingCopy, head: t.FileView, *, is_own_work: bool) -> Tri
 
 
 def would_delete_excluded(copy: WorkingCopy, paths: list[str]) -> TrimaranError:
-    """Return the error for a manual version that lacks index `paths`, because a two-way folder excludes them."""
+    """Return the error for a manual version that lacks index `paths`, because they are ignored or excluded."""
     named = format_names(sorted(path_in_share(path) or path for path in paths))
     return ConflictError(
         f"{copy.label} has files that this folder's patterns leave out ({named}). Nothing was shared.",

@@ -10,9 +10,10 @@ Paths are those of the index, so they start with the working copy's own name. Fu
 from __future__ import annotations
 
 import os
+import posixpath
 import stat
 import unicodedata
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import cache, cached_property
 from pathlib import Path
@@ -21,8 +22,17 @@ from typing import Final
 from msgspec.structs import replace
 
 from peer.home.records import FolderConfig, PathIssue, WorkingCopy
-from peer.paths import base_name, canonical_name, conflict_copy_path, fold_case, parent_of, path_in_share
+from peer.paths import (
+    base_name,
+    canonical_name,
+    conflict_copy_path,
+    fold_case,
+    parent_of,
+    path_in_share,
+    with_ancestors,
+)
 from peer.patterns import DEFAULT_IGNORES, SECRETS, TOP_LEVEL_IGNORES, Patterns
+from peer.storage.ignores import Ignores
 from peer.storage.plan import Plan, Selector, Step
 from peer.storage.scanner import ScanOptions
 from peer.storage.secret_files import has_key_suffix, secret_folder_markers, secret_reason
@@ -30,12 +40,13 @@ from peer.storage.store import Store
 from peer.storage.unsafe_paths import first_unsafe_path
 from peer.sync import errors
 from peer.sync.state import folder_settings
-from trimaran.errors import DeniedError
+from trimaran.errors import DeniedError, TrimaranError
 from trimaran.values import exact_pattern
 
 _IN_THE_WAY: Final = PathIssue(
     "name-clash", "a secret, ignored or excluded local entry is in its way; move that out of the folder"
 )
+_IGNORED_HERE: Final = PathIssue("ignored", "the group's version would replace an ignored local entry")
 _TOP_LEVEL_IGNORES: Final = Patterns([fold_case(pattern) for pattern in TOP_LEVEL_IGNORES])
 # Stands for a name that no pattern mentions. No file can have it.
 _UNRELATED_NAME: Final = "\0"
@@ -114,12 +125,14 @@ class PrivatePaths:
     def blocked_paths(self, plan: Plan) -> dict[str, PathIssue]:
         """Return the paths at which a merge would set aside a private entry, or adopt it under another spelling."""
         list_names = cache(lambda folder: set(os.listdir(folder)))  # noqa: PTH208 - only names are needed
-        blocked = {}
+        blocked, ignores = {}, ignores_of(self._copy, self._folder)
         for step in (*plan.keeps, *(step for step in plan.puts if step.is_conflict)):
             try:
                 on_disk = self._spelling_on_disk(step.path, list_names)
                 if on_disk is None or self._exposes(step, on_disk, plan.conflict_label):
                     blocked[step.path] = _IN_THE_WAY
+                elif step.is_conflict and (ignores.covers(on_disk) or any(ignores.private_paths(on_disk))):
+                    blocked[step.path] = _IGNORED_HERE
             except (FileNotFoundError, NotADirectoryError):
                 continue  # The entry is gone, which the updater will notice.
             except PermissionError:
@@ -135,12 +148,10 @@ class PrivatePaths:
 
         def is_exposed(path: str) -> bool:
             new_path = name + path.removeprefix(copy.top)
-            if (
-                (copy.folder / path).is_symlink()
-                and self.may_capture(new_path)
-                and not self.may_capture(path)
-            ):
-                return True
+            if (copy.folder / path).is_symlink():
+                target = str((copy.folder / path).readlink())
+                if self.may_capture(new_path, target) and not self.may_capture(path, target):
+                    return True
             rules = self._matching_rules(path, is_folder=False)
             return rules is not None and not rules.is_private(new_path, is_folder=False)
 
@@ -150,12 +161,23 @@ class PrivatePaths:
             return os.path.lexists(copy.path) and selector.selects(name) and not selector.selects(copy.top)
         return any(is_exposed(path) for path, is_folder in self._walk(copy.top) if not is_folder)
 
-    def may_capture(self, link: str) -> bool:
-        """Whether a link at this path could lead later writes to a private path into a publishable file.
+    def may_capture(self, link: str, target: str) -> bool:
+        """Whether a link could lead later writes to a private path into a publishable file.
 
-        The link's target does not matter, because a later version can turn it into a directory or another link.
+        That takes a pattern which is stricter below the link, or more lenient below its target, than elsewhere. Only
+        the paths count, because a later version can turn the target into a directory, or into another checked link.
         """
-        if self._has_directory_patterns or has_key_suffix(link):
+        try:
+            stricter, lenient = self._special_directories
+        except TrimaranError:  # The patterns lead through too many directories.
+            return True
+        named = posixpath.normpath(f"{link}/../{target}")
+        resolved = os.path.relpath(os.path.realpath(self._copy.folder / named), self._copy.folder)
+        for patterns, path in ((stricter, link), (lenient, named), (lenient, resolved)):
+            entry = fold_case(f"{path}/{_UNRELATED_NAME}")
+            if patterns.match(path_in_share(entry)) or (not self._folder.name and patterns.match(entry)):
+                return True
+        if has_key_suffix(link):
             return True
         return any(
             rules.is_private(path, is_folder=False)
@@ -253,16 +275,28 @@ class PrivatePaths:
                     yield path, is_folder
 
     @cached_property
-    def _has_directory_patterns(self) -> bool:
-        """Whether the patterns can hold back a file in one publishable directory, but not in another.
-
-        Without such patterns, a write through a link is judged the same at both of its paths.
-        """
-        patterns = (*self._options.exclude, *self._folder.exclude, *self._folder.include)
-        # Like a negation, an allowed secret also applies to everything in a directory of that name.
-        return bool(self._options.allow_secrets) or any(
-            pattern.startswith("!") or "/" in pattern.strip("/") for pattern in patterns
+    def _special_directories(self) -> tuple[Patterns, Patterns]:
+        """Patterns that match `_UNRELATED_NAME` in the directories with stricter, and with more lenient, rules."""
+        stricter, lenient = set[str](), set[str]()
+        for pattern in (*self._options.exclude, *self._folder.exclude):
+            (lenient if pattern.startswith("!") else stricter).add(fold_case(pattern.removeprefix("!")))
+        # `may_capture` accepts a link only where everything is included, so only exceptions to `include` matter.
+        not_included = (pattern for pattern in self._folder.include if pattern.startswith("!"))
+        for pattern in (*self._options.allow_secrets, *not_included):
+            (stricter if pattern.startswith("!") else lenient).add(fold_case(pattern.removeprefix("!")))
+        return Patterns([*_leading_directories(stricter)]), Patterns(
+            [*_leading_directories(lenient), *lenient]
         )
+
+
+def _leading_directories(patterns: Iterable[str]) -> set[str]:
+    """Return patterns for `_UNRELATED_NAME` in each directory that the start of one of the `patterns` matches."""
+    starts: set[str] = set()
+    for pattern in patterns:
+        if "/" in pattern.rstrip("/") and not pattern.startswith("**/"):
+            starts.add("")
+        starts.update(f"/{start}" for start in with_ancestors([parent_of(pattern.strip("/"))]))
+    return {f"{start}/{_UNRELATED_NAME}" for start in starts - {"/**"}}
 
 
 def has_other_spelling(path: Path) -> bool:
@@ -296,8 +330,16 @@ def scan_options(store: Store, own: FolderConfig, folder: FolderConfig | None) -
         allow_secrets += folder.allow_secrets
     received_links = store.index.received_links() if dereference else ()
     return ScanOptions(
-        exclude=exclude, allow_secrets=allow_secrets, dereference=dereference, received_links=received_links
+        exclude=exclude,
+        allow_secrets=allow_secrets,
+        dereference=dereference,
+        received_links=received_links,
+        in_group_folder=folder is not None and not folder.name,
     )
+
+
+def ignores_of(copy: WorkingCopy, folder: FolderConfig | None) -> Ignores:
+    return Ignores(Path(copy.path), in_group_folder=folder is not None and not folder.name)
 
 
 def private_paths_of(store: Store, copy: WorkingCopy, folder: FolderConfig) -> PrivatePaths:

@@ -103,7 +103,7 @@ class LocalFiles:
         if report is not None and report.mode != "mirror" and not report.command:
             codes = {share.code for share in report.skipped if share.name == name}
             codes |= {
-                issue.code for issue in report.conflicts if issue.path.startswith(f"{report.folder}/{name}/")
+                issue.code for issue in report.ignored if issue.path.startswith(f"{report.folder}/{name}/")
             }
             if codes & {"pinned", "unsafe-path", "target-exists"}:
                 return Path(report.folder)

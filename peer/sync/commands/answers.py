@@ -9,8 +9,10 @@ from cluster.api.tasks import finish_in_thread
 from peer.home.records import FolderConfig
 from peer.paths import path_in_share
 from peer.patterns import DEFAULT_IGNORES, Patterns
+from peer.storage.ignores import WITHHELD
 from peer.storage.store import Store
 from peer.sync.commands.folders import Folders
+from peer.sync.private_paths import ignores_of
 from peer.sync.state import folder_settings
 from peer.sync.state.copies import LiveCopy, WorkingCopies
 from trimaran.reports import Answer
@@ -29,8 +31,12 @@ class Answers:
         Raises `TrimaranError` and `OSError`.
         """
         settings = folder
-        for live, paths in self._copies.held_paths(folder, kind).items():
-            copy = live.copy
+        for live, held in self._copies.held_paths(folder, kind).items():
+            copy, paths = live.copy, list(held)
+            if answer == "share":
+                # Releasing a directory does not allow the secrets in it, which the user has not seen.
+                await asyncio.to_thread(ignores_of(copy, folder).release, paths)
+                paths = [path for path in paths if held[path] != WITHHELD]
             if answer == "delete":
                 copy.mass_deletion = copy.mass_deletion | dict.fromkeys(paths, True)
                 await self._copies.save(live)

@@ -464,6 +464,8 @@ def _without_share(situation: Situation, folder: FolderConfig) -> Candidates:
     if not copy.share_id:
         if folder.publishes and disk.changes:
             yield Publish(0, disk.serial)
+        if copy.top in disk.ignored:
+            yield Status(SyncState.SKIPPED, "excluded", "it is ignored")
         yield _issue_status(disk.issues) or Status(
             SyncState.WAITING, "no-share", "the group has no such share yet"
         )
@@ -577,7 +579,10 @@ def _idle_status(situation: Situation) -> Status:
     if not has_version(copy, _target(situation) or head) or not copy.is_complete:
         message = f"the group has version {head.version}, by {head.shared_by}; to download it: {copy.update_command}"
         return Status(SyncState.BLOCKED, "stale-copy", message)
-    if status := _issue_status(copy.issues) or _issue_status(disk.issues):
+    missed = {
+        path: issue for path, issue in copy.issues.items() if not (folder and folder.skips_on_purpose(issue))
+    }
+    if status := _issue_status(missed) or _issue_status(disk.issues):
         return status
     if folder is None:
         return UP_TO_DATE
@@ -616,8 +621,10 @@ def _keeps_changing(copy: WorkingCopy) -> bool:
 
 
 def _has_changed_unsafe_path(situation: Situation) -> bool:
-    """Whether the user has changed an unsafe path that the last update skipped, which may have resolved the issue."""
-    skipped = {path for path, issue in situation.copy.issues.items() if issue.code == "unsafe-path"}
+    """Whether the user has changed an unsafe or ignored path that the last update skipped, which may have resolved the issue."""
+    skipped = {
+        path for path, issue in situation.copy.issues.items() if issue.code in ("unsafe-path", "ignored")
+    }
     return bool(skipped) and any(covering_path(path, skipped) for path in situation.disk.changes)
 
 

@@ -44,6 +44,7 @@ class DiskState(Struct, frozen=True, kw_only=True):
     # Changed paths that have not settled yet. Only publishing modes wait for them.
     busy: Collection[str] = ()
     issues: Mapping[str, PathIssue] = {}  # Paths that cannot be published.
+    ignored: Collection[str] = ()  # Paths that are left out on purpose.
     # Increases whenever the settled changes or the presence differ from the previous scan. Steps include it,
     # so that a step that failed is retried as soon as the files change.
     serial: int = 0

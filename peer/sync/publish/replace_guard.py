@@ -11,6 +11,7 @@ from peer.download.errors import share_label
 from peer.errors import translated_errors
 from peer.home.records import ShareRequest, WorkingCopy
 from peer.manifest import Manifest, ManifestError
+from peer.paths import path_in_share
 from peer.sharing.fetcher import Fetcher, FetchRequest
 from peer.sharing.file_rights import FilePermissions
 from peer.sharing.offers import Offers
@@ -18,6 +19,7 @@ from peer.storage.plan import Selector
 from peer.storage.store import Store
 from peer.sync import errors
 from peer.sync.planning import next_version
+from peer.sync.private_paths import ignores_of
 from peer.sync.state import folder_settings
 from peer.sync.state.copies import LiveCopy, WorkingCopies
 from peer.tracker.agent import TrackerAgent
@@ -75,7 +77,7 @@ class ReplaceGuard:
             # For a user who may not replace the share at all, the trackers' rejection is the better explanation.
             if is_stale and await self.may_replace(head):
                 raise errors.stale_copy(copy, head, is_own_work=not unseen)
-            if left_out := await asyncio.to_thread(self._excluded_group_files, copy):
+            if left_out := await asyncio.to_thread(self._excluded_group_files, copy, manifest):
                 raise errors.would_delete_excluded(copy, left_out)
         if checks_loss and theirs is not None:
             before, after = len(theirs.files), len(manifest.files)
@@ -157,16 +159,20 @@ class ReplaceGuard:
             if head.shared_by == self._agent.user and self._copies.synced_folder(other) is None
         )
 
-    def _excluded_group_files(self, copy: WorkingCopy) -> list[str]:
-        """Return the files of the base that a synced folder's patterns leave out, so that `share` would drop them. Blocks."""
+    def _excluded_group_files(self, copy: WorkingCopy, manifest: Manifest) -> list[str]:
+        """Return the files of the base that `share` would drop because they are ignored or not synced. Blocks."""
         folder = self._copies.synced_folder(copy)
+        ignores = ignores_of(copy, folder)
         if folder is None or not folder.publishes:
             folder = folder_settings.for_copy(self._store.database, copy, folder)
-        if not folder.receives or not folder.selection.has_patterns:
-            return []
         selector, rows = Selector(folder.selection), self._store.index.iter_rows(copy)
         files = (path for path, row in rows if not row.is_folder and path != copy.top)
-        return [path for path in files if not selector.selects(path)]
+        dropped = (path for path in files if manifest.entry_at(path_in_share(path))[0] is None)
+        return [
+            path
+            for path in dropped
+            if ignores.covers(path) or (folder.receives and not selector.selects(path))
+        ]
 
 
 def overwrite_warning(head: t.FileView, unseen: list[t.FileView]) -> str:

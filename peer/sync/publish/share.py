@@ -93,7 +93,8 @@ class SharePublisher:
             saved = folder_settings.for_copy(self._store.database, copy, folder)
             settings = folder_settings.with_options(saved, given, request.reset)
             repeated = folder_settings.with_options(saved, given, folder_settings.SHARE_SETTINGS).flags()
-            found = scan(Path(copy.path), scan_options(self._store, settings, group_folder))
+            options = scan_options(self._store, settings, group_folder)
+            found = scan(Path(copy.path), replace(options, in_group_folder=bool(folder and not folder.name)))
             raise_for_issues(found)
             selection = group_folder.selection if group_folder else Selection(settings.include)
             if selection.has_patterns and found.kind == "folder":

@@ -25,7 +25,7 @@ from peer.patterns import Patterns
 from peer.storage import sqlite_files
 from peer.storage.index import Row
 from peer.storage.plan import Plan, Policy, Selector, has_same_content
-from peer.storage.secret_files import secret_folder_markers
+from peer.storage.secret_files import ENCRYPTED_SUFFIX, secret_folder_markers
 from peer.storage.store import Store
 from peer.storage.unsafe_paths import git_markers_above, iter_unsafe_paths
 from peer.storage.update import clashing_paths, displaces_open_database
@@ -72,7 +72,14 @@ class Guards:
         """Return the paths at which a merge would make a secret, ignored or excluded entry publishable."""
         if job.folder is None or job.policy is not Policy.MERGE:
             return {}
-        return private_paths_of(self._store, job.copy, job.folder).blocked_paths(plan)
+        blocked = private_paths_of(self._store, job.copy, job.folder).blocked_paths(plan)
+        # A password database that the scan has accepted is the group's, so it may have conflicts like any file.
+        changes = job.live.local.observation.changes
+        return {
+            path: issue
+            for path, issue in blocked.items()
+            if not (path.endswith(ENCRYPTED_SUFFIX) and changes.get(path))
+        }
 
     def _capturing_links(self, job: UpdateJob, plan: Plan) -> dict[str, PathIssue]:
         """Return the links that a plan creates, and through which the folder could publish private paths.
@@ -84,11 +91,11 @@ class Guards:
             return {}
         private_paths = private_paths_of(self._store, job.copy, folder)
         allowed = Patterns(folder.allow_unsafe)
-        links = (step.path for step in plan.puts if step.new and step.new.link_target)
+        links = {step.path: step.new.link_target for step in plan.puts if step.new and step.new.link_target}
         return {
             path: _CAPTURING_LINK
-            for path in links
-            if private_paths.may_capture(path) and not allowed.match(path_in_share(path))
+            for path, target in links.items()
+            if private_paths.may_capture(path, target) and not allowed.match(path_in_share(path))
         }
 
     def fits_issue_limit(self, job: UpdateJob, issues: Mapping[str, PathIssue]) -> bool:

@@ -28,6 +28,7 @@ from peer.paths import (
     with_ancestors,
 )
 from peer.storage import atomic, sqlite_files
+from peer.storage.ignores import is_rule_file
 from peer.storage.index import ContentScope, FileStatus, Row, TrashReason
 from peer.storage.plan import (
     LocalChanges,
@@ -202,7 +203,7 @@ class Merger:
         private_paths = private_paths_of(self._store, copy, job.folder)
 
         def is_protected(path: str) -> bool:
-            is_unsafe = first_unsafe_path("", [path_in_share(path)]) is not None
+            is_unsafe = first_unsafe_path("", [path_in_share(path)]) is not None or is_rule_file(path)
             return is_unsafe or bool(covering_path(path, blocked)) or private_paths.is_private_file(path)
 
         label = conflict_label(copy.user, time.time())

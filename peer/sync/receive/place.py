@@ -18,13 +18,14 @@ from peer.download.space import DiskSpace
 from peer.home.records import PendingSwitch, Selection
 from peer.sharing.offers import Offers
 from peer.storage import sqlite_files
-from peer.storage.plan import Plan, Step
+from peer.storage.plan import Plan, Policy, Step
 from peer.storage.staging import allocated_bytes
 from peer.storage.store import Store
 from peer.storage.threads import FileThreads, OnRead
 from peer.storage.trash import Trash
 from peer.storage.update import Outcome, Updater
 from peer.sync import errors
+from peer.sync.private_paths import ignores_of
 from peer.sync.receive.guards import Guards
 from peer.sync.receive.job import OutdatedPlanError, UpdateJob, Work, kept_files, unplaced_content
 from peer.sync.receive.quota import FolderQuota
@@ -38,7 +39,9 @@ log = logging.getLogger("trimaran.peer.sync")
 
 PLANS_MAX: Final = 4  # The most plans that one step applies, if the local files keep changing.
 # These paths are skipped on purpose. Any other issue leaves the update incomplete, so that it is retried.
-_PERSISTENT_ISSUES: Final = frozenset({"unsafe-path", "unsafe-link", "keeps-changing", "side-file"})
+_PERSISTENT_ISSUES: Final = frozenset(
+    {"unsafe-path", "unsafe-link", "keeps-changing", "side-file", "ignored"}
+)
 
 
 @dataclass(eq=False)
@@ -116,9 +119,13 @@ class Placer:
                 umask,
                 protects_idle_databases=job.is_two_way,
             )
-            outcome = updater.apply_plan(
-                batch, is_trusted, is_atomic=work.checked_by is not None, before_switch=record_switch
-            )
+            # A mirror keeps no local files, so it has none to protect.
+            is_mirror = job.policy is Policy.MIRROR or work.checked_by is not None
+            changed = (step.path for step in (*batch.drops, *batch.puts) if not is_mirror)
+            with ignores_of(copy, self._copies.synced_folder(copy)).protecting(changed):
+                outcome = updater.apply_plan(
+                    batch, is_trusted, is_atomic=work.checked_by is not None, before_switch=record_switch
+                )
             issues = work.issues | outcome.issues
             if not self._guards.fits_issue_limit(job, issues):
                 # One path that the disk has rejected is enough to keep the update incomplete, so that it is retried.

@@ -25,15 +25,16 @@ from peer.patterns import Patterns
 from peer.storage import sqlite_files
 from peer.storage.atomic import Tree, stores_executable_bit
 from peer.storage.hasher import ctime_to_record
+from peer.storage.ignores import IGNORED
 from peer.storage.index import ContentScope, FileStatus, Row, Signature
 from peer.storage.plan import FOLDER_ROW, Selector
 from peer.storage.scanner import UNCHANGED_FILE, Scan, ScanOptions, scan
-from peer.storage.secret_files import has_key_suffix, secret_reason
+from peer.storage.secret_files import ENCRYPTED_SUFFIX, has_key_suffix, secret_reason
 from peer.storage.store import NO_RESOURCES, Store, open_in_copy
 from peer.storage.threads import OnRead
 from peer.storage.untracked import untracked
 from peer.sync.planning.situation import Presence
-from peer.sync.private_paths import PrivatePaths, scan_options
+from peer.sync.private_paths import PrivatePaths, ignores_of, scan_options
 from peer.sync.state import folder_settings
 from peer.sync.state.local_state import Change, Observation
 from peer.sync.state.metadata import is_disk_unavailable
@@ -94,6 +95,8 @@ class Comparison:
             found.presence = Presence.AWAY
         elif not os.path.lexists(copy.path):
             found.presence = Presence.DELETED if rows or index.has_rows(copy) else Presence.PRESENT
+            if ignores_of(copy, folder).covers(copy.top, is_folder=rows.get(copy.top) == FOLDER_ROW):
+                found.ignored[copy.top] = IGNORED
             if copy.deletion and copy.deletion.spreads:
                 found.changes = dict.fromkeys(rows)
         elif folder is not None:
@@ -186,10 +189,11 @@ class Comparison:
         # could send a harmless file with a secret's name, and could even make this device publish it once.
         known = _PathsWhere(rows, _is_intact_group_file)
         unchanged = _PathsWhere(rows, lambda row: row is _UNCHANGED_ROW)
+        shared = _PathsWhere(rows, lambda row: row.is_file and row.scope is ContentScope.GROUP)
         try:
             scanned = scan(
                 Path(copy.path),
-                replace(options, known=known, unchanged=unchanged, skips_mounts=True),
+                replace(options, known=known, shared=shared, unchanged=unchanged, skips_mounts=True),
                 self.only,
             )
         except TrimaranError as error:
@@ -200,7 +204,8 @@ class Comparison:
             return
         # In a group folder, a member may have chosen the name of a share that is a single file.
         needs_check = copy.top not in known or has_key_suffix(copy.top)
-        if scanned.kind == "file" and not folder.name and needs_check:
+        needs_check &= not (copy.top in shared and copy.top.endswith(ENCRYPTED_SUFFIX))
+        if copy.top in scanned.files and not folder.name and needs_check:
             _check_single_file(scanned, options)
         _ignore_unstored_modes(scanned, rows)
         skipped = {*scanned.ignored, *scanned.issues}
@@ -209,7 +214,17 @@ class Comparison:
         # together with a file.
         leftovers = set(with_ancestors(scanned.ignored)) - rows.keys() - {copy.top}
         private_paths = PrivatePaths(copy, folder, options)
-        for path, change in _differences(scanned, rows).items():
+        differences, ignores = _differences(scanned, rows), ignores_of(copy, folder)
+        # Deleting an ignored file here deletes neither it nor its directory for the group.
+        deleted = {
+            path
+            for path, change in differences.items()
+            if change is None and not covering_path(path, skipped)
+        }
+        leftovers |= deleted.intersection(
+            with_ancestors(path for path in deleted if ignores.covers(path, is_folder=rows[path].is_folder))
+        )
+        for path, change in differences.items():
             is_folder = change is FOLDER_ROW or (change is None and rows[path].is_folder)
             is_selected = path == copy.top or selector.selects(path, is_folder=is_folder)
             is_scanned = self.only is None or covering_path(path, self.only)
@@ -225,7 +240,7 @@ class Comparison:
             is_unchanged &= issue != sqlite_files.IN_USE
             if not is_unchanged and (selector.selects(path) and selector.selects(path, is_folder=True)):
                 found.issues[path] = issue
-        found.ignored = dict.fromkeys(scanned.ignored)
+        found.ignored = scanned.ignored
 
     def _find_deviations(self, folder: FolderConfig, rows: Mapping[str, Row], found: Observation) -> None:
         """Find what differs from the rows in a folder that only receives, except its hook's output."""

@@ -19,9 +19,10 @@ from typing import Final
 
 from cluster.api.tasks import TaskSet, finish_in_thread, wait_for_event
 from peer.home.records import LocalDeletion, WorkingCopy
-from peer.paths import outermost_paths
+from peer.paths import outermost_paths, parent_of
 from peer.settings import Timings
 from peer.sharing.offers import Offers
+from peer.storage.ignores import is_rule_file
 from peer.storage.index import Index, Row
 from peer.storage.store import Store
 from peer.storage.threads import Author, FileThreads, OnRead
@@ -149,7 +150,7 @@ class Scanner:
             if not is_path_reused:
                 is_deleted = found.presence is Presence.DELETED
                 if found.presence is not Presence.AWAY and is_deleted != (copy.deletion is not None):
-                    spreads = self._copies.is_plain_entry(live)
+                    spreads = self._copies.is_plain_entry(live) and copy.top not in found.ignored
                     copy.deletion = LocalDeletion(time.time(), spreads) if is_deleted else None
                     live.is_deletion_settled = False
                     await self._copies.save_if_possible(live)
@@ -194,7 +195,8 @@ class Scanner:
         )
         if paths is None or not can_scan_part:
             return None
-        subtrees = outermost_paths({*paths, *live.local.observation.changes})
+        ruled = filter(None, map(parent_of, filter(is_rule_file, paths)))  # Their ignore rules have changed.
+        subtrees = outermost_paths({*paths, *ruled, *live.local.observation.changes})
         return None if live.copy.top in subtrees or len(subtrees) > PATHS_MAX else subtrees
 
     def _record(self, live: LiveCopy, found: Observation) -> None:

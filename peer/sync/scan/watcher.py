@@ -23,6 +23,7 @@ from peer.home.records import FolderConfig, WorkingCopy
 from peer.paths import covering_path, is_internal_name, parent_of
 from peer.settings import Timings
 from peer.storage import sqlite_files
+from peer.storage.ignores import is_rule_file
 from peer.storage.plan import Selector
 from peer.sync.scan.scanner import Scanner
 from peer.sync.state.copies import WorkingCopies
@@ -125,7 +126,9 @@ class Watcher:
                     elif _may_need_repair(live.copy, folder, changed):
                         # A mirror is always scanned completely, so one scan should cover a burst of changes.
                         self._scanner.schedule(live, changed, self._timings.settle_seconds)
-            if needs_top_level:
+            if any(map(is_rule_file, by_top)):
+                await self._scan_folder(folder)
+            elif needs_top_level:
                 await self._scan_top_level(folder)
 
     async def _scan(self, folders: Iterable[FolderConfig]) -> None:

@@ -25,7 +25,7 @@ from cluster.api import types as t
 from cluster.api.tasks import KeyedLocks, TaskSet, finish_in_thread
 from peer.download.download import Download
 from peer.download.downloads import Downloads
-from peer.home.records import FolderConfig, GetRequest, GroupKey, ShareRequest, WorkingCopy
+from peer.home.records import FolderConfig, GetRequest, GroupKey, PathIssue, ShareRequest, WorkingCopy
 from peer.paths import may_overlap, parent_of, path_in_share
 from peer.sharing.offers import Offers
 from peer.storage.atomic import remove_tree
@@ -264,12 +264,14 @@ class WorkingCopies:
     def in_folder(self, folder: FolderConfig) -> list[LiveCopy]:
         return [live for live in self.within(folder.path) if self.synced_folder(live.copy) == folder]
 
-    def held_paths(self, folder: FolderConfig, code: str) -> dict[LiveCopy, list[str]]:
+    def held_paths(self, folder: FolderConfig, code: str) -> dict[LiveCopy, dict[str, PathIssue]]:
         """Return the paths of a folder that are not published because of an issue with this code."""
         return {
             live: paths
             for live in self.in_folder(folder)
-            if (paths := [path for path, issue in live.local.disk.issues.items() if issue.code == code])
+            if (
+                paths := {path: issue for path, issue in live.local.disk.issues.items() if issue.code == code}
+            )
         }
 
     # --- changes --------------------------------------------------------------------------------

@@ -34,7 +34,7 @@ class Observation(Struct):
     added: dict[str, None] = {}  # The untracked paths of a receive-only folder.
     conflicts: dict[str, None] = {}  # The conflict copies. Dictionaries with None values serve as sets here.
     issues: dict[str, PathIssue] = {}  # The paths that cannot be published, and why.
-    ignored: dict[str, None] = {}  # The paths that an ignore pattern excludes.
+    ignored: dict[str, PathIssue] = {}  # The paths that are left out on purpose.
     row_updates: dict[str, Row] = {}  # New statuses and signatures for the index.
     # The signature and ctime of files that have their row's size but other content, so that they are not hashed
     # again while they look the same.
@@ -135,6 +135,7 @@ class LocalState:
             added=found.added.keys(),
             busy=timings.keys() - ready,
             issues=found.issues,
+            ignored=found.ignored,
             serial=self.disk.serial + (not is_same),
         )
 

@@ -183,6 +183,7 @@ class FolderReports:
             present=present,
             pending=pending,
             skipped=sorted(report.skipped, key=lambda skipped: skipped.name),
+            ignored=list(islice(self._ignored(folder), PATHS_MAX)),
             conflicts=sorted(report.conflicts, key=lambda conflict: conflict.path),
             unpublished=sorted(report.unpublished)[:PATHS_MAX],
             missing=sorted(report.missing)[:PATHS_MAX],
@@ -235,6 +236,13 @@ class FolderReports:
         folder = self._copies.effective_folder(live)
         return folder is not None and folder.mode == "mirror"
 
+    def _ignored(self, folder: FolderConfig) -> Iterator[Conflict]:
+        """Yield the paths that a folder skips on purpose."""
+        for live in self._copies.in_folder(folder):
+            for path, issue in (live.copy.issues | live.local.observation.ignored).items():
+                if folder.skips_on_purpose(issue):
+                    yield Conflict(path=str(live.copy.folder / path), reason=issue.message, code=issue.code)
+
     def _conflicts(self, live: LiveCopy, folder: FolderConfig) -> Iterator[Conflict]:
         """Yield the paths of a working copy that need the user's attention: conflict copies and skipped paths."""
         copy = live.copy
@@ -243,7 +251,7 @@ class FolderReports:
             if "/" in path and os.path.lexists(copy.folder / path):
                 yield _conflict_copy(copy.folder / path, conflict_original_path(path) or path)
         for path, issue in (*copy.issues.items(), *live.local.disk.issues.items()):
-            if issue.code not in QUESTIONS:
+            if issue.code not in QUESTIONS and not folder.skips_on_purpose(issue):
                 yield Conflict(path=str(copy.folder / path), reason=issue.message, code=issue.code)
         # A mirror treats some working copies as receive-only, so their local changes are not reverted.
         is_spared = folder.mode == "mirror" and not self._is_mirrored(live)

@@ -166,7 +166,7 @@ class Rollout:
             return "unwanted", reason
 
         # These messages name a private file.
-        if status.code in ("secrets", "other-spelling", "not-shareable", "unreadable"):
+        if status.code in ("secrets", "other-spelling", "ignore-file", "not-shareable", "unreadable"):
             return ("done", "") if has_arrived else ("failed", "a local file is in the way")
         if status.state is SyncState.BLOCKED:
             return "failed", reason

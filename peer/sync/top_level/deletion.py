@@ -29,6 +29,7 @@ from peer.storage.update import DiskInspector, Updater, recover
 from peer.sync import errors
 from peer.sync.planning.planner import REMOVED, has_version
 from peer.sync.planning.situation import ApplyDeletion, DeleteShare, Presence, Situation
+from peer.sync.private_paths import ignores_of
 from peer.sync.scan.scanner import Scanner
 from peer.sync.state.copies import LiveCopy, WorkingCopies
 from peer.sync.state.metadata import is_disk_unavailable
@@ -120,7 +121,8 @@ class Deletions:
                 updater = Updater(
                     copy, rows, store, None, time.time(), Policy.MERGE, protects_idle_databases=True
                 )
-                outcome = updater.apply_plan(plan, lambda _: False)
+                with ignores_of(copy, folder).protecting(rows):
+                    outcome = updater.apply_plan(plan, lambda _: False)
             store.index.apply_row_changes(copy, outcome.rows, saves_copy=True)
             for path, issue in outcome.issues.items():
                 raise ConflictError(f"{path}: {issue.message}", code=issue.code)

@@ -20,6 +20,7 @@ from peer.home.records import FolderConfig, GroupKey, PathIssue, WorkingCopy
 from peer.paths import METADATA_FOLDER, PathError, check_share_name, with_ancestors
 from peer.patterns import TOP_LEVEL_IGNORES, Patterns
 from peer.storage import sqlite_files
+from peer.storage.ignores import IGNORE_FILE
 from peer.storage.store import Store
 from peer.storage.update import unchanged_entries
 from peer.sync.planning.next_version import is_mass_deletion
@@ -269,7 +270,9 @@ def _list_top_level(folder: FolderConfig) -> set[str]:
 def _is_ignored(folder: FolderConfig, path: Path) -> bool:
     """Whether a new entry at the top of a two-way folder is left out without a report. Blocks."""
     is_folder = path.is_dir()
-    if Patterns((*TOP_LEVEL_IGNORES, ".*", *folder.exclude)).match(path.name, is_folder=is_folder):
+    if Patterns((*TOP_LEVEL_IGNORES, ".*", f"!{IGNORE_FILE}", *folder.exclude)).match(
+        path.name, is_folder=is_folder
+    ):
         return True
     if sqlite_files.is_side_file(str(path)):
         return True

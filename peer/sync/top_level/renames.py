@@ -27,7 +27,7 @@ from peer.storage.unsafe_paths import reject_homes
 from peer.storage.update import recover, unchanged_entries
 from peer.sync import errors
 from peer.sync.planning.situation import Move, RenameShare, SetAside, Situation
-from peer.sync.private_paths import private_paths_of, require_safe_name
+from peer.sync.private_paths import ignores_of, private_paths_of, require_safe_name
 from peer.sync.scan.scanner import Scanner
 from peer.sync.state import folder_settings
 from peer.sync.state.copies import LiveCopy, WorkingCopies
@@ -186,7 +186,8 @@ class Renames:
                 and copy.top != name
                 and (moves_untracked or self._store.index.has_rows(copy))
             ):
-                with Tree(copy.folder) as tree:
+                names = old_top, name
+                with ignores_of(copy, folder).protecting(names, renamed=names), Tree(copy.folder) as tree:
                     rename_new(tree.at(old_top), tree.at(name))
                     sync_open_folder(tree.root)
                 log.info("renamed %r to %r", copy.path, name)

@@ -171,7 +171,8 @@ function Activity({ folder }) {
 function Items({ folder, members }) {
   const [limit, setLimit] = useState(ITEMS_SHOWN);
   const conflicts = conflictsOf(folder);
-  const paths = folder.conflicts
+  const acceptable = folder.ignored.filter(({ code }) => code === "unsafe-path" && !folder.name);
+  const paths = [...folder.conflicts, ...acceptable]
     .filter((issue) => !conflicts.includes(issue))
     .map((issue) => ({ ...issue, ...locate(folder, issue.path), title: shortPath(folder, issue.path) }));
   // The reason of a share repeats that of its first path, its question, or the outage.

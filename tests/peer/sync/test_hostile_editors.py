@@ -65,7 +65,7 @@ async def test_an_included_link_neither_replaces_nor_serves_a_file_that_is_not_i
         files += [FileEntry("guessed", 7, blake3_digest(b"private")), FileEntry("script", 0, EMPTY)]
         links = [LinkEntry("x.md", "guessed"), LinkEntry("y.md", "script")]
         await mal.publish("project", Manifest.of("folder", files, [], links))
-        await ben.until_sync(lambda report: report.reason_code == "unsafe-link")
+        await ben.until_sync(lambda report: report.reason_code == "unsafe-link" or report.ignored)
     assert read(bens) == {"a.md": b"", "guessed": b"private", "script": b"own"}
 
 
@@ -181,7 +181,7 @@ async def test_a_forged_skip_does_not_complete_a_git_repository(devices: Devices
         stamp = head.lineage.stamp + 1
         manifest = Manifest.of("folder", [FileEntry("d/HEAD", 0, EMPTY, stamp=stamp)])
         await eve.publish("project", manifest, lineage=Lineage(((stamp, stamp),)))
-        await ana.until_sync(lambda report: report.reason_code == "unsafe-path" or (anas / "d/HEAD").exists())
+        await ana.until_sync(lambda report: report.ignored or (anas / "d/HEAD").exists())
     assert not (anas / "d/HEAD").exists()
 
 

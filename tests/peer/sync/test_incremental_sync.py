@@ -59,13 +59,13 @@ async def test_a_change_cannot_complete_a_git_repository_with_unchanged_files(
     await ben.sync.add("boats/data", bens, mode="receive-only")
     await until_idle(ben)
     await ana.share(write(tmp_path / "data", {added: "2", "other": "2"}), replace=True)
-    await ben.until_sync(lambda report: report.reason_code == "unsafe-path")
+    await ben.until_left_out("unsafe-path")
     assert read(bens) == {"repo/HEAD": b"1", "other": b"2"}
 
     # The skipped path is still reported after a version that does not touch it.
     await ana.share(write(tmp_path / "data", other="3"), replace=True)
     await arrives(bens / "other", "3")
-    await ben.until_sync(lambda report: report.reason_code == "unsafe-path")
+    await ben.until_left_out("unsafe-path")
 
 
 async def test_a_new_name_that_clashes_with_an_unchanged_file_is_skipped(

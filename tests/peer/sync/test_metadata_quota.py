@@ -448,7 +448,7 @@ async def test_removing_a_share_frees_its_part_of_the_limit_on_skipped_paths(
     await mal.publish(
         "bait", Manifest.of("folder", [FileEntry(name, 0, blake3_digest(b"")) for name in links])
     )
-    await ben.until_sync(lambda report: "unsafe-path" in [skipped.code for skipped in report.skipped])
+    await ben.until_left_out("unsafe-path")
     await ana.share(write(tmp_path / "plans", {"hull": "honest", **links}))
     await ben.until_sync(lambda report: "over-quota" in [skipped.code for skipped in report.skipped])
     await mal.trackers.remove_file("boats", "bait")

@@ -53,8 +53,10 @@ async def published_paths(vic: Device, project: Path) -> set[str]:
 
 
 async def issues_of(vic: Device, code: str) -> set[str]:
-    report = await vic.until_sync(lambda report: any(each.code == code for each in report.conflicts))
-    return {Path(each.path).name for each in report.conflicts if each.code == code}
+    report = await vic.until_sync(
+        lambda report: any(each.code == code for each in report.conflicts + report.ignored)
+    )
+    return {Path(each.path).name for each in report.conflicts + report.ignored if each.code == code}
 
 
 @pytest.mark.parametrize("is_other_case", [False, True])
@@ -128,16 +130,21 @@ async def test_a_link_cannot_capture_later_writes_to_a_private_name(devices: Dev
         ({"allow_secrets": ["docs/"]}, {"app": "docs"}),
         # The next version could turn this file into a directory, without changing the link.
         ({"exclude": ["/services/*/prod.yml"]}, {"services/api": "../readme"}),
+        ({"allow_secrets": ["/.env"]}, {"docs/up": ".."}),
+        ({"allow_secrets": ["*.kdbx"]}, {"app": "trap.kdbx"}),
+        ({"exclude": ["**/config/prod.yml"]}, {"app/CONFIG": "../docs"}),
     ],
-    ids=["wildcard", "negation", "allowed-secret", "link-to-file"],
+    ids=["wildcard", "negation", "allowed-secret", "link-to-file", "root", "allowed-name", "any-level"],
 )
 async def test_links_need_permission_if_patterns_depend_on_directories(
     devices: Devices, tmp_path: Path, patterns: dict[str, list[str]], links: dict[str, str]
 ) -> None:
     project = tmp_path / "project"
     await start_victim(devices, project, allow_unsafe=["/current"], **patterns)
-    await receive(devices, project, ["docs/index"], link_entries(links | {"current": "docs"}))
-    assert links_in(project) == {"current"}
+    await receive(
+        devices, project, ["docs/index"], link_entries(links | {"current": "docs", "unrelated": "zz-last"})
+    )
+    assert links_in(project) == {"current", "unrelated"}
 
 
 async def test_a_link_cannot_capture_a_path_that_is_not_included(devices: Devices, tmp_path: Path) -> None:
@@ -156,7 +163,7 @@ async def test_a_link_that_is_in_place_already_is_not_reported(devices: Devices,
     await vic.sync.add(SHARE, tmp_path / "vics", exclude=EXCLUDE)
     await arrives(tmp_path / "vics/more", "1")
     report = await vic.until_sync(lambda report: report.sync_state in ("blocked", "partial", "up-to-date"))
-    assert report.conflicts == []
+    assert report.conflicts == report.ignored == []
 
 
 async def test_a_download_does_not_install_a_skipped_link(devices: Devices, tmp_path: Path) -> None:
@@ -165,11 +172,11 @@ async def test_a_download_does_not_install_a_skipped_link(devices: Devices, tmp_
     (source / "private").symlink_to("docs")
     await mal.share(source)
     await vic.sync.add("boats", vics, exclude=["private/"])
-    await vic.until_sync(lambda report: report.conflicts)
+    await vic.until_sync(lambda report: report.ignored)
     await vic.get(SHARE, vics, replace=True)
     assert links_in(vics) == set()
-    report = await vic.until_sync(lambda report: report.conflicts)
-    assert [(Path(issue.path).name, issue.code) for issue in report.conflicts] == [("private", "unsafe-link")]
+    report = await vic.until_sync(lambda report: report.ignored)
+    assert [(Path(issue.path).name, issue.code) for issue in report.ignored] == [("private", "unsafe-link")]
 
 
 async def test_the_web_ui_does_not_offer_a_link_to_an_excluded_path(devices: Devices, tmp_path: Path) -> None:
@@ -177,8 +184,8 @@ async def test_the_web_ui_does_not_offer_a_link_to_an_excluded_path(devices: Dev
     async with fake_seeder(devices, "mal") as mal:
         await mal.publish("project", Manifest.of("folder", [], ["docs"], [LinkEntry("door", "private")]))
         await vic.sync.add("boats", tmp_path / "vics", exclude=["private"])
-        report = await vic.until_sync(lambda report: report.conflicts)
-    assert [(Path(issue.path).name, issue.code) for issue in report.conflicts] == [("door", "unsafe-link")]
+        report = await vic.until_sync(lambda report: report.ignored)
+    assert [(Path(issue.path).name, issue.code) for issue in report.ignored] == [("door", "unsafe-link")]
 
 
 async def test_get_does_not_perform_a_blocked_rename(devices: Devices, tmp_path: Path) -> None:

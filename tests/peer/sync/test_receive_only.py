@@ -296,7 +296,10 @@ async def test_unsafe_paths_arrive_only_on_request(devices: Devices, crew: Path,
         await ana.share(write_paths(tmp_path / str(number), *paths), name=name, allow_secrets=["*"])
     await ben.sync.add("boats", crew, mode="receive-only")
     report = await ben.until_sync(
-        lambda report: [skipped.code for skipped in report.skipped] == ["unsafe-path"] * 5
+        lambda report: (
+            [skipped.code for skipped in report.skipped] + [path.code for path in report.ignored]
+            == ["unsafe-path"] * 5
+        )
     )
     assert all("with --allow-unsafe " in skipped.reason for skipped in report.skipped)
     await arrives(crew / "code/main.py", "main.py")
@@ -304,7 +307,7 @@ async def test_unsafe_paths_arrive_only_on_request(devices: Devices, crew: Path,
     arrived = set(read(crew))
     assert arrived == {f"code/{path}" for path in shares["code"]}
     await ben.get("boats/deep", crew)
-    await ben.until_sync(lambda report: len(report.skipped) == 4)
+    await ben.until_sync(lambda report: len(report.ignored) == 2)
     await ben.sync.add("boats", crew, mode="receive-only", allow_unsafe=["HEAD"])
     await arrives(crew / "HEAD/x", "x")
 

@@ -184,7 +184,7 @@ async def test_a_folder_is_not_blocked_by_an_unsafe_path_that_everyone_has_delet
     write(anas / "app/.vscode", tasks="tasks")
     await ana.sync.add("boats/campaign", anas)
     await ben.sync.add("boats/campaign", bens)
-    await ben.until_sync(lambda report: report.reason_code == "unsafe-path")
+    await ben.until_left_out("unsafe-path")
     if first_deleted_by == "ben":
         shutil.rmtree(bens / "app")
         await until(lambda: not (anas / "app/main").exists())
@@ -192,7 +192,9 @@ async def test_a_folder_is_not_blocked_by_an_unsafe_path_that_everyone_has_delet
     write(anas, last="last")
     await arrives(bens / "last", "last")
     for device in (ana, ben):
-        await device.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
+        await device.until_sync(
+            lambda report: report.sync_state is SyncState.UP_TO_DATE and not report.ignored
+        )
 
 
 @pytest.mark.parametrize("mode", ["two-way", "receive-only"])
@@ -210,9 +212,9 @@ async def test_deleting_an_unsafe_path_by_hand_resolves_its_skipped_deletion(
     await ben.sync.add("boats/campaign", bens, allow_unsafe=[".vscode"])
     await arrives(bens / "app/.vscode/tasks", "tasks")
     shutil.rmtree(bens / deleted)
-    await ana.until_sync(lambda report: report.reason_code == "unsafe-path")
+    await ana.until_left_out("unsafe-path")
     shutil.rmtree(anas / deleted)
-    await ana.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
+    await ana.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE and not report.ignored)
 
 
 async def test_repeating_sync_add_does_not_publish_excluded_files(devices: Devices, tmp_path: Path) -> None:
@@ -287,8 +289,8 @@ async def test_the_hints_of_a_folder_with_another_name_work_and_spare_excluded_f
     anas = write(tmp_path / "campaign", {"brief": "first", "notes": "ana's", "app/.vscode/tasks": "tasks"})
     await ana.share(anas)
     await ben.sync.add("boats/campaign", bens, mode=mode, exclude=["notes"])
-    report = await ben.until_sync(lambda report: report.reason_code == "unsafe-path")
-    pattern = shlex.split(report.reason.rpartition("--allow-unsafe")[2])
+    report = await ben.until_sync(lambda report: report.ignored or report.conflicts)
+    pattern = shlex.split((report.ignored or report.conflicts)[0].reason.rpartition("--allow-unsafe")[2])
     await ben.sync.add("boats/campaign", bens, exclude=["notes"], allow_unsafe=pattern)
     await arrives(bens / "app/.vscode/tasks", "tasks")
 

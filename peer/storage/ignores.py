@@ -1,0 +1,187 @@
+"""Applies ignore files, and recognizes virtual environments and caches.
+
+Members can change these rules, because they are files in the folder. A path that such a change stops ignoring is
+*withheld*: it is listed in the metadata directory, and is not published until the user agrees. Everything here blocks.
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+import threading
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
+from functools import cached_property
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from cluster.api.durable_files import write_durably
+from peer.home.records import PathIssue
+from peer.paths import (
+    METADATA_FOLDER,
+    base_name,
+    canonical_name,
+    is_internal_name,
+    outermost_paths,
+    parent_of,
+    with_ancestors,
+)
+from peer.patterns import Patterns, compile_ignore_file
+from trimaran.errors import TrimaranError, usage_error
+from trimaran.ownership import make_own_folder
+
+IGNORE_FILE: Final = ".trimaranignore"
+FILE_BYTES_MAX: Final = 64 << 10
+IGNORED: Final = PathIssue("ignored", "an ignore pattern matches it")
+WITHHELD: Final = PathIssue("secrets", "it was ignored until the group changed the rules")
+_INCLUDE_LINE: Final = "#include .gitignore"
+# The files that mark a generated directory; see PEP 405 and https://bford.info/cachedir/.
+_MARKERS: Final = {"pyvenv.cfg": "it is a virtual environment", "CACHEDIR.TAG": "it is a cache directory"}
+_RULE_FILES: Final = frozenset(map(canonical_name, (IGNORE_FILE, ".gitignore", *_MARKERS)))
+# Held while withheld paths change, because the shares of a group folder have one list.
+_lock = threading.Lock()
+
+
+class _Rules(NamedTuple):
+    """The ignore files that apply to the entries of one directory."""
+
+    levels: tuple[tuple[str, Patterns], ...] = ()  # Each with its directory and a slash, innermost first.
+    includes_git: bool = False
+    problem: PathIssue | None = None  # Nothing is published below a file that cannot be used.
+
+
+class Ignores:
+    """The rules for the share at `path`. Each ignore file is read once, when it is first needed.
+
+    As in the index, paths are relative to the share's parent. In a group folder, that directory's rules apply too.
+    """
+
+    def __init__(self, path: Path, *, in_group_folder: bool) -> None:
+        self._parent = path.parent
+        self._prefix = "" if in_group_folder else f"{path.name}/"  # The rules apply only below this.
+        self._list_file = self._parent / self._prefix / METADATA_FOLDER / "withheld"
+        self._rules = {} if in_group_folder else {"": _Rules()}
+
+    def check(self, path: str, *, is_folder: bool) -> PathIssue | None:
+        """Return why an entry is not published, or None. The caller has checked the directories above it."""
+        return self._match(path, is_folder=is_folder) or (WITHHELD if path in self._withheld else None)
+
+    def covers(self, path: str, *, is_folder: bool = False) -> bool:
+        """Whether `check` rejects a path or a directory above it."""
+        parts = sorted(with_ancestors([path]))
+        return any(self.check(part, is_folder=is_folder or part != path) for part in parts)
+
+    def private_paths(self, path: str) -> Iterator[str]:
+        """Yield the outermost entries at or below a path that `check` rejects, or that cannot be examined."""
+        try:
+            is_folder = stat.S_ISDIR((self._parent / path).lstat().st_mode)
+            if path and self.check(path, is_folder=is_folder):
+                yield path
+            elif is_folder:
+                for entry in (self._parent / path).iterdir():
+                    if not is_internal_name(entry.name):
+                        yield from self.private_paths(f"{path}/{entry.name}".lstrip("/"))
+        except (FileNotFoundError, NotADirectoryError):
+            pass
+        except PermissionError:
+            yield path
+
+    @contextmanager
+    def protecting(self, changed: Iterable[str], renamed: tuple[str, str] | None = None) -> Iterator[None]:
+        """Withhold what is no longer ignored after the block has applied the group's changes. Raises `OSError`.
+
+        `renamed` has the old and the new name of a share that the block renames.
+        """
+        directories = {
+            parent_of(path) for path in changed if is_rule_file(path) and path.startswith(self._prefix)
+        }
+        if self._prefix:
+            renamed = None  # The rules and the list are inside the share, and move with it.
+        if not directories and not renamed:
+            yield
+            return
+        with _lock:
+            private = {
+                path for directory in outermost_paths(directories) for path in self.private_paths(directory)
+            }
+            if renamed:
+                old, new = renamed
+                private |= {new + path.removeprefix(old) for path in self.private_paths(old)}
+            self._save(self._withheld | private)  # After a crash in the block, all of them are withheld.
+            yield
+            self._rules = {"": _Rules()} if self._prefix else {}
+            with suppress(OSError):  # The changes are applied, and a longer list is safe.
+                self._save({path for path in self._withheld if self._is_exposed(path)})
+
+    def release(self, paths: Iterable[str]) -> None:
+        """Stop withholding these paths. Raises `OSError`."""
+        with _lock:
+            self._save(self._withheld.difference(paths))
+
+    def _is_exposed(self, path: str) -> bool:
+        location = self._parent / path
+        is_folder = location.is_dir() and not location.is_symlink()
+        # Below a directory that is ignored or withheld as a whole, the next change would not find the path again.
+        is_hidden = self.covers(parent_of(path), is_folder=True)
+        return os.path.lexists(location) and (is_hidden or not self._match(path, is_folder=is_folder))
+
+    @cached_property
+    def _withheld(self) -> set[str]:
+        try:
+            return {self._prefix + path for path in os.fsdecode(self._list_file.read_bytes()).split("\0")}
+        except (FileNotFoundError, NotADirectoryError):
+            return set()
+
+    def _save(self, withheld: set[str]) -> None:
+        if withheld != self._withheld:
+            make_own_folder(self._list_file.parent)
+            text = "\0".join(path.removeprefix(self._prefix) for path in withheld)
+            write_durably(self._list_file, os.fsencode(text))
+            self._withheld = withheld
+
+    def _match(self, path: str, *, is_folder: bool) -> PathIssue | None:
+        directory, _, name = path.rpartition("/")
+        if is_folder and path.startswith(self._prefix):
+            for marker, reason in _MARKERS.items():
+                if os.path.lexists(f"{self._parent}/{path}/{marker}"):
+                    return PathIssue("ignored", reason)
+        if name == IGNORE_FILE:
+            return None
+        rules = self._rules_in(directory)
+        for prefix, patterns in rules.levels:
+            if (verdict := patterns.decide(path.removeprefix(prefix), is_folder=is_folder)) is not None:
+                return IGNORED if verdict else rules.problem
+        return rules.problem
+
+    def _rules_in(self, directory: str) -> _Rules:
+        if directory not in self._rules:
+            levels, includes_git, problem = self._rules_in(parent_of(directory)) if directory else _Rules()
+            try:
+                lines = _read_lines(f"{self._parent}/{directory}/{IGNORE_FILE}")
+                includes_git |= _INCLUDE_LINE in map(str.strip, lines)
+                if includes_git:
+                    lines = _read_lines(f"{self._parent}/{directory}/.gitignore") + lines
+                if lines:
+                    levels = ((f"{directory}/", compile_ignore_file(lines)), *levels)
+            except (OSError, TrimaranError) as error:
+                problem = PathIssue(
+                    "ignore-file", f"the ignore file in {self._parent / directory} is unusable: {error}"
+                )
+            self._rules[directory] = _Rules(levels, includes_git, problem)
+        return self._rules[directory]
+
+
+def is_rule_file(path: str) -> bool:
+    """Whether a change to this path can change what is ignored in its directory."""
+    return canonical_name(base_name(path)) in _RULE_FILES
+
+
+def _read_lines(path: str) -> tuple[str, ...]:
+    try:
+        status = os.lstat(path)
+    except (FileNotFoundError, NotADirectoryError):
+        return ()
+    # Through a link, a member could change the rules unnoticed.
+    if not stat.S_ISREG(status.st_mode) or status.st_size > FILE_BYTES_MAX:
+        raise usage_error(f"It must be a regular file of at most {FILE_BYTES_MAX >> 10} KiB.")
+    return tuple(Path(path).read_text("utf-8-sig", "surrogateescape").split("\n"))
