@@ -78,6 +78,8 @@ def test_the_parser_takes_every_hinted_command(tmp_path: Path, monkeypatch: pyte
     def value(node: ast.expr) -> object:
         if isinstance(node, ast.Attribute) and node.attr == "role":
             return "member"
+        if isinstance(node, ast.Name) and node.id == "choice":  # The answer to a guard's question.
+            return "ignore"
         return node.value if isinstance(node, ast.Constant) else "x"
 
     monkeypatch.setenv("TRIMARAN_HOME", str(tmp_path))
