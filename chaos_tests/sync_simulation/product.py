@@ -64,4 +64,7 @@ def _remove_unrelated_work() -> None:
     patch(TrackerPool, _start_discovery=lambda _: None)
     patch(TimeSlices, run=run_at_once)
     patch(Rollout, run=report_nothing)
-    patch(GitIgnoreSpec, from_lines=lambda lines: compile_patterns(tuple(lines)))
+    patch(
+        GitIgnoreSpec,
+        from_lines=lambda lines, factory, backend: compile_patterns(tuple(lines), factory, backend=backend),
+    )
