@@ -31,7 +31,9 @@ async def start_victim(devices: Devices, project: Path, **patterns: Any) -> Devi
     """Return a device that has published `project` from a two-way folder. `patterns` replace `EXCLUDE`."""
     vic = await devices.add("vic")
     await vic.sync.add(SHARE, write(project, readme=""), **(patterns or {"exclude": EXCLUDE}))
-    await vic.until_sync(lambda report: report.sync_state in ("blocked", "partial", "up-to-date"))
+    await vic.until_sync(
+        lambda report: report.sync_state in ("blocked", "partial", "needs-answer", "up-to-date")
+    )
     return vic
 
 
