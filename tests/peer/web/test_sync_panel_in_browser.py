@@ -9,11 +9,14 @@ import pytest
 
 from testkit.browser import Browser, assert_accessible, take_screenshot
 from testkit.files import arrives, names, write
-from testkit.peers.devices import Devices
+from testkit.peers.devices import Devices, fast
 from testkit.trackers.in_memory import unreachable
 from testkit.waiting import eventually, until
 
 pytestmark = pytest.mark.slow
+
+# A device waits for the other's manifest, so that a slow machine does not make their versions diverge.
+PATIENT = fast(unavailable_seconds=60)
 
 
 @pytest.fixture(autouse=True)
@@ -34,7 +37,8 @@ async def until_title(page: Any, title: str) -> None:
 async def test_select_pause_and_resolve_conflicts(
     devices: Devices, browser: Browser, home_folder: Path
 ) -> None:
-    ana, ben = await devices.add("Ana", machine="laptop"), await devices.add("Ben")
+    ana = await devices.add("Ana", machine="laptop", timings=PATIENT)
+    ben = await devices.add("Ben", timings=PATIENT)
     edited = ("brief.md", "budget.csv", "notes.txt")
     anas = write(home_folder / "anas", dict.fromkeys(edited, "first"))
     write(
@@ -96,7 +100,8 @@ async def test_select_pause_and_resolve_conflicts(
 async def test_answer_questions_and_change_files(
     devices: Devices, browser: Browser, home_folder: Path
 ) -> None:
-    ana, ben = await devices.add("Ana", machine="laptop"), await devices.add("Ben")
+    ana = await devices.add("Ana", machine="laptop", timings=PATIENT)
+    ben = await devices.add("Ben", timings=PATIENT)
     photos = {f"{number}.jpg": f"photo {number}" for number in range(20)}
     anas, bens = write(home_folder / "anas", brief="brief", draft="draft"), home_folder / "Campaign"
     write(anas / "photos", photos)
