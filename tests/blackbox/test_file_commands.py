@@ -81,7 +81,7 @@ def test_a_skipped_secret_names_the_options_and_no_skipped_share(ana: Person, tm
     (folder / "poster").write_text("first")
     (folder / ".env").write_text("PASSWORD=1")
     shown = ana.run("sync", "add", "crew/campaign", str(folder)).stdout
-    assert "--allow-secret PATTERN or --exclude PATTERN" in shown
+    assert "trimaran sync answer crew/campaign share" in shown
     assert "skipped:" not in shown
     assert ana.run("cat", "crew/campaign/poster").stdout == "first"
 
