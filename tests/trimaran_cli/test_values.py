@@ -75,7 +75,7 @@ def test_only_some_commands_take_a_file_inside_a_shared_folder() -> None:
             parse_shared_name(text)
         assert (caught.value.exit_code, caught.value.hint) == (
             Exit.USAGE,
-            "Name the folder itself: crew/tree",
+            "If you mean the whole folder, name it: crew/tree",
         )
 
 
