@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from cluster.api import types as t
 from peer.errors import require_valid_name
-from peer.manifest import Entry, FileEntry, Manifest
+from peer.manifest import Entry, FileEntry, FolderEntry, Manifest
 from peer.rpc.host import Host, handles
 from peer.rpc.shares.files import show_file
 from peer.storage.index import TrashRow
@@ -107,7 +107,12 @@ def differences(old: Manifest, new: Manifest, name: str, within: str = "") -> li
     """
 
     def leaves(manifest: Manifest, other: Manifest) -> dict[str, Entry]:
-        return {path or name: entry for path, entry in manifest.entries_not_in(other, within).items()}
+        return {
+            path or name: entry
+            for path, entry in manifest.entries_not_in(other, within).items()
+            # A directory that was only emptied or filled is in both versions.
+            if not (isinstance(entry, FolderEntry) and any(other.entries_below(path)))
+        }
 
     def size(entry: Entry | None) -> int | None:
         return entry.size_bytes if isinstance(entry, FileEntry) else None
