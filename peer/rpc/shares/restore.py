@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-from collections.abc import Container, Iterable, Iterator, Sequence
+from collections.abc import Container, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from itertools import chain
 from typing import Final
@@ -22,10 +22,11 @@ from cluster.api.tasks import finish_in_thread
 from peer.download.download import Download
 from peer.download.errors import share_label
 from peer.errors import translated_errors
-from peer.manifest import Entry, Manifest, ManifestError
-from peer.paths import path_in_share, staging_name
+from peer.manifest import FileEntry, FolderEntry, Manifest, ManifestError
+from peer.paths import parent_of, path_in_share, staging_name, with_ancestors
 from peer.rpc.host import Count, Host, handles
 from peer.rpc.shares.files import announce_all_versions, check_message, get_with_consent
+from peer.rpc.shares.history import history as path_history
 from peer.rpc.shares.versions import read_history
 from peer.session.engine import Engine
 from peer.sharing.publish import publish_manifest
@@ -62,17 +63,12 @@ async def restore(
 ) -> t.FileView | r.RestoredFile:
     group, typed_name, path = parse_path_in_group(shared)
     name, number = split_version(typed_name)
-    if previous:
-        if number is not None:
-            raise usage_error("Specify either NAME@N or --previous. Nothing was restored.")
-        number = await _previous_number(host, group, name)
+    if previous and number is not None:
+        raise usage_error("Specify either NAME@N or --previous. Nothing was restored.")
     if number is None and path:
-        path, typed_number = split_version(path)
-        raise usage_error(
-            "To restore a path, put the version after the share's name. Nothing was restored.",
-            f"List the versions with `{command_line('log', f'{group}/{name}')}`, then run: "
-            + command_line("restore", f"{group}/{name}@{typed_number or 'N'}/{path}"),
-        )
+        number = await _earlier_state(host, f"{group}/{name}", path, must_be_deleted=not previous)
+    elif previous:
+        number = await _previous_number(host, group, name)
     if number is None and not message:
         if orphaned:
             return await (await host.engine()).replicas.publish_orphans(group, name)
@@ -135,6 +131,20 @@ async def _previous_number(host: Host, group: str, name: str) -> int:
         if not version.is_busy:
             return version.version
     raise NotFoundError(f"{group}/{name} has no earlier version. Nothing was restored.", code="not-found")
+
+
+async def _earlier_state(host: Host, share: str, path: str, *, must_be_deleted: bool) -> int:
+    """Return the number of the version that wrote a path's previous content, or else its only content."""
+    changes = (await path_history(host, f"{share}/{path}")).changes
+    earlier = [change.version for change in changes[:-1] or changes if not change.is_deleted]
+    if earlier and (changes[-1].is_deleted or not must_be_deleted):
+        return earlier[-1]
+    path, typed_number = split_version(path)
+    raise usage_error(
+        "To restore this path, put the version after the share's name. Nothing was restored.",
+        f"List the versions with `{command_line('log', f'{share}/{path}')}`, then run: "
+        + command_line("restore", f"{share}@{typed_number or 'N'}/{path}"),
+    )
 
 
 async def _update_send_only_folders(host: Host, head: t.FileView) -> r.RestoredFile:
@@ -204,13 +214,17 @@ async def _restore_path(
     if manifest.has_content_of(head_manifest):
         return head
     restored = {
-        entry.file_hash for entry in manifest.files if entry.size_bytes and _is_within(entry.path, path)
+        entry.file_hash
+        for entry in earlier_manifest.subtree(path)
+        if isinstance(entry, FileEntry) and entry.size_bytes
     }
     with _suggesting_available_version(history, number, path):
         await _collect(engine, await _best_source(engine, history, earlier, earlier_manifest, path), restored)
     # A replica of the current version completes the new one, provided that it finds this device in the swarm.
     is_replicated = (await host.read(t.ListCopies(group, name, version=head.version))).copies.replicas > 0
-    if not (is_replicated and restored):
+    # Synced folders bring their files to the new swarm by themselves.
+    is_synced = any(version.is_automatic for version in history)
+    if not is_synced and not (is_replicated and restored):
         await _collect(engine, head, {entry.file_hash for entry in manifest.files})
     key = engine.agent.credentials.require_group(group)
     message = message or f"Restore a path from version {number}"
@@ -246,12 +260,11 @@ async def _best_source(
     return version
 
 
-def _is_within(path: str, folder: str) -> bool:
-    return f"{path}/".startswith(f"{folder}/")
-
-
 def _with_path_from(head: Manifest, earlier: Manifest, path: str, version: t.FileView) -> Manifest:
-    """Return `head` with everything at and below `path` taken from `earlier`. Raises TrimaranError."""
+    """Return `head` with the entries that `earlier` has at and below `path`. Raises TrimaranError.
+
+    Files that were added since stay, as with `git checkout REV -- PATH`.
+    """
     shared = f"{share_label(version)}@{version.version}"
     restored = list(earlier.subtree(path))
     if not restored:
@@ -260,12 +273,14 @@ def _with_path_from(head: Manifest, earlier: Manifest, path: str, version: t.Fil
             code="not-found",
             hint=f"To list its files: {command_line('ls', shared)}",
         )
-    # An empty folder above the path is about to have entries.
-    empty = [folder for folder in head.empty_folders if not _is_within(path, folder.path)]
-    current: Iterable[Entry] = chain(head.files, head.links, empty)
-    kept = [entry for entry in current if not _is_within(entry.path, path)]
+    entries = {entry.path: entry for entry in chain(head.subtree(""), restored)}
+    parents = set(with_ancestors(map(parent_of, entries)))
+    # A manifest lists a directory only while it is empty.
+    listed = [
+        entry for entry in entries.values() if not (isinstance(entry, FolderEntry) and entry.path in parents)
+    ]
     try:
-        return Manifest.of(head.kind, kept + restored, busy=head.busy)
+        return Manifest.of(head.kind, listed, busy=head.busy)
     except ManifestError as error:
         raise ConflictError(
             f"{path} does not fit into the current version: {error}. Nothing was restored.",

@@ -133,7 +133,8 @@ def missing_versions(situation: Situation) -> list[t.FileView]:
         # Peers exchange content within the swarm of one version. An author who receives nothing must therefore
         # hold the head, in case the two-way folders have merged its version before downloading the files.
         is_author = copy.base is not None and copy.base.shared_by == situation.user
-        is_needed = is_author and head.is_automatic and not (folder and folder.receives)
+        is_synced = any(version.is_automatic for version in situation.history or [head])
+        is_needed = is_author and is_synced and not (folder and folder.receives)
         return [head] if is_needed and position_of(head) not in situation.held else []
     if not (copy.base or head.parent_id) or _why_skipped(situation, folder, head):
         return []

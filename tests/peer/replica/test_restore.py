@@ -118,6 +118,7 @@ async def test_a_restore_reports_its_source_and_whether_it_changed_anything(crew
 
 
 async def test_a_path_without_a_version_is_rejected_with_the_right_form(crew: Crew) -> None:
+    await crew["ana"].share(write(crew.directory / "model", notes=b"1"), "boats")
     for typed, suggested in (("docs/notes@1", "model@1/docs/notes"), ("notes", "model@N/notes")):
         error = await fails("usage", crew["ana"].restore(f"boats/model/{typed}"))
         assert error.hint.endswith(f"boats/{suggested}")

@@ -14,8 +14,8 @@ from peer.manifest import FileEntry, Manifest
 from peer.sync.publish.retention import STATES_KEPT, Retention
 from state_machine import limits
 from state_machine.schema.lineage import Lineage
-from testkit.files import arrives, write
-from testkit.peers.devices import Device, Devices
+from testkit.files import arrives, read, write
+from testkit.peers.devices import Device, Devices, fails
 from testkit.waiting import eventually
 
 SHARE = "boats/work"
@@ -153,3 +153,42 @@ async def test_the_log_says_when_a_file_is_too_large_for_the_history(
         [warning] = (await ana.files.history(shared)).warnings
         assert "too large" in warning
     assert not (await ana.files.history(f"{SHARE}/brief")).warnings
+
+
+async def test_restoring_a_file_needs_no_other_file_of_a_synced_folder(
+    devices: Devices, tmp_path: Path
+) -> None:
+    ana, ben = await devices.add("ana"), await devices.add("ben")
+    anas, bens = write(tmp_path / "anas", brief="agreed", film="only on Ana's laptop"), tmp_path / "bens"
+    await ana.sync.add(SHARE, anas)
+    await eventually(lambda: ben.ls("boats"), bool)
+    await ben.sync.add(SHARE, bens, exclude=["film"])
+    await arrives(bens / "brief", "agreed")
+    write(anas, brief="a mistake")
+    await arrives(bens / "brief", "a mistake")
+    await ana.stop()
+    await ben.restore(f"{SHARE}@1/brief")
+    await arrives(bens / "brief", "agreed")
+
+
+async def test_restoring_a_path_uses_its_own_history_and_keeps_newer_files(
+    devices: Devices, tmp_path: Path
+) -> None:
+    ana, ben = await devices.add("ana"), await devices.add("ben")
+    work = write(tmp_path / "work", {"brief": "agreed", "budget": "100", "notes/old": "old"})
+    await ana.share(work)
+    await ben.get(SHARE, tmp_path / "bens")
+    await ana.share(write(work, {"brief": "mistake", "budget": None, "notes/old": None}), replace=True)
+    await ana.share(write(work, {"notes/new": "new"}), replace=True)
+    assert await summaries(ana, f"{SHARE}/notes") == [
+        (1, "ana added notes/old"),
+        (2, "ana deleted notes/old"),
+        (3, "ana added notes/new"),
+    ]
+
+    await fails("usage", ana.restore(f"{SHARE}/brief"))
+    await ana.restore(f"{SHARE}/brief", previous=True)
+    await ana.restore(f"{SHARE}/budget")
+    await ana.restore(f"{SHARE}@1/notes")
+    await ana.get(SHARE, tmp_path, replace=True)
+    assert read(work) == {"brief": b"agreed", "budget": b"100", "notes/old": b"old", "notes/new": b"new"}

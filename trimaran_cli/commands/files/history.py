@@ -224,6 +224,8 @@ def restore(
     update automatically, and other working copies with `get --replace`.
 
     `--previous` selects the version before the current one. It publishes a new version too, so running it twice undoes it.
+    With GROUP/NAME/PATH, it selects the previous content of that path. A deleted path needs no version. A restored
+    subfolder keeps the files that were added to it since.
 
     GROUP/NAME restores a deleted share with its history (after `rm`, only admins). Any device that still has it offers it again.
 
