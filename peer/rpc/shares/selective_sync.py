@@ -71,7 +71,8 @@ async def _free_space(host: Host, live: LiveCopy, folder: FolderConfig, patterns
     await engine.offers.refresh(copy.group, copy.share_id)
     await engine.agent.announcer.flush()
     await _require_other_copy(host, live, "The deselected files are in the trash.")
-    await asyncio.to_thread(engine.trash.delete, [row for row in trashed if row.content])
+    # A program that has a file open can still write to it in the trash, so each file is verified first.
+    await asyncio.to_thread(engine.trash.evict, [row for row in trashed if row.content])
 
 
 async def _require_other_copy(host: Host, live: LiveCopy, outcome: str) -> None:

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import asyncio
 from pathlib import Path
+from typing import Any
 
 import pytest
 
+from peer.sync.top_level.deletion import Deletions
 from testkit.files import arrives, read, write
 from testkit.peers.devices import Device, Devices, fails
 from testkit.waiting import until
@@ -84,3 +86,20 @@ async def test_two_devices_that_deselect_at_once_do_not_both_delete(devices: Dev
         return_exceptions=True,
     )
     assert [*tmp_path.glob("*/work/raw/notes"), *tmp_path.glob("*/work/.trimaran/trash/*-notes")]
+
+
+async def test_deselecting_keeps_a_late_write_through_an_open_file(
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    _, ben = await synced_pair(devices, tmp_path)
+    bens, trash_unchanged = tmp_path / "bens/work", Deletions.trash_unchanged
+
+    async def trash_and_write(*arguments: Any, **options: Any) -> object:
+        with (bens / "raw/notes").open("a") as file:
+            trashed = await trash_unchanged(*arguments, **options)
+            file.write(" yet")
+        return trashed
+
+    monkeypatch.setattr(Deletions, "trash_unchanged", trash_and_write)
+    await ben.sync.select("boats/work", bens, remove=["raw"])
+    assert [path.read_text() for path in bens.glob(".trimaran/trash/*")] == ["none yet"]
