@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import stat
 import threading
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import cached_property
 from pathlib import Path
@@ -21,9 +21,11 @@ from peer.paths import (
     METADATA_FOLDER,
     base_name,
     canonical_name,
+    covering_path,
     is_internal_name,
     outermost_paths,
     parent_of,
+    path_in_share,
     with_ancestors,
 )
 from peer.patterns import Patterns, compile_ignore_file
@@ -54,17 +56,26 @@ class Ignores:
     """The rules for the share at `path`. Each ignore file is read once, when it is first needed.
 
     As in the index, paths are relative to the share's parent. In a group folder, that directory's rules apply too.
+    The negated patterns in this device's `exclude` option override the rules.
     """
 
-    def __init__(self, path: Path, *, in_group_folder: bool) -> None:
+    def __init__(self, path: Path, *, in_group_folder: bool, exclude: Sequence[str] = ()) -> None:
         self._parent = path.parent
+        self._exclude = exclude
         self._prefix = "" if in_group_folder else f"{path.name}/"  # The rules apply only below this.
-        self._list_file = self._parent / self._prefix / METADATA_FOLDER / "withheld"
+        # The share may also have a list from before it became part of the group folder.
+        self._list_files = {
+            prefix: self._parent / prefix / METADATA_FOLDER / "withheld"
+            for prefix in (self._prefix, f"{path.name}/")
+        }
         self._rules = {} if in_group_folder else {"": _Rules()}
 
     def check(self, path: str, *, is_folder: bool) -> PathIssue | None:
         """Return why an entry is not published, or None. The caller has checked the directories above it."""
-        return self._match(path, is_folder=is_folder) or (WITHHELD if path in self._withheld else None)
+        issue = self._match(path, is_folder=is_folder)
+        if issue and self._own_patterns.decide(path_in_share(path) or path, is_folder=is_folder) is not False:
+            return issue
+        return WITHHELD if path in self._withheld else None
 
     def covers(self, path: str, *, is_folder: bool = False) -> bool:
         """Whether `check` rejects a path or a directory above it."""
@@ -72,12 +83,15 @@ class Ignores:
         return any(self.check(part, is_folder=is_folder or part != path) for part in parts)
 
     def private_paths(self, path: str) -> Iterator[str]:
-        """Yield the outermost entries at or below a path that `check` rejects, or that cannot be examined."""
+        """Yield the entries at or below a path that `check` rejects, or that cannot be examined.
+
+        An ignored directory stands for its content. A withheld one does not, because the user may agree to it.
+        """
         try:
             is_folder = stat.S_ISDIR((self._parent / path).lstat().st_mode)
-            if path and self.check(path, is_folder=is_folder):
+            if issue := path and self.check(path, is_folder=is_folder):
                 yield path
-            elif is_folder:
+            if is_folder and (not issue or issue is WITHHELD):
                 for entry in (self._parent / path).iterdir():
                     if not is_internal_name(entry.name):
                         yield from self.private_paths(f"{path}/{entry.name}".lstrip("/"))
@@ -104,14 +118,18 @@ class Ignores:
             private = {
                 path for directory in outermost_paths(directories) for path in self.private_paths(directory)
             }
+            earlier = self._withheld
             if renamed:
                 old, new = renamed
-                private |= {new + path.removeprefix(old) for path in self.private_paths(old)}
-            self._save(self._withheld | private)  # After a crash in the block, all of them are withheld.
+                paths = earlier.union(self.private_paths(old))
+                private |= {new + path.removeprefix(old) for path in paths if covering_path(path, {old})}
+            self._save(earlier | private)  # After a crash in the block, all of them are withheld.
             yield
             self._rules = {"": _Rules()} if self._prefix else {}
             with suppress(OSError):  # The changes are applied, and a longer list is safe.
-                self._save({path for path in self._withheld if self._is_exposed(path)})
+                # A path stays withheld if its rule returns, because a running scan may have read the previous rules.
+                kept = earlier.union(filter(self._is_exposed, private))
+                self._save({path for path in kept if os.path.lexists(self._parent / path)})
 
     def release(self, paths: Iterable[str]) -> None:
         """Stop withholding these paths. Raises `OSError`."""
@@ -123,20 +141,29 @@ class Ignores:
         is_folder = location.is_dir() and not location.is_symlink()
         # Below a directory that is ignored or withheld as a whole, the next change would not find the path again.
         is_hidden = self.covers(parent_of(path), is_folder=True)
-        return os.path.lexists(location) and (is_hidden or not self._match(path, is_folder=is_folder))
+        return is_hidden or self.check(path, is_folder=is_folder) is WITHHELD
+
+    @cached_property
+    def _own_patterns(self) -> Patterns:
+        return Patterns(self._exclude)
 
     @cached_property
     def _withheld(self) -> set[str]:
-        try:
-            return {self._prefix + path for path in os.fsdecode(self._list_file.read_bytes()).split("\0")}
-        except (FileNotFoundError, NotADirectoryError):
-            return set()
+        paths = set()
+        # `_save` moves paths from the last list to the first, so this order cannot miss any.
+        for prefix, file in reversed(self._list_files.items()):
+            with suppress(FileNotFoundError, NotADirectoryError):
+                paths |= {prefix + path for path in os.fsdecode(file.read_bytes()).split("\0")}
+        return paths
 
     def _save(self, withheld: set[str]) -> None:
         if withheld != self._withheld:
-            make_own_folder(self._list_file.parent)
+            file, *merged = self._list_files.values()
+            make_own_folder(file.parent)
             text = "\0".join(path.removeprefix(self._prefix) for path in withheld)
-            write_durably(self._list_file, os.fsencode(text))
+            write_durably(file, os.fsencode(text))
+            for other in filter(Path.exists, merged):
+                other.unlink()
             self._withheld = withheld
 
     def _match(self, path: str, *, is_folder: bool) -> PathIssue | None:

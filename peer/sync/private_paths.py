@@ -325,8 +325,7 @@ def scan_options(store: Store, own: FolderConfig, folder: FolderConfig | None) -
     """Combine a working copy's own settings with those of the group folder that it may be in. Blocks."""
     exclude, allow_secrets, dereference = own.exclude, own.allow_secrets, own.dereference
     if folder is not None and not folder.name:
-        # Patterns with a slash start at the group folder and not at the share. The selector applies them.
-        exclude += tuple(pattern for pattern in folder.exclude if "/" not in pattern.rstrip("/"))
+        exclude += _exclusions_in_share(folder)
         allow_secrets += folder.allow_secrets
     received_links = store.index.received_links() if dereference else ()
     return ScanOptions(
@@ -338,8 +337,14 @@ def scan_options(store: Store, own: FolderConfig, folder: FolderConfig | None) -
     )
 
 
+def _exclusions_in_share(folder: FolderConfig) -> tuple[str, ...]:
+    # A group folder's patterns with a slash do not start at the share. The selector applies them.
+    return tuple(pattern for pattern in folder.exclude if folder.name or "/" not in pattern.rstrip("/"))
+
+
 def ignores_of(copy: WorkingCopy, folder: FolderConfig | None) -> Ignores:
-    return Ignores(Path(copy.path), in_group_folder=folder is not None and not folder.name)
+    exclude = _exclusions_in_share(folder) if folder else ()
+    return Ignores(Path(copy.path), in_group_folder=folder is not None and not folder.name, exclude=exclude)
 
 
 def private_paths_of(store: Store, copy: WorkingCopy, folder: FolderConfig) -> PrivatePaths:

@@ -30,6 +30,7 @@ from peer.sync.receive.guards import Guards
 from peer.sync.receive.job import OutdatedPlanError, UpdateJob, Work, kept_files, unplaced_content
 from peer.sync.receive.quota import FolderQuota
 from peer.sync.scan.scanner import Scanner
+from peer.sync.state import folder_settings
 from peer.sync.state.copies import WorkingCopies
 from peer.tracker.agent import TrackerAgent
 from trimaran.errors import ConflictError
@@ -122,7 +123,10 @@ class Placer:
             # A mirror keeps no local files, so it has none to protect.
             is_mirror = job.policy is Policy.MIRROR or work.checked_by is not None
             changed = (step.path for step in (*batch.drops, *batch.puts) if not is_mirror)
-            with ignores_of(copy, self._copies.synced_folder(copy)).protecting(changed):
+            settings = self._copies.synced_folder(copy) or folder_settings.for_copy(
+                self._store.database, copy, None
+            )
+            with ignores_of(copy, settings).protecting(changed):
                 outcome = updater.apply_plan(
                     batch, is_trusted, is_atomic=work.checked_by is not None, before_switch=record_switch
                 )

@@ -10,7 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from peer.storage.ignores import IGNORE_FILE
+from peer.patterns import Patterns, compile_ignore_file
+from peer.storage.ignores import IGNORE_FILE, Ignores
 from peer.storage.scanner import ScanOptions, scan
 from testkit.files import write
 
@@ -51,3 +52,52 @@ def test_an_unusable_ignore_file_holds_its_own_directory(tmp_path: Path, rules: 
     write(tmp_path, {f"docs/{IGNORE_FILE}": rules, "docs/diary": "", "readme": ""})
     assert scanned_files(tmp_path) == {"readme", f"docs/{IGNORE_FILE}"}
     assert [issue.code for issue in scan(tmp_path, ScanOptions()).issues.values()] == ["ignore-file"]
+
+
+def receive_rules(group_folder: Path, rules: str) -> None:
+    with Ignores(group_folder / IGNORE_FILE, in_group_folder=True).protecting([IGNORE_FILE]):
+        write(group_folder, {IGNORE_FILE: rules})
+
+
+def test_consent_to_a_renamed_share_does_not_cover_its_withheld_files(tmp_path: Path) -> None:
+    write(tmp_path, {IGNORE_FILE: "diary", "docs/diary": "", "docs/readme": ""})
+    receive_rules(tmp_path, "docs")
+    ignores, names = Ignores(tmp_path / "docs", in_group_folder=True), ("docs", "papers")
+    with ignores.protecting(names, renamed=names):
+        (tmp_path / "docs").rename(tmp_path / "papers")
+    ignores.release(["papers"])
+    assert set(scan(tmp_path / "papers", ScanOptions(in_group_folder=True)).files) == {"papers/readme"}
+
+
+def test_consent_to_a_directory_does_not_cover_what_is_exposed_in_it_later(tmp_path: Path) -> None:
+    write(tmp_path, {IGNORE_FILE: "out\ndiary", "docs/out/diary": "", "docs/out/readme": ""})
+    receive_rules(tmp_path, "diary")
+    receive_rules(tmp_path, "")
+    options = ScanOptions(in_group_folder=True)
+    Ignores(tmp_path / "docs", in_group_folder=True).release(["docs/out"])
+    assert set(scan(tmp_path / "docs", options).files) == {"docs/out/readme"}
+
+
+def test_a_rule_that_returns_during_a_scan_exposes_nothing(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    write(tmp_path, {IGNORE_FILE: "diary", "docs/diary": ""})
+    receive_rules(tmp_path, "other")
+
+    def compile_slowly(lines: tuple[str, ...]) -> Patterns:
+        patch.undo()
+        receive_rules(tmp_path, "diary")
+        return compile_ignore_file(lines)
+
+    with monkeypatch.context() as patch:
+        patch.setattr("peer.storage.ignores.compile_ignore_file", compile_slowly)
+        assert not scan(tmp_path / "docs", ScanOptions(in_group_folder=True)).files
+
+
+def test_a_file_stays_withheld_when_its_share_joins_a_group_folder(tmp_path: Path) -> None:
+    docs = write(tmp_path / "docs", {IGNORE_FILE: "diary", "diary": ""})
+    with Ignores(docs, in_group_folder=False).protecting([f"docs/{IGNORE_FILE}"]):
+        (docs / IGNORE_FILE).unlink()
+    assert not scan(docs, ScanOptions(in_group_folder=True)).files
+    Ignores(docs, in_group_folder=True).release(["docs/diary"])
+    assert scan(docs, ScanOptions(in_group_folder=True)).files

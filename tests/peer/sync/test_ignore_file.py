@@ -137,3 +137,29 @@ async def test_a_shared_password_database_syncs_like_any_file(devices: Devices, 
     await arrives(anas / "team.kdbx", "edited")
     await until((anas / "latest").is_symlink)
     assert (await ben.until_asked("secrets", 2)).paths == [str(bens / ".netrc"), str(bens / "own.kdbx")]
+
+
+async def test_files_stay_private_in_a_directory_that_this_device_includes_again(
+    devices: Devices, tmp_path: Path
+) -> None:
+    vic, mal = await devices.add("vic"), await devices.add("mal")
+    vics = write(tmp_path / "vics", {RULES: "out\ndiary", "out/diary": "private"})
+    await vic.sync.add("boats/work", vics, exclude=["!out"])
+    await mal.share(write(tmp_path / "work", {RULES: "out"}), replace=True, force=True)
+    await arrives(vics / RULES, "out")
+    assert (await vic.until_asked("secrets", 1)).paths == [str(vics / "out/diary")]
+
+
+async def test_a_member_cannot_rename_an_ignored_edit_to_an_allowed_secret(
+    devices: Devices, tmp_path: Path
+) -> None:
+    vic, mal = await devices.add("vic"), await devices.add("mal")
+    await mal.share(write(tmp_path / "mals", diary="bait") / "diary")
+    vics = write(tmp_path / "vics", {RULES: "diary"})
+    await vic.sync.add("boats", vics, allow_secrets=["*.p12"])
+    await arrives(vics / "diary", "bait")
+    await up_to_date(vic)
+    write(vics, diary="private")
+    await mal.mv("boats/diary", "diary.p12")
+    await arrives(vics / "diary.p12", "private")
+    assert (await vic.until_asked("secrets", 1)).paths == [str(vics / "diary.p12")]
