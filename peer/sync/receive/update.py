@@ -210,9 +210,7 @@ class Receiver:
         if job.is_two_way:
             await self._moved_files.reuse(job, download, work)
         # Making room must not evict the content that is wanted, of which this device may have the last copy.
-        self._store.pinned_lists[id(download)] = frozenset(
-            item.content for item in work.plan.new_files.values()
-        )
+        download.pin(item.content for item in work.plan.new_files.values())
         await self._quota.claim(job, work.plan)
         last_batch = await self._file_fetcher.fetch(
             job, download, work, partial(self._placer.place, job, work)

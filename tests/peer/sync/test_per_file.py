@@ -16,7 +16,7 @@ from peer.chunks import chunk_file
 from peer.storage import update
 from peer.storage.atomic import DirEntryRef, rename_new
 from testkit.files import arrives, write
-from testkit.peers.devices import Device, Devices, fast
+from testkit.peers.devices import Device, Devices, fails, fast
 from testkit.waiting import until
 from trimaran.reports import SyncState
 
@@ -232,3 +232,15 @@ async def test_a_file_that_moves_during_its_update_stays_available(
     await arrives(team.bens / path, video)
     report = await team.ben.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
     assert not report.conflicts
+
+
+async def test_a_full_disk_does_not_evict_the_small_file_that_a_download_wants(
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ana, ben = await devices.add("ana"), await devices.add("ben")
+    for text in ("a" * 5000, "second"):
+        await ana.share(write(tmp_path / "work", notes=text), replace=True)
+        await ben.get("boats/work", tmp_path / "bens", replace=True)
+    limit_free_space(monkeypatch, tmp_path / "bens", 1000)
+    await fails("no-space", ben.get("boats/work@1", tmp_path / "bens", replace=True))
+    assert [entry.size_bytes for entry in await ben.trash.list()] == [5000]
