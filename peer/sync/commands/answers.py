@@ -52,9 +52,9 @@ class Answers:
                 own = _with_paths(own, "allow_secrets", paths)
                 await asyncio.to_thread(folder_settings.save_for_copy, self._store.database, copy, own)
         if settings != folder:
-            return await self._folders.add(settings)
-        await self._folders.scan(folder)
-        return folder
+            await self._folders.change(folder, settings)
+        await self._folders.scan(settings)
+        return settings
 
     async def _restore(self, live: LiveCopy, paths: list[str]) -> None:
         """Delete the rows of deleted paths, so that the next update takes them for new in the group."""

@@ -85,3 +85,14 @@ async def test_an_answer_about_secrets_covers_only_the_paths_that_were_shown(
     await arrives(bens / "b/last", "last")
     await ana.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
     assert not (bens / "b/id_rsa").exists() and not (bens / "id_dsa").exists()
+
+
+async def test_an_answer_leaves_a_pinned_version_alone(devices: Devices, tmp_path: Path) -> None:
+    ana, anas, bens = await sync_pair(devices, tmp_path, "boats", {"plan/text": "first", "app/code": "code"})
+    write(bens, {"plan/text": "second"})
+    await arrives(anas / "plan/text", "second")
+    await ana.get("boats/plan@1", anas, replace=True)
+    write(anas, {"app/id_rsa": "private"})
+    await ana.until_asked("secrets", 1)
+    await ana.sync.answer("boats", "ignore")
+    await ana.until_skipped("plan", "pinned")
