@@ -103,3 +103,16 @@ async def test_deselecting_keeps_a_late_write_through_an_open_file(
     monkeypatch.setattr(Deletions, "trash_unchanged", trash_and_write)
     await ben.sync.select("boats/work", bens, remove=["raw"])
     assert [path.read_text() for path in bens.glob(".trimaran/trash/*")] == ["none yet"]
+
+
+async def test_restoring_a_file_does_not_download_deselected_files(devices: Devices, tmp_path: Path) -> None:
+    ana, ben = await synced_pair(devices, tmp_path)
+    await ben.sync.select("boats/work", tmp_path / "bens/work", remove=["raw"])
+    write(tmp_path / "anas/work", brief="second")
+    await arrives(tmp_path / "bens/work/brief", "second")
+    await ben.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
+    await ana.stop()
+    await ben.call(lambda client: client.restore("boats/work@1/brief"))
+    await arrives(tmp_path / "bens/work/brief", "first")
+    await ana.start()
+    await arrives(tmp_path / "anas/work/brief", "first")
