@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from cluster.api import types as t
 from peer.home.records import FolderConfig, Selection
+from peer.paths import base_name
 from peer.rpc.host import Host, handles
 from peer.rpc.shares.sync import find_folders
 from peer.storage.plan import Selector
@@ -38,19 +39,22 @@ async def select(
     changed = replace(folder, exclude=others + deselected)
     await engine.sync.folders.check(changed)
 
-    def on_disk() -> list[str]:
-        return [name for name in remove if os.path.lexists(f"{folder.path}/{name}")]
-
-    tops = {name.partition("/")[0] for name in await asyncio.to_thread(on_disk)}
-    members = engine.sync.copies.in_folder(folder) if tops else []
-    affected = [live for live in members if live.copy.base and (folder.name or live.copy.top in tops)]
+    # The rows decide, because a path that the user has already deleted still has snapshots and a pending deletion.
+    paths = [f"{base_name(folder.path)}/{name}" for name in remove] if folder.name else remove
+    affected = {
+        live
+        for live in engine.sync.copies.in_folder(folder)
+        for name in paths
+        if name.partition("/")[0] == live.copy.top
+        and await asyncio.to_thread(engine.store.index.content_at, live.copy, name) is not None
+    }
     for live in affected:
         await _require_other_copy(host, live, "Nothing was changed.")
     await engine.sync.folders.change(folder, changed)
     for live in affected:
         await _free_space(host, live, changed, deselected)
     await asyncio.to_thread(engine.history.collect)
-    return await asyncio.to_thread(on_disk)
+    return [name for name in remove if await asyncio.to_thread(os.path.lexists, f"{folder.path}/{name}")]
 
 
 async def _free_space(host: Host, live: LiveCopy, folder: FolderConfig, patterns: tuple[str, ...]) -> None:
@@ -58,12 +62,15 @@ async def _free_space(host: Host, live: LiveCopy, folder: FolderConfig, patterns
     engine = await host.engine()
     copy, selector = live.copy, Selector(Selection(patterns, has_name=not folder.name))
     async with engine.sync.copies.suspended(live):
+        rows = engine.store.index.iter_rows(copy)
+        contents = await asyncio.to_thread(
+            lambda: {row.content for path, row in rows if selector.selects(path)}
+        )
         trashed = await engine.sync.deletions.trash_unchanged(live, folder, selector, is_deselected=True)
         if not await asyncio.to_thread(os.path.lexists, copy.path):
             await engine.sync.copies.discard_download(live)
             await engine.sync.copies.forget(live, keeps_offers=True)
     # With snapshots of these files, the device would still count as a copy, although it may evict them at any time.
-    contents = {row.content for row in trashed}
     snapshots = await asyncio.to_thread(engine.store.index.trash_with_content, copy.group, contents)
     await asyncio.to_thread(engine.trash.delete, snapshots)
     # Two devices may deselect the same files at once. Each one withdraws its copy before it checks again, so they

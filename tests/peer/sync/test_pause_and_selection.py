@@ -105,6 +105,24 @@ async def test_deselecting_keeps_a_late_write_through_an_open_file(
     assert [path.read_text() for path in bens.glob(".trimaran/trash/*")] == ["none yet"]
 
 
+@pytest.mark.parametrize(("name", "path"), [("/work", "raw"), ("", "work")])
+async def test_deselecting_a_deleted_path_keeps_it_for_the_group(
+    devices: Devices, tmp_path: Path, name: str, path: str
+) -> None:
+    ana, ben = await synced_pair(devices, tmp_path, name)
+    folder = f"boats{name}", f"{tmp_path}/anas{name}"
+    await ana.sync.pause("boats")
+    Path(folder[1], path).rename(tmp_path / "bin")
+    await ana.until_sync(lambda report: report.unpublished or not report.present)
+    await ana.sync.select(*folder, remove=[path])
+    # Ana's snapshots of the files must not count as a copy.
+    await fails("last-copy", ben.sync.select(f"boats{name}", f"{tmp_path}/bens{name}", remove=[path]))
+
+    await ana.sync.resume("boats")
+    await ana.sync.select(*folder, add=[path])
+    await arrives(tmp_path / "anas/work/raw/notes", "none")
+
+
 async def test_restoring_a_file_does_not_download_deselected_files(devices: Devices, tmp_path: Path) -> None:
     ana, ben = await synced_pair(devices, tmp_path)
     await ben.sync.select("boats/work", tmp_path / "bens/work", remove=["raw"])
