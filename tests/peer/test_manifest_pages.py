@@ -150,3 +150,10 @@ def test_saving_a_manifest_repairs_a_corrupt_page(tmp_path: Path) -> None:
     assert folder.load(manifest.id) is None
     folder.save(manifest)
     assert ManifestFolder(tmp_path).load(manifest.id) is not None
+
+
+@pytest.mark.parametrize("within", ["d0", "d05", FIRST[-1].path, SECOND[0].path])
+def test_a_comparison_can_be_limited_to_a_path(within: str) -> None:
+    manifest = Manifest.of("folder", FILES)
+    found = manifest.entries_not_in(Manifest.of("folder", ()), within)
+    assert set(found.values()) == set(manifest.subtree(within))
