@@ -110,11 +110,10 @@ class Tree:
         """Return the entry at a row. For a folder, this takes time linear in the number of files below it."""
         if (leaf := self.leaf(row)) is not None:
             return leaf
-        path, files, starts = self.path(row), self._files, self._manifest.starts
+        path, files, start_of = self.path(row), self._files, self._manifest.start_of
         below = next(self._below(path))  # The first range has the files.
         newest_ns = max((files[number].mtime_ns for number in below), default=None)
-        # `starts[number]` is the total size of the files before that one.
-        return Folder(path, starts[below.stop] - starts[below.start], newest_ns)
+        return Folder(path, start_of(below.stop) - start_of(below.start), newest_ns)
 
     def by_name(self, folder: str, is_recursive: bool) -> Iterator[int]:
         """Yield the rows of a folder in natural name order, depth first if `is_recursive`."""

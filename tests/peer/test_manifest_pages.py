@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from itertools import accumulate
 from pathlib import Path
 
 import pytest
@@ -157,3 +158,14 @@ def test_a_comparison_can_be_limited_to_a_path(within: str) -> None:
     manifest = Manifest.of("folder", FILES)
     found = manifest.entries_not_in(Manifest.of("folder", ()), within)
     assert set(found.values()) == set(manifest.subtree(within))
+
+
+def test_offsets_continue_across_pages_without_files() -> None:
+    manifest = Manifest.of(
+        "folder", FILES, [f"{top}/{number}" for top in ("a", "d05", "z") for number in range(2000)]
+    )
+    starts = list(accumulate((entry.size_bytes for entry in FILES), initial=0))
+    assert [manifest.start_of(number) for number in range(len(starts))] == starts
+    assert list(manifest.files_in(starts[7], starts[2000])) == [
+        (number, 0, FILES[number].size_bytes) for number in range(7, 2000)
+    ]
