@@ -148,7 +148,7 @@ class SyncEngine:
 
         reporter = Reporter(agent.client, store.database, agent.peer_id, agent.records_owner, agent.timings)
         self.transfers = TransferReports(agent, offers, swarms, downloads, copies, self.reconciler)
-        self.reports = FolderReports(agent, trash, copies, hooks, top_level, self.reconciler, reporter)
+        self.reports = FolderReports(agent, copies, hooks, top_level, self.reconciler, reporter)
         self.rollout = Rollout(agent, copies, hooks, top_level, self.reports, reporter, tasks)
         self.reconciler.on_planned = self.rollout.mark_dirty
         agent.announcer.on_forgotten = reporter.repeat

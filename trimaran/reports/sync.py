@@ -137,8 +137,6 @@ class SyncFolder(FolderOptions):
     waiting_for: list[str] = []
     warnings: tuple[str, ...] = ()  # Set only by `sync.add`.
     changes: tuple[str, ...] = ()  # What `sync.add` or `sync.move` has changed, one line each.
-    old_versions: int = 0  # The number of files in the trash.
-    old_versions_bytes: int = 0
     reason: str = ""  # Why syncing is stalled. Empty while it works.
     reason_code: str = ""  # For example "starting", "directory-missing", "access-lost" or "group-replaced".
     command_runs_for: str | None = None  # The share for which the hook is running.

@@ -20,8 +20,6 @@ from cluster.api import types as t
 from peer.home.records import FolderConfig
 from peer.home.state_db import StateDatabase
 from peer.paths import METADATA_FOLDER, base_name, conflict_original_path
-from peer.storage import index
-from peer.storage.trash import Trash
 from peer.sync.exec_hooks.hooks import Hooks
 from peer.sync.planning.planner import FOLDER_PAUSED, STARTING, SYNCING, has_version
 from peer.sync.planning.situation import Presence, Status
@@ -66,7 +64,6 @@ class FolderReports:
     """Describes the synced folders of the running daemon."""
 
     _agent: TrackerAgent
-    _trash: Trash
     _copies: WorkingCopies
     _hooks: Hooks
     _top_level: TopLevel
@@ -103,15 +100,13 @@ class FolderReports:
         `present` counts the shares that are on this device, and `pending` counts those that are on their way.
         """
         unavailable = await _unavailable_reason(folder)
-        trash, top_conflicts = await asyncio.to_thread(self._read_folder, folder)
+        top_conflicts = await asyncio.to_thread(_top_level_conflicts, folder)
         # A command may have changed the settings meanwhile, and the old ones have no working copies.
         folder = self._copies.folders.get((folder.group, folder.path), folder)
         mirrored = {live.copy.path for live in self._copies.in_folder(folder) if self._is_mirrored(live)}
         report = replace(
             _empty_report(folder),
             conflicts=[conflict for conflict in top_conflicts if conflict.path not in mirrored],
-            old_versions=len(trash),
-            old_versions_bytes=sum(row.size_bytes for row in trash),
             unlisted_reason=self._reporter.rejection(folder.group.name),
         )
         if (problem := self._folder_problem(folder, unavailable)) is not None:
@@ -210,27 +205,6 @@ class FolderReports:
             return Status(SyncState.BLOCKED, "directory-missing", unavailable)
         return None
 
-    def _read_folder(self, folder: FolderConfig) -> tuple[list[index.TrashRow], list[Conflict]]:
-        """Return a folder's trash entries, and the conflict copies of whole shares, which lie next to them.
-
-        Blocks.
-        """
-        path = Path(folder.path)
-        parent, trash, conflicts = path.parent if folder.name else path, [], []
-        with suppress(OSError):
-            rows = self._trash.rows(parent)
-            trash = [
-                row
-                for row in rows
-                if row.group_key == str(folder.group) and (parent / row.path).is_relative_to(path)
-            ]
-            for entry in parent.iterdir():
-                if (original := conflict_original_path(entry.name)) and (
-                    not folder.name or original == path.name
-                ):
-                    conflicts.append(_conflict_copy(entry, original))
-        return trash, conflicts
-
     def _is_mirrored(self, live: LiveCopy) -> bool:
         """Whether local changes to a working copy are reverted, so that its conflicts cannot be resolved here."""
         folder = self._copies.effective_folder(live)
@@ -247,7 +221,7 @@ class FolderReports:
         """Yield the paths of a working copy that need the user's attention: conflict copies and skipped paths."""
         copy = live.copy
         for path in () if self._is_mirrored(live) else live.local.observation.conflicts:
-            # A path without a slash is a conflict copy of a whole share, which `_read_folder` reports.
+            # A path without a slash is a conflict copy of a whole share, which `_top_level_conflicts` reports.
             if "/" in path and os.path.lexists(copy.folder / path):
                 yield _conflict_copy(copy.folder / path, conflict_original_path(path) or path)
         for path, issue in (*copy.issues.items(), *live.local.disk.issues.items()):
@@ -293,6 +267,18 @@ def _empty_report(folder: FolderConfig) -> SyncFolder:
         mode=folder.mode,
         **{option: getattr(folder, option) for option in OPTION_FLAGS},
     )
+
+
+def _top_level_conflicts(folder: FolderConfig) -> list[Conflict]:
+    """Return the conflict copies of whole shares, which lie next to them. Blocks."""
+    path, conflicts = Path(folder.path), []
+    with suppress(OSError):
+        for entry in (path.parent if folder.name else path).iterdir():
+            if (original := conflict_original_path(entry.name)) and (
+                not folder.name or original == path.name
+            ):
+                conflicts.append(_conflict_copy(entry, original))
+    return conflicts
 
 
 def _conflict_copy(path: Path, original: str) -> Conflict:

@@ -161,7 +161,7 @@ async def test_only_changed_files_are_written_and_added_files_stay(
         await arrives(crew / "trip/day/note", text)
     assert [(crew / "trip" / path).stat().st_ino for path in ("", "day", "film")] == inodes
     assert names(crew / "trip") == {"film", "day", "__pycache__"}
-    await ben.until_sync(lambda report: (report.present, report.old_versions, report.skipped) == (1, 4, []))
+    await ben.until_sync(lambda report: (report.present, report.skipped) == (1, []))
     assert await in_trash(ben) == ["1", "2", "day/note", "photo"]
 
 
@@ -276,7 +276,8 @@ async def test_the_trash_expires_only_by_both_clocks(
         plan.write_text(text)
         await ana.share(plan, replace=True)
         await arrives(crew / "plan.odt", text)
-    await ben.until_sync(lambda report: (report.present, report.old_versions) == (1, 1))
+    await ben.until_sync(lambda report: report.present == 1)
+    assert len(await ben.trash.list()) == 1
     days = days_later if left else 31
     ben.internals.engine.trash.delete_expired(time.time() + (0 if left else 31 * 86_400))
     assert [path.read_text() for path in crew.glob(".trimaran/trash/*")] == left
