@@ -30,7 +30,7 @@ def list_trash(below: Below = None, /, *, common: CommonOptions = DEFAULTS) -> N
     """List the files that updates have replaced or deleted on this device.
 
     They stay for 30 days, in `.trimaran/trash` or in the history store. When space runs out, published files are evicted early.
-    Files that were `dropped`, or that you had `changed` or `shared`, never are.
+    Files that you had `changed`, and the last version that you `shared` of each file, never are.
 
     For example:
 
