@@ -190,7 +190,7 @@ class History:
         new = [replace(row, is_chunked=True) for row in rows if row.size_bytes <= bytes_max]
         with self._lock:
             self._chunks.folder.mkdir(mode=0o700, exist_ok=True)
-            parts = {name: size for row in new for name, size in self._parts(row).items()}
+            parts = self._parts(*new)
             new_bytes = sum(size for name, size in parts.items() if not (self._chunks.folder / name).exists())
             if new and self.used_bytes + new_bytes > self.budget_bytes():
                 evicted = self.collect(new)
@@ -261,7 +261,7 @@ class History:
         whole = self._trash.evictable_rows(trash)
         with self._lock:
             rows = [*whole, *(self._index.chunked_trash() if frees_home else ())]
-            used_bytes = sum({name: size for row in rows for name, size in self._parts(row).items()}.values())
+            used_bytes = sum(self._parts(*rows).values())
             evicted, excess_bytes = self._select(rows, used_bytes - needed_bytes)
             if excess_bytes > 0:
                 return excess_bytes
@@ -302,7 +302,7 @@ class History:
     def _sweep(self, evicted: Container[TrashRow], new: Sequence[TrashRow]) -> None:
         """Delete the evicted entries, those that have lost a chunk, and the chunks that no other entry uses."""
         names = {path.name for path in self._chunks.folder.glob("*")}
-        kept = {name: size for row in (*new, *self._incoming) for name, size in self._parts(row).items()}
+        kept = self._parts(*new, *self._incoming)
         names.update(kept)  # These may have been written since the directory was listed.
         deleted = []
         for row in self._index.chunked_trash():
@@ -317,13 +317,15 @@ class History:
         self._trash.delete(deleted)
         self._save_usage()
 
-    def _parts(self, row: TrashRow) -> dict[str, int]:
-        """Return the disk usage of an entry: of each chunk by its name, and of the rest by the `stored` name."""
-        if not row.is_chunked:
-            return {row.stored: row.used_bytes}
-        parts, group = {row.stored: row.size_bytes // _CONTENT_PER_INDEX_BYTE}, row.group
-        with suppress(OSError):  # An entry without its chunk list is useless, and keeps no chunks.
-            parts |= {
-                chunk_name(group, chunk): disk_bytes(chunk.length) for chunk in self._trash.chunks_of(row)
-            }
+    def _parts(self, *rows: TrashRow) -> dict[str, int]:
+        """Return the disk usage of entries: of each chunk by its name, and of the rest by the `stored` name."""
+        parts = {}
+        for row in rows:
+            if not row.is_chunked:
+                parts[row.stored] = row.used_bytes
+                continue
+            parts[row.stored], group = row.size_bytes // _CONTENT_PER_INDEX_BYTE, row.group
+            with suppress(OSError):  # An entry without its chunk list is useless, and keeps no chunks.
+                for chunk in self._trash.chunks_of(row):
+                    parts[chunk_name(group, chunk)] = disk_bytes(chunk.length)
         return parts

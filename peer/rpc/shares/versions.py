@@ -129,17 +129,15 @@ def differences(old: Manifest, new: Manifest, name: str, within: str = "") -> li
         old_path = moved.pop(content(now), None) if was is None else None
         if old_path is not None:
             removed.remove(old_path)
-            found.append(
-                r.Difference(
-                    path=path, change="renamed", old_bytes=size(now), new_bytes=size(now), old_path=old_path
-                )
+        found.append(
+            r.Difference(
+                path=path,
+                change="renamed" if old_path else "changed" if was else "added",
+                old_bytes=size(before.get(old_path or path)),
+                new_bytes=size(now),
+                old_path=old_path,
             )
-        else:
-            found.append(
-                r.Difference(
-                    path=path, change="changed" if was else "added", old_bytes=size(was), new_bytes=size(now)
-                )
-            )
+        )
     found += [r.Difference(path=path, change="removed", old_bytes=size(before[path])) for path in removed]
     return sorted(found, key=lambda difference: difference.path)
 
