@@ -174,34 +174,31 @@ class Trash:
     def rows(self, folder: Path | None = None) -> list[TrashRow]:
         """Return the entries, oldest first, after reconciling the index with manual deletions and edits."""
         with self._release_lock:
-            return self._reconcile(folder)
-
-    def _reconcile(self, folder: Path | None) -> list[TrashRow]:
-        rows, gone, changed = [], [], []
-        for row in self._index.trash(None if folder is None else str(folder)):
-            if self._busy[row.folder]:
-                rows.append(row)
-                continue
-            try:
-                now = Signature.from_stat(location(row).lstat())
-            except OSError:
-                if row.is_chunked:
+            rows, gone, changed = [], [], []
+            for row in self._index.trash(None if folder is None else str(folder)):
+                if self._busy[row.folder]:
                     rows.append(row)
-                # Without the metadata folder, the disk may just be unmounted.
-                elif Path(trash_root(row), METADATA_FOLDER).is_dir():
-                    gone.append(row)
-                continue
-            if was_modified(row, now):
-                row = as_local_change(row, now)
-                changed.append(row)
-            elif row.is_chunked:  # `release_files` was interrupted, and has to be repeated.
-                row = replace(row, is_chunked=False)
-                self._index.mark_chunked([row])
-            rows.append(row)
-        if gone or changed:
-            self._index.delete_trash(gone)
-            self._index.put_trash(changed)
-            self._on_deleted(gone + changed)
+                    continue
+                try:
+                    now = Signature.from_stat(location(row).lstat())
+                except OSError:
+                    if row.is_chunked:
+                        rows.append(row)
+                    # Without the metadata folder, the disk may just be unmounted.
+                    elif Path(trash_root(row), METADATA_FOLDER).is_dir():
+                        gone.append(row)
+                    continue
+                if was_modified(row, now):
+                    row = as_local_change(row, now)
+                    changed.append(row)
+                elif row.is_chunked:  # `release_files` was interrupted, and has to be repeated.
+                    row = replace(row, is_chunked=False)
+                    self._index.mark_chunked([row])
+                rows.append(row)
+            if gone or changed:
+                self._index.delete_trash(gone)
+                self._index.put_trash(changed)
+                self._on_deleted(gone + changed)
         return rows
 
     @contextmanager
