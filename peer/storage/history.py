@@ -27,7 +27,7 @@ from peer.chunks import blake3_digest
 from peer.home.records import GroupKey, WorkingCopy
 from peer.storage.atomic import sync_file_system
 from peer.storage.chunk_store import chunk_name
-from peer.storage.index import Row, TrashReason, TrashRow, disk_bytes
+from peer.storage.index import FileStatus, Row, TrashReason, TrashRow, disk_bytes
 from peer.storage.store import Store, open_in_copy, open_regular_file
 from peer.storage.threads import OnRead
 from peer.storage.trash import Origin, Trash, as_snapshot, is_idle, location
@@ -273,15 +273,20 @@ class History:
     def _select(self, rows: Sequence[TrashRow], limit_bytes: int) -> tuple[set[TrashRow], int]:
         """Return the entries to evict, and by how many bytes the others exceed a limit, which is normally negative.
 
-        Two kinds of entries stay regardless: content that a running download wants, and the last state of each file
-        that this device published before another device replaced it. No member can then destroy another's work by
-        flooding the store.
+        Three kinds of entries stay regardless:
+
+        - content that a running download wants;
+        - a file whose local deletion is not published, because the group still counts this device as a copy of it;
+        - the last state of each file that this device published before another device replaced it, so that no member
+          can destroy another's work by flooding the store.
         """
         own = {row.file_key: row for row in self._index.trash() if row.reason is TrashReason.SHARED}
         wanted = set().union(*list(self._store.pinned_lists.values()))
+        contents = {row.content for row in rows}
+        wanted |= self._index.contents_with(FileStatus.MISSING, contents)
         protected = {row for row in rows if own.get(row.file_key) == row or row.content in wanted}
         # The snapshots of an unfinished publish are of current files too.
-        current = self._index.current_contents(row.content for row in rows)
+        current = self._index.contents_with(FileStatus.UNCHANGED, contents)
         snapshots = (row for row in rows if row.is_snapshot)
         ranked = most_valuable_first(
             sorted(rows, key=lambda row: row.trashed_at),

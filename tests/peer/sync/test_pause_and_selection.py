@@ -134,3 +134,20 @@ async def test_restoring_a_file_does_not_download_deselected_files(devices: Devi
     await arrives(tmp_path / "bens/work/brief", "first")
     await ana.start()
     await arrives(tmp_path / "anas/work/brief", "first")
+
+
+async def test_snapshots_that_stand_in_for_excluded_files_are_not_evicted(
+    devices: Devices, tmp_path: Path
+) -> None:
+    ana, ben = await synced_pair(devices, tmp_path)
+    engine, bens = ana.internals.engine, tmp_path / "bens/work"
+    await until(lambda: len(engine.store.index.chunked_trash()) >= len(FILES))
+    await ana.sync.add("boats/work", tmp_path / "anas/work", exclude=["raw"])
+    (tmp_path / "anas/work/raw/notes").unlink()
+    (live,) = engine.sync.copies
+    await engine.sync.scanner.scan(live)
+    await ben.sync.select("boats/work", bens, remove=["raw"])  # Ana's device still counts as a copy.
+    engine.history.configured_bytes = 1
+    await asyncio.to_thread(engine.history.collect)
+    await ben.sync.select("boats/work", bens, add=["raw"])
+    await arrives(bens / "raw/notes", "none")
