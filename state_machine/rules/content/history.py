@@ -132,9 +132,14 @@ def _plan_eviction(
     if expired:
         _check_key_eviction_rate(state, own, new)
         return min(expired, key=lambda version: (not version.is_automatic, version.number))
-    if new.is_automatic and (
-        evicted := _automatic_version_to_evict(protected[:-1], author, of_any_author=is_file_full)
-    ):
+    # Skipping versions protects them, which can put a member over the limit. The excess must not block a publish.
+    counts = Counter(version.shared_by for version in protected)
+    candidates = [
+        version
+        for version in protected[:-1]
+        if new.is_automatic or counts[version.shared_by] > limits.HISTORY_PER_FILE_AND_MEMBER_MAX
+    ]
+    if evicted := _automatic_version_to_evict(candidates, author, of_any_author=is_file_full):
         _check_key_eviction_rate(state, own, new)
         return evicted
     removable = [version for version in protected[:-1] if may_evict_others or version.shared_by == author]
