@@ -31,6 +31,7 @@ from peer.sync.planning.planner import REMOVED, has_version
 from peer.sync.planning.situation import ApplyDeletion, DeleteShare, Presence, Situation
 from peer.sync.private_paths import ignores_of
 from peer.sync.scan.scanner import Scanner
+from peer.sync.state import metadata
 from peer.sync.state.copies import LiveCopy, WorkingCopies
 from peer.sync.state.metadata import is_disk_unavailable
 from peer.tracker.agent import TrackerAgent
@@ -118,6 +119,7 @@ class Deletions:
                 if is_deselected:
                     rows = {path: replace(row, scope=ContentScope.LOCAL) for path, row in rows.items()}
                     plan.deleted_rows.clear()
+                    metadata.prepare(copy, folder)  # A device that has only published has no trash yet.
                 updater = Updater(
                     copy, rows, store, None, time.time(), Policy.MERGE, protects_idle_databases=True
                 )

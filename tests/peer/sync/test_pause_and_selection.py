@@ -151,3 +151,11 @@ async def test_snapshots_that_stand_in_for_excluded_files_are_not_evicted(
     await asyncio.to_thread(engine.history.collect)
     await ben.sync.select("boats/work", bens, add=["raw"])
     await arrives(bens / "raw/notes", "none")
+
+
+async def test_a_device_that_has_only_published_deselects_within_its_folder(
+    devices: Devices, tmp_path: Path
+) -> None:
+    ana, _ = await synced_pair(devices, tmp_path)
+    await ana.sync.select("boats/work", tmp_path / "anas/work", remove=["raw"])
+    assert not (tmp_path / "anas/.trimaran").exists()
