@@ -84,6 +84,9 @@ def test_a_skipped_secret_names_the_options_and_no_skipped_share(ana: Person, tm
     assert "trimaran sync answer crew/campaign share" in shown
     assert "skipped:" not in shown
     assert ana.run("cat", "crew/campaign/poster").stdout == "first"
+    for command, is_paused in (("pause", True), ("resume", False)):
+        assert ana.run("sync", command, "crew/campaign").returncode == 0
+        assert (ana.answer("sync", "list")[0]["sync_state"] == "paused") == is_paused
 
 
 def test_a_file_that_is_not_in_the_trash_may_be_in_the_history(ana: Person, tmp_path: Path) -> None:

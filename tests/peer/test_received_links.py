@@ -77,10 +77,9 @@ async def test_the_losing_side_of_a_conflict_stays_inside(devices: Devices, tmp_
     await publish(mal, tmp_path / "docs", {LINK: TARGET})
     await until((folder / "docs" / LINK).is_symlink)
     (conflict,) = (await ana.until_sync(lambda report: report.conflicts)).conflicts
-    path = str(Path(conflict.path).relative_to(folder))
 
     async with web_ui(ana) as ui:
-        arguments = {"group": "boats", "name": "docs", "path": path, "keep": "copy"}
+        arguments = {"group": "boats", "path": conflict.path, "keep": "copy"}
         assert (await ui.ask("POST", "/api/do/ui.resolve_conflict", json=arguments))[0] == 200
     assert escaping_links(folder) == []
     (trashed,) = await ana.trash.list()

@@ -431,7 +431,7 @@ async def test_the_skipped_paths_of_a_groups_shares_are_limited(
     await ben.sync.add("boats", tmp_path / "crew", mode="receive-only")
     for number in range(5):
         await mal.publish(f"bait{number}", Manifest.of("folder", files))
-        await ben.until_sync(lambda report, count=number + 1: len(report.skipped) == count)  # type: ignore[misc]
+        await ben.until_sync(lambda report, count=number + 1: report.present + len(report.skipped) == count)  # type: ignore[misc]
     # Each skipped path takes more than 300 bytes.
     assert 0 < sum(len(copy.issues) for copy in ben.internals.engine.database.copies()) < MIB // 300
     await ana.share(write(tmp_path / "plans", {"hull": "honest", "setup.lnk": ""}))
