@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 from cluster.api.device import device_name
 from peer.download.downloads import Downloads
-from peer.home.records import FolderConfig, PendingPublish
+from peer.home.records import FolderConfig, PendingPublish, WorkingCopy
 from peer.manifest import BusyPath, Manifest
 from peer.paths import conflict_label, outermost_paths, path_in_share
 from peer.storage.plan import Selector, target_entries
@@ -92,15 +92,22 @@ class ChangePublisher:
                 withdrawn_revision=head.withdrawn_revision if head else None,
             )
             copy.is_source |= head is None
+            written = await asyncio.to_thread(self._without_moves, copy, updates)
             if (version := await self._sender.try_send_version(live, manifest, pending)) is None:
                 return
             await self._sender.record_version(live, version, manifest, updates, is_whole=head is None)
             if head is None:  # Snapshots belong to a share, which did not exist until now.
                 await self._capturer.capture_now(copy, updates, version.version)
-            self._capturer.capture_later(copy, updates, version.version)
+            self._capturer.capture_later(copy, written, version.version)
             log.info("published %s@%d", copy.label, version.version)
         live.local.restart_timeouts(updates, time.monotonic())
         await self._scanner.scan(live, updates)
+
+    def _without_moves(self, copy: WorkingCopy, updates: RowUpdates) -> RowUpdates:
+        """Return the new rows, except those of moved files, which a snapshot would copy. Blocks."""
+        deleted = (self._store.index.content_at(copy, path) for path, row in updates.items() if row is None)
+        moved = {content for content, _ in filter(None, deleted)}
+        return {path: row for path, row in updates.items() if row and row.content not in moved}
 
     def _build(
         self,

@@ -172,11 +172,13 @@ async def test_a_renamed_directory_is_neither_copied_nor_trashed(
 
 
 async def test_the_publisher_does_not_copy_a_renamed_file(team: Team) -> None:
-    photo = os.urandom(123_456)
+    photo = os.urandom(3_457)  # It is a single chunk, so a snapshot would have the same size.
     write(team.bens, {"photos/a": photo})
     await arrives(team.anas / "photos/a", photo)
+    await team.ana.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
     (team.anas / "photos").rename(team.anas / "2026")
     await arrives(team.bens / "2026/a", photo)
+    await team.exchange_small_changes()  # Snapshots are also taken in the background, after a publish.
     await team.ana.stop()
     assert len(photo) not in [path.lstat().st_size for path in team.ana.settings.home.rglob("*")]
 
