@@ -222,7 +222,7 @@ async def _restore_path(
         await _collect(engine, await _best_source(engine, history, earlier, earlier_manifest, path), restored)
     # A replica of the current version completes the new one, provided that it finds this device in the swarm.
     is_replicated = (await host.read(t.ListCopies(group, name, version=head.version))).copies.replicas > 0
-    # Synced folders bring their files to the new swarm by themselves.
+    # Synced folders bring their files to the new swarm automatically.
     is_synced = any(version.is_automatic for version in history)
     if not is_synced and not (is_replicated and restored):
         await _collect(engine, head, {entry.file_hash for entry in manifest.files})

@@ -106,7 +106,7 @@ def carry_along(
         if moved is None or (moves[moved] is None and (entry.is_folder or not selector.selects(path))):
             continue
         if not entry.is_folder and has_same_content(rows.get(path), entry) and selector.selects(path):
-            continue  # The mass-deletion guard has held back its deletion.
+            continue  # The mass-deletion guard has blocked its deletion.
         destination = destination_of(path, moves, conflict_label)
         if entry.link_target and destination.count("/") < path.count("/"):
             continue  # The link might point out of the share.

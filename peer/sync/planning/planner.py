@@ -193,7 +193,7 @@ def _due_merge(situation: Situation, head: t.FileView, ours: t.FileView) -> Merg
 def _is_rollback(situation: Situation, head: t.FileView) -> bool:
     """Whether `head` lacks the changes of the base, and nobody has chosen that.
 
-    A withdrawal is deliberate, and so is a version that somebody has published by hand since the base.
+    A withdrawal is deliberate, and so is a version that a member has published by hand since the base.
     """
     copy, history = situation.copy, situation.view.history(head.file_id) or [head]
     if (
@@ -243,8 +243,8 @@ def _candidates(situation: Situation) -> Candidates:
         yield STARTING
         return
     successor = _successor(situation)
-    refusal = _why_not_followed(situation, successor) if successor is not None else None
-    if successor is not None and refusal is None:
+    rejection = _why_not_followed(situation, successor) if successor is not None else None
+    if successor is not None and rejection is None:
         yield Rebind(successor.file_id)
         return
     candidates = _sync(situation, situation.folder) if situation.folder else iter([_idle_status(situation)])
@@ -258,8 +258,8 @@ def _candidates(situation: Situation) -> Candidates:
         )
         if is_final and copy.staging and not is_downloading and situation.disk.presence is not Presence.AWAY:
             yield Discard()
-        # A refusal replaces only the status, so that taking the name does not stop a renamed share's updates.
-        yield refusal if refusal is not None and isinstance(candidate, Status) else candidate
+        # A rejection replaces only the status, so that taking the name does not stop a renamed share's updates.
+        yield rejection if rejection is not None and isinstance(candidate, Status) else candidate
 
 
 def _resolve_pending(situation: Situation, pending: PendingPublish) -> Step | Status:
@@ -335,7 +335,7 @@ def _successor(situation: Situation) -> t.FileView | None:
     if copy.base is None:
         return other if folder is not None and not copy.share_id else None
     # Any member can publish the manifest of a deleted share. Only its author may thereby bring the content
-    # back. Files that were shared from here are the user's own, even if somebody else published the same
+    # back. Files that were shared from here are the user's own, even if another member published the same
     # content first.
     author = situation.user if copy.is_source and folder is None else copy.base.shared_by
     is_same = (other.manifest_id, other.sole_author) == (copy.base.manifest_id, author)
@@ -472,8 +472,8 @@ def _without_share(situation: Situation, folder: FolderConfig) -> Candidates:
         )
     elif not copy.is_removed and folder.publishes and disk.presence is Presence.PRESENT:
         successor = situation.view.by_name(copy.name)
-        refusal = _why_not_followed(situation, successor) if successor is not None else None
-        yield refusal or Recreate()
+        rejection = _why_not_followed(situation, successor) if successor is not None else None
+        yield rejection or Recreate()
     elif other is not None and (folder.publishes or not _is_rollback(situation, other)):
         yield SetAside(other.file_id)
     elif not copy.is_removed:

@@ -1,4 +1,4 @@
-"""Carries out `share`: publishes everything in a working copy as it is on disk, or nothing.
+"""Executes `share`: publishes everything in a working copy as it is on disk, or nothing.
 
 Unlike an automatic publish, it reads every file, because some change without a trace in their timestamps. It
 does not merge, so it refuses a working copy that lacks a part of the head.
