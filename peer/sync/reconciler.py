@@ -265,33 +265,35 @@ class Reconciler:
         situation = self.situation(live)
         if situation.view.is_listed:
             self._manifests.update(live, missing_versions(situation))
-        wanted = next_step(situation)
+        wanted, now = next_step(situation), situation.now
+        # The timer also runs during a step, because a long download must not delay the retry of a publish.
+        retry_times = [
+            failure.retry_at for failure in live.failures.values() if now < failure.retry_at < math.inf
+        ]
+        if retry_times:
+            self._wake_after(live, min(retry_times) - now)
         if live.task is not None:
             self._interrupt_if_obsolete(live, wanted)
         elif isinstance(wanted, s.Status):
-            self._leave_idle(live, wanted, situation.now)
+            self._leave_idle(live, wanted, will_retry=bool(retry_times))
         elif (
             # Before `resume`, a download or a hook starts only if a command has asked for a result.
             self._is_resumed
             or live.outcome is not None
             or not isinstance(wanted, s.Get | s.Update | s.RunHook)
         ):
-            live.step, live.started_at = wanted, situation.now
+            live.step, live.started_at = wanted, now
             live.task = self._tasks.start(self._run_step(live, wanted))
             live.task.add_done_callback(lambda _: self._step_ended(live))
             self._copies.running.add(live)
 
-    def _leave_idle(self, live: LiveCopy, status: s.Status, now: float) -> None:
+    def _leave_idle(self, live: LiveCopy, status: s.Status, *, will_retry: bool) -> None:
         """Handle a working copy that has no step to take now.
 
-        Set a timer for its next retry. If there is none and its `get` is blocked, fail the waiting commands.
+        If no step will be retried and its `get` is blocked, fail the waiting commands.
         """
-        retry_times = [
-            failure.retry_at for failure in live.failures.values() if now < failure.retry_at < math.inf
-        ]
-        if retry_times:
+        if will_retry:
             self._copies.backing_off.add(live)
-            self._wake_after(live, min(retry_times) - now)
         elif status.state is SyncState.BLOCKED and isinstance(live.copy.request, GetRequest):
             live.finish_request(
                 errors.paused(live.copy) if status is PAUSED else errors.withdrawn(live.copy, status.message)
@@ -299,7 +301,7 @@ class Reconciler:
         if status is STARTING:
             self._track_history(live)
         # A download that waits for a peer stays open, because reopening it would hash its files again.
-        if live.has_open_staging and not (retry_times and status.state is SyncState.WAITING):
+        if live.has_open_staging and not (will_retry and status.state is SyncState.WAITING):
             self._tasks.start(self._copies.close_staging(live))
 
     def _track_history(self, live: LiveCopy) -> None:
@@ -311,6 +313,8 @@ class Reconciler:
 
     def _wake_after(self, live: LiveCopy, seconds: float) -> None:
         """Plan a working copy again after a delay, plus a millisecond so that its backoff has expired."""
+        if live.timer is not None:
+            live.timer.cancel()
         live.timer = asyncio.get_running_loop().call_later(seconds + 0.001, self._copies.mark_dirty, live)
 
     def _interrupt_if_obsolete(self, live: LiveCopy, wanted: s.Step | s.Status) -> None:
