@@ -147,14 +147,20 @@ class Observer:
     # --- Liveness ---
 
     async def expect_agreement(self, pair: list[Device]) -> None:
-        """Wait until two devices agree on every path, except where they need content that neither has."""
+        """Wait until two devices agree on every path, except where they need content that neither has.
+
+        Even there, each must receive the other's unpublished edits.
+        """
 
         async def obstacle() -> str:
             one, other = map(self.read, pair)
             available = edits_in(one) | edits_in(other) | {DIRECTORY.edit}
             missing = [path for path, entry in self._newest_tree(pair).items() if entry.edit not in available]
+            trees = map(self._contents.in_version, self._versions.values())
+            unpublished = (available - {DIRECTORY.edit}).difference(*map(edits_in, trees))
             for path in _synced_differences(pair, one, other):
-                if not any(overlap(path, excused) for excused in missing):
+                has_edit = any(tree.get(path, DIRECTORY).edit in unpublished for tree in (one, other))
+                if has_edit or not any(overlap(path, excused) for excused in missing):
                     return f"{pair[0].name} and {pair[1].name} differ at {path}"
             return ""
 

@@ -15,15 +15,21 @@ Stamps and lineages are claims of editors. False ones can only select among the 
 
 from __future__ import annotations
 
-from itertools import count
+from datetime import datetime
 from typing import NamedTuple, TypeAlias
 
 from msgspec.structs import replace
 
+from cluster.api import types as t
 from peer.manifest import Entry, FileEntry, FolderEntry, Manifest, content_of
-from peer.paths import conflict_copy_path, conflict_original_path, parent_of, with_ancestors
+from peer.paths import conflict_copy_paths, conflict_label, conflict_original_path, parent_of, with_ancestors
 from peer.sync.planning.moves import Identities, destination_of, detect_moves
 from state_machine.schema.lineage import Lineage
+
+
+def author_label(version: t.FileView) -> str:
+    """Return the label for the conflict copies of a version's entries; see `conflict_label`."""
+    return conflict_label(version.shared_by, datetime.fromisoformat(version.shared_at).timestamp())
 
 
 class Side(NamedTuple):
@@ -31,7 +37,7 @@ class Side(NamedTuple):
 
     manifest: Manifest
     lineage: Lineage
-    label: str  # Names the conflict copies of its entries; see `conflict_label`.
+    label: str  # Names the conflict copies of its entries; see `author_label`.
 
     def has_seen(self, stamp: int, other: Side) -> bool:
         """Whether this side includes the stamp of an entry of `other`. Stamp 0 stands for the first version."""
@@ -78,15 +84,14 @@ def merge_folders(ours: Side, theirs: Side, stamp: int) -> Manifest:
     changes: dict[str, Entry | None] = dict.fromkeys(paths)
 
     def is_free(path: str) -> bool:
-        return not (_has_path(ours, path) or path in changes or path in parents)
+        return not (ours.manifest.has_path(path) or path in changes or path in parents)
 
     for path in paths:
         for entry, side in survivors[path]:
             if path not in parents and changes[path] is None:
                 changes[path] = entry
             elif not isinstance(entry, FolderEntry):
-                names = (conflict_copy_path(path, side.label, number) for number in count(1))
-                name = next(filter(is_free, names))
+                name = next(filter(is_free, conflict_copy_paths(path, side.label)))
                 changes[name] = _relocated(entry, name, stamp)
     return ours.manifest.edited(changes, ours.manifest.busy or theirs.manifest.busy)
 
@@ -132,7 +137,7 @@ def _follow_moves(survivors: Survivors, ours: Side, theirs: Side, stamp: int) ->
         moves = detect_moves(_only_in(editor, mover, deleted), _only_in(mover, editor, list(kept)))
         for path, (entry, side) in kept.items():
             destination = destination_of(path, moves, editor.label)
-            if side is editor and isinstance(entry, FileEntry) and not _has_path(editor, destination):
+            if side is editor and isinstance(entry, FileEntry) and not editor.manifest.has_path(destination):
                 del survivors[path][0]
                 rivals = survivors.setdefault(destination, [])
                 if all(content_of(rival) != content_of(entry) for rival, _ in rivals):
@@ -143,11 +148,7 @@ def _only_in(side: Side, other: Side, paths: list[str]) -> Identities:
     """Return those of the paths and their ancestors that only `side` has."""
     found = {}
     for path in with_ancestors(paths):
-        if _has_path(side, path) and not _has_path(other, path):
+        if side.manifest.has_path(path) and not other.manifest.has_path(path):
             entry, _ = side.manifest.entry_at(path)
             found[path] = entry.file_hash if isinstance(entry, FileEntry) and entry.size_bytes else None
     return found
-
-
-def _has_path(side: Side, path: str) -> bool:
-    return side.manifest.entry_at(path)[0] is not None or any(side.manifest.entries_below(path))

@@ -10,7 +10,7 @@ All paths start with the name of the working copy, as in the index.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping
 from typing import Final, TypeAlias
 
 from msgspec.structs import replace
@@ -84,6 +84,29 @@ def apply_changes(
             tree[path] = _entry_of(change)
         updates[path] = change
     return tree, updates
+
+
+def displaced_files(
+    base: Tree, rows: Mapping[str, Row], changes: Mapping[str, Row | None], unavailable: Container[bytes]
+) -> list[str]:
+    """Return the paths at which a local write conflicts with a file of `base` whose content is `unavailable`.
+
+    The group's file normally keeps the name when it arrives. If no online device has it, the local write would wait
+    for an absent one, so the group's file becomes the conflict copy instead. A share that is a single file has no room
+    for that.
+    """
+    written = (
+        path
+        for path, change in changes.items()
+        if change
+        and not any(old and old.content == change.content for old in (rows.get(path), base.get(path)))
+    )
+    return [
+        path
+        for path in with_ancestors(written)
+        if (file := base.get(path)) and file.content in unavailable
+        if parent_of(path) and not has_same_content(rows.get(path), file)
+    ]
 
 
 def carry_along(

@@ -237,3 +237,10 @@ class Situation(Struct, frozen=True, kw_only=True):
         """Return the version that a step names, which is either listed or the base."""
         known = filter(None, (self.head, *(self.history or ()), self.copy.base))
         return next(version for version in known if position_of(version) == position)
+
+    def version_that_wrote(self, stamp: int) -> t.FileView:
+        """Return the listed version with a stamp, or the base if that version has been pruned."""
+        assert self.copy.base is not None
+        return next(
+            (listed for listed in self.history or () if listed.lineage.stamp == stamp), self.copy.base
+        )

@@ -5,18 +5,21 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from dataclasses import dataclass
+
+from msgspec.structs import replace
 
 from cluster.api.device import device_name
 from peer.download.downloads import Downloads
 from peer.home.records import FolderConfig, PendingPublish, WorkingCopy
 from peer.manifest import BusyPath, Manifest
-from peer.paths import conflict_label, outermost_paths, path_in_share
+from peer.paths import conflict_copy_paths, conflict_label, outermost_paths, path_in_share
 from peer.storage.plan import Selector, target_entries
 from peer.storage.store import Store
 from peer.sync.follow_moves import local_moves
 from peer.sync.planning import next_version
+from peer.sync.planning.divergence import author_label
 from peer.sync.planning.next_version import RowUpdates
 from peer.sync.planning.situation import Publish, Situation
 from peer.sync.publish.capture import Capturer
@@ -72,7 +75,7 @@ class ChangePublisher:
             lineage = next_lineage(situation.view.era, head.lineage, [base.lineage])
         busy = _busy_paths(live, folder, parent)
         manifest, updates, carried = await asyncio.to_thread(
-            self._build, situation, folder, parent, changes, busy, lineage
+            self._build, situation, live.unavailable_content, parent, changes, busy, lineage
         )
         if manifest is None:
             # The content is unchanged, but the rows may have new signatures.
@@ -112,28 +115,43 @@ class ChangePublisher:
     def _build(
         self,
         situation: Situation,
-        folder: FolderConfig,
+        unavailable: Container[bytes],
         parent: Manifest | None,
         changes: RowUpdates,
         busy: Sequence[BusyPath],
         lineage: Lineage | None,
     ) -> tuple[Manifest | None, RowUpdates, set[str]]:
-        """Return the next manifest, the row updates, and the paths from `carry_along`. Blocks.
+        """Return the next manifest, the row updates, and the changed paths that are not on disk. Blocks.
 
         The manifest is None if no version is needed. Not all `changes` may be accepted, and only the row updates show
         which were. If an update has to follow, this marks the working copy as incomplete.
         """
-        copy, index = situation.copy, self._store.index
+        copy, folder, index = situation.copy, situation.folder, self._store.index
+        assert folder is not None
         base = copy.base if parent is not None else None
         moves = local_moves(index, copy, changes) if folder.receives else {}
         subtrees = outermost_paths({*changes, *filter(None, moves.values())})
         before = target_entries(parent, copy.top, subtrees=subtrees) if parent is not None else {}
         rows = index.rows_around(copy, subtrees)
-        after, updates = next_version.apply_changes(before, rows, changes)
-        carried = set()
+        tree, carried = dict(before), set()
+        for path in next_version.displaced_files(before, rows, changes, unavailable):
+            assert parent is not None
+            file = tree.pop(path)
+            rows.pop(
+                path, None
+            )  # Without an entry and a row, `apply_changes` takes the local write for a new one.
+            names = conflict_copy_paths(path, author_label(situation.version_that_wrote(file.stamp)))
+            name = next(
+                name for name in names if name not in tree and not parent.has_path(path_in_share(name))
+            )
+            tree[name] = replace(file, source_stamp=file.stamp)
+            carried.add(name)
+        after, updates = next_version.apply_changes(tree, rows, changes)
         if moves:
             label = conflict_label(copy.user, time.time())
-            carried = next_version.carry_along(after, updates, rows, moves, Selector(folder.selection), label)
+            carried |= next_version.carry_along(
+                after, updates, rows, moves, Selector(folder.selection), label
+            )
         # The files of a base that has left the history are served again only after an update has checked them.
         is_unlisted = folder.receives and base is not None and position_of(base) not in situation.held
         if carried or is_unlisted or next_version.leaves_gaps(after, updates):

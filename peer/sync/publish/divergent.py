@@ -7,18 +7,15 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import dataclass
-from datetime import datetime
 
-from cluster.api import types as t
 from peer.download.downloads import Downloads
 from peer.home.records import PendingPublish, WorkingCopy
-from peer.manifest import Manifest
-from peer.paths import conflict_label, covering_path
+from peer.paths import covering_path
 from peer.storage.index import ContentScope, Index
 from peer.storage.plan import Selector
 from peer.storage.store import Store
 from peer.sync import errors
-from peer.sync.planning.divergence import Side, merge_folders, surviving_entries
+from peer.sync.planning.divergence import Side, author_label, merge_folders, surviving_entries
 from peer.sync.planning.planner import has_version
 from peer.sync.planning.situation import Merge, Situation
 from peer.sync.publish.hashing import shareable
@@ -42,7 +39,10 @@ class DivergentVersions:
         copy, head = live.copy, situation.head
         versions = situation.version(step.ours), situation.version(step.theirs)
         await self._copies.recover_rows(live)
-        ours, theirs = [_side(version, await self._downloads.manifest_of(version)) for version in versions]
+        ours, theirs = [
+            Side(await self._downloads.manifest_of(version), version.lineage, author_label(version))
+            for version in versions
+        ]
         lineage = next_lineage(
             situation.view.era, head.lineage if head else None, [ours.lineage, theirs.lineage]
         )
@@ -79,11 +79,6 @@ class DivergentVersions:
         )
         if version := await self._sender.try_send_version(live, manifest, pending):
             await self._sender.record_merge(live, version, manifest, pending)
-
-
-def _side(version: t.FileView, manifest: Manifest) -> Side:
-    published_at = datetime.fromisoformat(version.shared_at).timestamp()
-    return Side(manifest, version.lineage, conflict_label(version.shared_by, published_at))
 
 
 def reject_withdrawn_files(index: Index, copy: WorkingCopy) -> None:

@@ -133,10 +133,10 @@ class Receiver:
         finally:
             if job.download is not None and copy.staging:
                 copy.staging.done_bytes = job.download.done_bytes
+            live.unavailable_content = job.download.unavailable_content if job.download else ()
             live.download, live.claimed_bytes = None, 0
-            if (
-                job.followed
-            ):  # An interrupted update has not scanned these paths, and no event may report them.
+            # An interrupted update has not scanned these paths, and no event may report them.
+            if job.followed:
                 self._scanner.schedule(live, job.followed)
 
     def _prepare_metadata(self, job: UpdateJob, folder: FolderConfig | None) -> None:

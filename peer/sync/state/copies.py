@@ -13,7 +13,7 @@ import os
 import secrets
 import time
 from bisect import bisect_left, insort
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Container, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -72,6 +72,8 @@ class LiveCopy:
     is_deletion_settled: bool = False  # `TopLevel` sets this once it has reviewed the deletion of the path.
     searches: dict[Position, asyncio.Task[None]] = field(default_factory=dict)  # For missing manifests.
     unavailable: dict[Position, Status] = field(default_factory=dict)  # Why some of them have not arrived.
+    # The hashes of the files that the last download asked for, if no peer was sending any of them when it ended.
+    unavailable_content: Container[bytes] = ()
 
     step: Step | None = None  # The step that `task` runs.
     task: asyncio.Task[None] | None = None

@@ -8,7 +8,6 @@ import os
 import time
 from contextlib import suppress
 from dataclasses import dataclass
-from itertools import count
 from pathlib import Path
 
 from msgspec.structs import replace
@@ -17,7 +16,7 @@ from cluster.api.durable_files import sync_open_folder
 from cluster.api.tasks import finish_even_if_cancelled, finish_in_thread
 from peer.errors import translated_errors
 from peer.home.records import FolderConfig, WorkingCopy
-from peer.paths import conflict_copy_path, conflict_label
+from peer.paths import conflict_copy_paths, conflict_label
 from peer.storage import sqlite_files
 from peer.storage.atomic import Tree, rename_new
 from peer.storage.index import TrashRow
@@ -100,10 +99,7 @@ class Renames:
             await self.move_to_trash(copy)
             await self._copies.forget(live)
         else:
-            label = conflict_label(copy.user, time.time())
-            for number in count(1):
-                if (name := conflict_copy_path(copy.top, label, number)) == copy.top:
-                    continue
+            for name in conflict_copy_paths(copy.top, conflict_label(copy.user, time.time())):
                 await self._reject_exposing_name(copy, folder, name)
                 with suppress(FileExistsError):
                     await self.rename_on_disk(live, name, moves_untracked=leaves_share)

@@ -118,6 +118,28 @@ async def test_an_absent_device_delays_only_its_own_file(
     await arrives(team.bens / "video", video)
 
 
+@pytest.mark.parametrize(("awaited", "edited"), [("doc1", "doc1"), ("video", "video/notes")])
+async def test_an_edit_does_not_wait_for_the_conflicting_file_of_an_absent_device(
+    team: Team, devices: Devices, tmp_path: Path, awaited: str, edited: str
+) -> None:
+    cy, cys = await devices.add("cy"), tmp_path / "cys/work"
+    await cy.sync.add("boats/work", cys)
+    await arrives(cys / "doc7", "text 7")
+    await cy.limit(upload=SLOW_BYTES_PER_SECOND)
+    write(cys, {awaited: (video := os.urandom(VIDEO_BYTES)), "note": "by cy"})
+    await arrives(team.anas / "note", "by cy")
+    await arrives(team.bens / "note", "by cy")
+    await cy.stop()
+    for text in ("first save", "second save"):
+        write(team.bens, {edited: text})
+        await arrives(team.anas / edited, text)
+    await cy.start(up_bytes_per_second=0)
+    await arrives(cys / edited, "second save")
+    await until(lambda: any(team.bens.glob("*.conflict-*")))
+    [conflict_copy] = team.bens.glob("*.conflict-*")
+    assert conflict_copy.name.startswith(f"{awaited}.conflict-cy-") and conflict_copy.read_bytes() == video
+
+
 @pytest.mark.parametrize("code", ["no-space", "over-quota"])
 async def test_a_file_that_does_not_fit_is_named_and_arrives_later(
     team: Team, monkeypatch: pytest.MonkeyPatch, code: str
