@@ -192,6 +192,15 @@ class Offers:
         self._compare_with_history(view, share_id)  # The version may have been withdrawn meanwhile.
         await self._measure(held, must_save=True)
 
+    async def relist(self, group: GroupKey, version: t.FileView, file_hashes: Collection[bytes]) -> None:
+        """Serve `WITHDRAWN` files of a held version again. Raises OSError if the disk is full."""
+        # A withdrawal of this version takes the same lock, so it either prevents this write or undoes it.
+        async with self._lock(("held", group, version.file_id)):
+            if self.is_offered((group, version.manifest_id)):
+                await finish_in_thread(
+                    self._store.index.set_scope, group, version.file_id, file_hashes, ContentScope.GROUP
+                )
+
     async def refresh(self, group: GroupKey, share_id: int, *, is_thorough: bool = False) -> None:
         """Measure the versions of a share again, after its local content or `is_replicated` has changed.
 

@@ -100,7 +100,7 @@ class SyncEngine:
             quota,
             Merger(store, trash, copies, guards),
             MovedFiles(agent, store, trash, copies),
-            FileFetcher(store, copies),
+            FileFetcher(store, offers, copies),
             Checker(space, hooks),
             Placer(agent, store, trash, space, offers, copies, scanner, guards, quota, file_threads),
         )

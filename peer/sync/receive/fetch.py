@@ -10,6 +10,8 @@ from dataclasses import dataclass
 from peer.download.download import Download
 from peer.download.errors import ShortageError
 from peer.home.records import PathIssue, StagingRecord
+from peer.manifest import Manifest
+from peer.sharing.offers import Offers
 from peer.storage.index import disk_bytes
 from peer.storage.staging import allocated_bytes, file_system_id
 from peer.storage.store import Store
@@ -22,7 +24,27 @@ class FileFetcher:
     """Prepares and runs the downloads of updates."""
 
     _store: Store
+    _offers: Offers
     _copies: WorkingCopies
+
+    async def reuse_unlisted(self, job: UpdateJob, download: Download, manifest: Manifest) -> None:
+        """Serve the local files again that the version takes over from an unlisted base, and reuse the others' chunks.
+
+        This is saved before the base advances, because only the old base shows that the version may have them.
+        """
+
+        def relisted() -> set[bytes]:
+            unlisted = self._store.index.withdrawn_locations(job.copy)
+            download.reusable = {
+                content: places
+                for content, places in unlisted.items()
+                if job.may_reuse_unlisted(places[0].path)
+            }
+            files = manifest.files if download.reusable else ()
+            return {file.file_hash for file in files if file.file_hash in download.reusable}
+
+        if file_hashes := await asyncio.to_thread(relisted):
+            await self._offers.relist(job.copy.group, job.version, file_hashes)
 
     async def fetch(
         self, job: UpdateJob, download: Download, work: Work, place: Callable[[set[bytes]], Awaitable[None]]
@@ -38,8 +60,6 @@ class FileFetcher:
         await self._copies.save(job.live)  # A staging folder without a record would never be deleted.
         if not needs_staging:
             return set()
-        if job.trusts_unlisted:
-            download.reusable = await asyncio.to_thread(self._store.index.withdrawn_locations, copy)
         job.live.has_open_staging = True
         download.retained = unplaced_content(work)
         return await download.fetch_files(work.needed, place)

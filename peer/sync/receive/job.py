@@ -10,6 +10,7 @@ from typing import Final
 from cluster.api import types as t
 from peer.download.download import Download
 from peer.home.records import FolderConfig, GetRequest, PathIssue, Selection
+from peer.paths import covering_path
 from peer.storage.index import Row, TrashRow
 from peer.storage.plan import Plan, Policy, TargetEntry
 from peer.sync.state.copies import LiveCopy
@@ -71,25 +72,27 @@ class UpdateJob:
         self.outdated_plans = 0
         self.followed: list[str] = []  # The new paths of the local changes that have followed a move.
         self.out_of_space: dict[str, PathIssue] = {}  # The files that exceed the free space or the quota.
-        self.trusts_unlisted = base is not None and self._may_reuse_unlisted(base)
 
-    def _may_reuse_unlisted(self, base: t.FileView) -> bool:
-        """Whether the version may reuse the files of a base that has left the history.
+    def may_reuse_unlisted(self, path: str) -> bool:
+        """Whether the version may reuse the local file at a path, although its own versions have left the history.
 
         Any member can list the hash of a withdrawn file. That gains nothing for the base's own author, or for the
-        author of a version that preceded the withdrawal, as the base's successor always does.
+        author of a version that preceded the withdrawal, as the base's successor always does. Call this before the
+        base advances.
         """
-        version = self.version
+        copy, base, version = self.copy, self.copy.base, self.version
+        if base is None:
+            return False
         if self.is_two_way and not version.withdrawn_revision:
             return True
+        # An outstanding path may still have a file that was withdrawn before the base.
+        if copy.outstanding is None or covering_path(path, copy.outstanding):
+            return False
         precedes_withdrawal = (
             version.parent_id == base.version_id or version.withdrawn_revision < base.version_id
         )
         author = version.shared_by if precedes_withdrawal else version.sole_author
-        # An incomplete working copy may still have files that were withdrawn before its base.
-        return self.copy.is_complete and (
-            base.shared_by == author or (self.is_two_way and precedes_withdrawal)
-        )
+        return base.shared_by == author or (self.is_two_way and precedes_withdrawal)
 
     @property
     def has_begun(self) -> bool:

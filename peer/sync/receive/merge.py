@@ -274,10 +274,7 @@ class Merger:
     def _trusted_content(self, job: UpdateJob, plan: Plan, rows: Mapping[str, Row]) -> set[bytes]:
         """Return the content that is in place already, and is known to belong to the group."""
         kept = {item.content for item in kept_files(plan)}
-        scopes = (
-            (ContentScope.GROUP, ContentScope.WITHDRAWN) if job.trusts_unlisted else (ContentScope.GROUP,)
-        )
-        trusted = {row.content for row in rows.values() if row.scope in scopes and row.content in kept}
+        trusted = kept.intersection(row.content for row in rows.values() if row.scope is ContentScope.GROUP)
         if job.is_two_way:
             # The folder would publish a new file anyway, unless it is ignored or looks secret.
             observation = job.live.local.observation

@@ -193,6 +193,7 @@ class Receiver:
         Another plan is needed if some files do not fit, or if local files change meanwhile.
         """
         async with download.manifest_in_turn(job.copy.top) as manifest:
+            await self._file_fetcher.reuse_unlisted(job, download, manifest)
             while True:
                 async with job.live.lock:
                     work = await download.check_files(partial(self._merger.plan, job, manifest))

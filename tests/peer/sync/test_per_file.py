@@ -140,6 +140,27 @@ async def test_an_edit_does_not_wait_for_the_conflicting_file_of_an_absent_devic
     assert conflict_copy.name.startswith(f"{awaited}.conflict-cy-") and conflict_copy.read_bytes() == video
 
 
+async def test_the_files_of_a_withdrawn_base_are_served_again_during_an_interrupted_update(
+    team: Team, devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await team.ben.stop()
+    write(team.anas, video=os.urandom(VIDEO_BYTES))
+    await team.ana.until_transfers(lambda rows: rows[0].size_bytes > VIDEO_BYTES)
+    await team.ana.rm("boats/work@1")
+    await team.ana.limit(upload=SLOW_BYTES_PER_SECOND)
+    with monkeypatch.context() as patch:
+        patch.setattr(
+            update.Updater, "apply_plan", failing := Mock(side_effect=OSError(errno.EIO, "I/O error"))
+        )
+        await team.ben.start()
+        await until(lambda: failing.called)
+        await team.ben.stop()
+    await team.ana.stop()
+    await team.ben.start()
+    await (await devices.add("cy")).sync.add("boats/work", cys := tmp_path / "cys/work")
+    await arrives(cys / "doc7", "text 7")
+
+
 @pytest.mark.parametrize("code", ["no-space", "over-quota"])
 async def test_a_file_that_does_not_fit_is_named_and_arrives_later(
     team: Team, monkeypatch: pytest.MonkeyPatch, code: str
