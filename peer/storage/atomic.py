@@ -31,6 +31,8 @@ _DIRECTORY_FLAGS: Final = os.O_RDONLY | os.O_DIRECTORY
 _NO_REPLACE: Final = (1, 4)
 _EXCHANGE: Final = (2, 2)
 _FICLONE: Final = 0x40049409  # See ioctl_ficlone(2).
+# The types of ext4, XFS, Btrfs, ZFS, F2FS, tmpfs and overlayfs; see statfs(2).
+_LOCAL_FILE_SYSTEMS: Final = (0xEF53, 0x58465342, 0x9123683E, 0x2FC12FC1, 0xF2F52010, 0x01021994, 0x794C7630)
 # On macOS, the last two are different errors.
 _UNSUPPORTED: Final = (errno.EINVAL, errno.ENOSYS, errno.ENOTSUP, errno.EOPNOTSUPP)
 
@@ -131,6 +133,16 @@ def stores_executable_bit(folder: Path) -> bool:
         return False
     finally:
         probe.unlink(missing_ok=True)
+
+
+def reports_all_changes(folder: Path) -> bool:
+    """Whether inotify sees every change in a folder. It misses those that other hosts make on a network disk."""
+    status = (ctypes.c_ulong * 32)()  # This has room for a `struct statfs`, whose first field is the type.
+    return (
+        sys.platform == "linux"
+        and not _libc.statfs(bytes(folder), status)
+        and status[0] in _LOCAL_FILE_SYSTEMS
+    )
 
 
 def may_be_written(descriptor: int, idle_seconds: float = 3600) -> bool:

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable
 from pathlib import Path
 
-from cluster.api.tasks import KeyedLocks, TaskSet
+from cluster.api.tasks import KeyedLocks, TaskSet, wait_for_event
 from peer.download.downloads import Downloads
 from peer.download.space import DiskSpace
 from peer.home.records import WorkingCopy
@@ -44,7 +44,7 @@ from peer.sync.receive.place import Placer
 from peer.sync.receive.quota import FolderQuota
 from peer.sync.receive.update import Receiver
 from peer.sync.reconciler import Reconciler, StepFunctions
-from peer.sync.scan.scanner import Scanner
+from peer.sync.scan.scanner import WATCHER_WAIT_SECONDS, Scanner
 from peer.sync.scan.watcher import Watcher
 from peer.sync.state.copies import WorkingCopies
 from peer.sync.status.folders import FolderReports
@@ -144,7 +144,7 @@ class SyncEngine:
         self.answers = Answers(store, copies, self.folders)
         self.gets = Gets(agent, downloads, copies, renames, binder, tasks)
         self.shares = Shares(agent, offers, copies, renames, share_publisher, self.folders)
-        self._watcher = Watcher(copies, scanner, self.folders.scan, top_level.scan, tasks, agent.timings)
+        self._watcher = Watcher(copies, scanner, top_level.scan, tasks, agent.timings)
 
         reporter = Reporter(agent.client, store.database, agent.peer_id, agent.records_owner, agent.timings)
         self.transfers = TransferReports(agent, offers, swarms, downloads, copies, self.reconciler)
@@ -156,10 +156,11 @@ class SyncEngine:
     async def watch(self) -> None:
         """Load the synced folders, scan everything once, and keep watching for local changes."""
         await self.folders.load()
-        await self.scanner.scan_all()
+        self._tasks.start(self._watcher.run())
+        await wait_for_event(self.copies.watcher_ready, WATCHER_WAIT_SECONDS)
+        await self.scanner.scan_all(self.copies, skips_locked=True)
         self._tasks.start(self.scanner.run(self._top_level.scan_all))
         self._tasks.start(follow_links(self.folders, self.copies))
-        self._tasks.start(self._watcher.run())
 
     def resume(self) -> None:
         """Start the downloads, hooks and reports that no command is waiting for."""

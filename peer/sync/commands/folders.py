@@ -187,7 +187,8 @@ class Folders:
                 await self._hooks.end(previous)
             for live in copies.in_folder(folder):
                 await self._apply_new_options(live, folder, previous)
-        await self.scan(folder)
+        await self._top_level.scan(folder)
+        await self._scanner.catch_up(copies.in_folder(folder))
         return folder
 
     async def change(self, folder: FolderConfig, changed: FolderConfig) -> None:
@@ -215,8 +216,7 @@ class Folders:
     async def scan(self, folder: FolderConfig) -> None:
         """Scan a folder completely."""
         await self._top_level.scan(folder)
-        if members := self._copies.in_folder(folder):
-            await self._scanner.scan_all(members)
+        await self._scanner.scan_all(self._copies.in_folder(folder))
 
     def _own_copy_paths(self, folder: FolderConfig) -> set[str]:
         """Return the paths of the existing working copies that a new folder may take over."""

@@ -104,7 +104,7 @@ class ChangePublisher:
             self._capturer.capture_later(copy, written, version.version)
             log.info("published %s@%d", copy.label, version.version)
         live.local.restart_timeouts(updates, time.monotonic())
-        await self._scanner.scan(live, updates)
+        await self._scanner.scan(live, live.local.forget_published(updates))
 
     def _without_moves(self, copy: WorkingCopy, updates: RowUpdates) -> RowUpdates:
         """Return the new rows, except those of moved files, which a snapshot would copy. Blocks."""

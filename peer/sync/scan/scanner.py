@@ -3,6 +3,9 @@
 A scan compares the disk with the working copy's index rows (see `Comparison`). It holds the working copy's lock,
 so it never sees a half-applied update. It stores the result in `LiveCopy.local`, and then wakes the
 reconciler.
+
+A working copy is *watched* if its last full scan began after reliable events had started. Its observation then stays
+current without another walk of the tree.
 """
 
 from __future__ import annotations
@@ -39,6 +42,9 @@ PAUSE_SECONDS_MAX: Final = 3600.0
 COPIES_PER_JOB: Final = 100  # Handing a job to a thread costs more than scanning a small working copy.
 PATHS_MAX: Final = 2_000  # With more changed paths, one full scan is cheaper.
 RETRY_SECONDS: Final = 10.0
+WATCHER_WAIT_SECONDS: Final = (
+    1.0  # A scan waits at most this long for the watcher, which a hung disk can delay.
+)
 
 
 @dataclass
@@ -50,6 +56,9 @@ class _ScheduledScan:
     suspect: set[str] = field(default_factory=set)  # Files to hash even if their size and time are unchanged.
     # Wakes the task, because `due_at` may be earlier.
     changed: asyncio.Event = field(default_factory=asyncio.Event)
+    has_run: asyncio.Event = field(
+        default_factory=asyncio.Event
+    )  # Set after the first attempt, or without any.
 
 
 @dataclass(eq=False)
@@ -105,10 +114,11 @@ class Scanner:
                 except OSError as error:  # Too many files are open, or the home's disk is full.
                     log.warning("cannot scan %s: %s", live.copy.path, error.strerror)
                     self.schedule(live, paths, RETRY_SECONDS)
+                request.has_run.set()
                 # A program that keeps writing must not keep the daemon scanning all the time.
                 await asyncio.sleep(min(2 * (time.monotonic() - started_at), RETRY_SECONDS))
         finally:
-            del self._scheduled[live]
+            self._scheduled.pop(live).has_run.set()
 
     async def scan(
         self,
@@ -127,7 +137,9 @@ class Scanner:
         async with live.lock:
             if live not in self._copies:
                 return
-            comparison = self._comparison(live)
+            if local.disk.presence is Presence.UNKNOWN and self._copies.synced_folder(copy) is not None:
+                await wait_for_event(self._copies.watcher_ready, WATCHER_WAIT_SECONDS)
+            comparison, started_at = self._comparison(live), time.monotonic()
             comparison.only, comparison.suspect = self._subtrees(live, paths), suspect
 
             def compare(on_read: OnRead) -> Observation:
@@ -154,7 +166,7 @@ class Scanner:
                     copy.deletion = LocalDeletion(time.time(), spreads) if is_deleted else None
                     live.is_deletion_settled = False
                     await self._copies.save_if_possible(live)
-                self._record(live, found)
+                self._record(live, found, started_at if comparison.only is None else None)
             # This comes last, so that the status shows the changes even if the disk is full.
             if found.row_updates:
                 await finish_in_thread(_save_file_states, self._store.index, copy, found.row_updates)
@@ -196,16 +208,28 @@ class Scanner:
         if paths is None or not can_scan_part:
             return None
         ruled = filter(None, map(parent_of, filter(is_rule_file, paths)))  # Their ignore rules have changed.
-        subtrees = outermost_paths({*paths, *ruled, *live.local.observation.changes})
+        known: Collection[str] = live.local.observation.changes
+        # Checking so many changes again would walk the whole tree, although an event reports any that differs.
+        if len(known) > PATHS_MAX and self._is_watched(live):
+            known = ()
+        subtrees = outermost_paths({*paths, *ruled, *known})
         return None if live.copy.top in subtrees or len(subtrees) > PATHS_MAX else subtrees
 
-    def _record(self, live: LiveCopy, found: Observation) -> None:
-        """Store a complete observation, and wake the reconciler.
+    def _is_watched(self, live: LiveCopy) -> bool:
+        folder = self._copies.synced_folder(live.copy)
+        # A disk that is mounted in a group folder may be a network disk.
+        if folder is None or (live.copy.is_mount_point and not folder.name):
+            return False
+        return self._copies.watched_since.get(folder, math.inf) <= live.local.scanned_at
+
+    def _record(self, live: LiveCopy, found: Observation, started_at: float | None) -> None:
+        """Store a complete observation, and wake the reconciler. `started_at` is None after a partial scan.
 
         Changes are published only after they have been stable for `settle_seconds`. Until then their paths
         are *busy*, and another scan is scheduled to check them. A folder that does not publish need not wait.
         """
         folder, now, local = self._copies.synced_folder(live.copy), time.monotonic(), live.local
+        local.note_scan(found, started_at)
         if folder is not None and folder.publishes:
             settle_seconds = self._timings.settle_seconds
             local.record(found, now, settle_seconds, folder.busy_timeout_seconds)
@@ -220,22 +244,30 @@ class Scanner:
             local.record(found, now, settle_seconds=0.0, busy_timeout_seconds=math.inf)
         self._copies.mark_dirty(live)
 
-    async def scan_all(self, copies: Iterable[LiveCopy] | None = None) -> None:
-        """Scan working copies completely, by default all.
+    async def catch_up(self, copies: Sequence[LiveCopy]) -> None:
+        """Scan the working copies that may have changed without an event."""
+        for live in copies:
+            if live.local.disk.presence is Presence.UNKNOWN and live in self._scheduled:
+                await self._scheduled[live].has_run.wait()
+        await self.scan_all([live for live in copies if not self._is_watched(live)])
 
-        Files that must be hashed are left to the background.
+    async def scan_all(self, copies: Iterable[LiveCopy], *, skips_locked: bool = False) -> None:
+        """Scan working copies completely. Files that must be hashed are left to the background.
+
+        With `skips_locked`, so are the working copies that a step is using, so that none delays the others.
         """
         # A share that has not arrived yet has nothing to compare. Share id 0 is a local one that is not
         # published.
-        wanted = [live for live in copies or self._copies if live.is_saved or not live.copy.share_id]
+        wanted = [live for live in copies if live.is_saved or not live.copy.share_id]
         for start in range(0, len(wanted), COPIES_PER_JOB):
-            batch = wanted[start : start + COPIES_PER_JOB]
+            batch, started_at = wanted[start : start + COPIES_PER_JOB], time.monotonic()
             for live, found in zip(batch, await self._compare_without_locks(batch), strict=True):
                 if found == live.local.observation:  # An error gives None, which counts as a change.
                     if live.local.disk.presence is Presence.UNKNOWN:  # This is the first scan.
-                        self._record(live, found)
-                elif live.lock.locked() and copies is None:
-                    self.schedule(live, [live.copy.top])  # One busy working copy must not delay all others.
+                        self._record(live, found, started_at)
+                    live.local.note_scan(found, started_at)
+                elif live.lock.locked() and skips_locked:
+                    self.schedule(live, [live.copy.top])
                 else:
                     with suppress(OSError):  # The next round tries again.
                         await self.scan(live, may_hash=False)
@@ -252,12 +284,22 @@ class Scanner:
         return await self._scan_threads.run(lambda _: list(map(compare, comparisons)), author=None)
 
     async def run(self, after_round: Callable[[], Awaitable[None]]) -> None:
-        """Scan everything periodically, for the changes that no event has reported, until cancelled."""
+        """Scan periodically for the changes that no event has reported, until cancelled.
+
+        A watched working copy is scanned only hourly while it is quiet. A burst of events can overflow the kernel's
+        queue, so any activity is followed by a scan in the next round.
+        """
         pause_seconds = pause_seconds_min = self._timings.rescan_seconds
         while True:
             await asyncio.sleep(pause_seconds)
             started_at = time.monotonic()
-            await self.scan_all()
+            due = [
+                live
+                for live in self._copies
+                if not (live.local.is_quiet and self._is_watched(live))
+                or started_at - live.local.scanned_at > PAUSE_SECONDS_MAX
+            ]
+            await self.scan_all(due, skips_locked=True)
             await after_round()
             # Pause for a multiple of the scan's duration, which bounds the load that a large folder causes.
             seconds = self._timings.rescan_pause_factor * (time.monotonic() - started_at)

@@ -1,6 +1,6 @@
 """Turns file system events in mirrors and in the folders that publish into scans of the changed paths.
 
-Events are only hints. The periodic scan finds what they miss, for example on a network disk. Receive-only
+The periodic scan finds what the events miss, for example on a network disk. Receive-only
 folders are not watched, because a program that keeps writing there would keep the daemon scanning. For the same
 reason, a mirror ignores the events of the paths that it leaves alone.
 """
@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from watchfiles import awatch
 
@@ -23,6 +23,7 @@ from peer.home.records import FolderConfig, WorkingCopy
 from peer.paths import covering_path, is_internal_name, parent_of
 from peer.settings import Timings
 from peer.storage import sqlite_files
+from peer.storage.atomic import reports_all_changes
 from peer.storage.ignores import is_rule_file
 from peer.storage.plan import Selector
 from peer.sync.scan.scanner import Scanner
@@ -36,20 +37,28 @@ STARTUP_SECONDS: Final = 0.5  # The time that the operating system is given to s
 POLL_PAUSE_FACTOR: Final = 50  # Without events, scans pause this many times as long as they ran.
 
 
+class _Root(NamedTuple):
+    """The directory that is watched for a folder."""
+
+    path: str
+    is_recursive: bool
+    inode: int  # It shows when the directory is replaced.
+    is_reliable: bool
+
+
 @dataclass(eq=False)
 class Watcher:
     """Watches synced folders, and polls them if notifications fail. It runs on the event loop."""
 
     _copies: WorkingCopies
     _scanner: Scanner
-    _scan_folder: Callable[[FolderConfig], Awaitable[None]]
     _scan_top_level: Callable[[FolderConfig], Awaitable[None]]
     _tasks: TaskSet
     _timings: Timings
 
     async def run(self) -> None:
         """Watch until cancelled."""
-        roots: dict[FolderConfig, tuple[str, bool, int]] = {}
+        roots: dict[FolderConfig, _Root] = {}
         tasks: list[asyncio.Task[None]] = []
         try:
             while True:
@@ -57,31 +66,39 @@ class Watcher:
                 watched = [folder for folder in self._copies.all_folders() if folder.mode != "receive-only"]
                 found = await asyncio.to_thread(_find_roots, watched) if watched else {}
                 if found != roots:
+                    self._copies.watched_since.clear()
                     await cancel_and_wait(*tasks)
                     # `awatch` is either recursive or not for all of its paths, so each kind gets its own
                     # task.
                     tasks = [
                         asyncio.create_task(self._watch(found, is_recursive=flag)) for flag in (True, False)
                     ]
-                    await asyncio.sleep(STARTUP_SECONDS)
+                    await asyncio.sleep(0)  # The tasks set up their watches in their first step.
                     roots = found
-                    self._tasks.start(self._scan(watched))  # Nothing was watching meanwhile.
+                    self._tasks.start(
+                        self._catch_up(watched, STARTUP_SECONDS)
+                    )  # Nothing was watching meanwhile.
+                if not self._copies.folders_changed.is_set():
+                    self._copies.watcher_ready.set()
                 await wait_for_event(self._copies.folders_changed, CHECK_SECONDS if watched else None)
         finally:
             await cancel_and_wait(*tasks)
 
-    async def _watch(self, roots: dict[FolderConfig, tuple[str, bool, int]], *, is_recursive: bool) -> None:
+    async def _watch(self, roots: dict[FolderConfig, _Root], *, is_recursive: bool) -> None:
         """Watch the `roots` (see `_find_roots`) whose recursion flag is `is_recursive`, until cancelled."""
-        paths = {folder: path for folder, (path, flag, _) in roots.items() if flag == is_recursive}
+        paths = {folder: root.path for folder, root in roots.items() if root.is_recursive == is_recursive}
         if not paths:
             return
-        timings = self._timings
+        timings, watched_since = self._timings, self._copies.watched_since
+        debounce_ms = max(1, int(timings.debounce_seconds * 1000))
+        watched_since.update({folder: time.monotonic() for folder in paths if roots[folder].is_reliable})
         try:
             async for events in awatch(
                 *set(paths.values()),
                 watch_filter=None,
                 recursive=is_recursive,
-                debounce=max(1, int(timings.debounce_seconds * 1000)),
+                debounce=debounce_ms,
+                step=debounce_ms,  # The library polls at this interval, even while nothing changes.
                 ignore_permission_denied=True,
             ):
                 changed = {path for _, path in events}
@@ -91,9 +108,11 @@ class Watcher:
         except (OSError, RuntimeError) as error:  # There are too many directories, or a name is not UTF-8.
             log.warning("file system notifications are unavailable, so watched folders are polled: %s", error)
         # Notifications have failed, so fall back to polling.
+        for folder in paths:
+            watched_since.pop(folder, None)
         while True:
             started_at = time.monotonic()
-            await self._scan(paths)
+            await self._catch_up(paths)
             await asyncio.sleep(
                 max(timings.settle_seconds / 2, POLL_PAUSE_FACTOR * min(time.monotonic() - started_at, 1))
             )
@@ -126,15 +145,18 @@ class Watcher:
                     elif _may_need_repair(live.copy, folder, changed):
                         # A mirror is always scanned completely, so one scan should cover a burst of changes.
                         self._scanner.schedule(live, changed, self._timings.settle_seconds)
-            if any(map(is_rule_file, by_top)):
-                await self._scan_folder(folder)
-            elif needs_top_level:
+            has_new_rules = any(map(is_rule_file, by_top))
+            if needs_top_level or has_new_rules:
                 await self._scan_top_level(folder)
+            if has_new_rules:
+                await self._scanner.scan_all(copies.in_folder(folder))
 
-    async def _scan(self, folders: Iterable[FolderConfig]) -> None:
-        """Scan these folders completely."""
+    async def _catch_up(self, folders: Iterable[FolderConfig], delay_seconds: float = 0.0) -> None:
+        """Find the changes in these folders that no event has reported."""
+        await asyncio.sleep(delay_seconds)
         for folder in folders:
-            await self._scan_folder(folder)
+            await self._scan_top_level(folder)
+            await self._scanner.catch_up(self._copies.in_folder(folder))
 
 
 def _may_need_repair(copy: WorkingCopy, folder: FolderConfig, paths: Iterable[str]) -> bool:
@@ -146,16 +168,13 @@ def _may_need_repair(copy: WorkingCopy, folder: FolderConfig, paths: Iterable[st
     )
 
 
-def _find_roots(folders: Iterable[FolderConfig]) -> dict[FolderConfig, tuple[str, bool, int]]:
-    """Return the directory to watch for each folder, whether to watch it recursively, and its inode.
-
-    Blocks.
-    """
+def _find_roots(folders: Iterable[FolderConfig]) -> dict[FolderConfig, _Root]:
+    """Return the directory to watch for each folder. Blocks."""
     roots = {}
     for folder in folders:
         path = Path(folder.path)
         with suppress(OSError):
             # Editors save a file by replacing it, which only its parent directory reports.
             root = path if path.is_dir() else path.parent
-            roots[folder] = str(root), root == path, root.stat().st_ino
+            roots[folder] = _Root(str(root), root == path, root.stat().st_ino, reports_all_changes(root))
     return roots

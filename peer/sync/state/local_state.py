@@ -6,7 +6,8 @@ settled changes are published.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Container
+import math
+from collections.abc import Collection, Container, Mapping
 from dataclasses import dataclass, field
 from typing import TypeAlias, TypeVar
 
@@ -15,6 +16,7 @@ from msgspec.structs import replace
 
 from peer.home.records import PathIssue
 from peer.paths import covering_path
+from peer.storage.ignores import is_rule_file
 from peer.storage.index import Row, Signature
 from peer.storage.scanner import ScannedFile
 from peer.sync.planning.situation import DiskState, Presence
@@ -69,6 +71,10 @@ class LocalState:
     unsettled: set[str] = field(default_factory=set)
     # The hashes of changes that are not published yet.
     hashes: dict[str, tuple[ScannedFile, Row]] = field(default_factory=dict)
+    scanned_at: float = -math.inf  # The monotonic time at which the last full scan began.
+    is_quiet: bool = (
+        False  # Whether that scan was the latest one, and found no path that is waiting for anything.
+    )
     _timings: dict[str, _Timing] = field(default_factory=dict)
 
     @classmethod
@@ -138,6 +144,34 @@ class LocalState:
             ignored=found.ignored,
             serial=self.disk.serial + (not is_same),
         )
+
+    def note_scan(self, found: Observation, started_at: float | None) -> None:
+        """Note when a full scan began, or that a partial one has run if `started_at` is None."""
+        self.is_quiet = started_at is not None and not (found.changes or found.issues)
+        if started_at is not None:
+            self.scanned_at = started_at
+
+    def forget_published(self, rows: Mapping[str, Row | None]) -> list[str]:
+        """Drop the new paths that these saved rows describe exactly, and return the others, which need a scan."""
+        changes, remaining = dict(self.observation.changes), []
+        for path, row in rows.items():
+            change = changes.get(path)
+            if isinstance(change, ScannedFile) and row is not None:
+                is_exact = (change.signature, change.ctime_ns) == (row.signature, row.ctime_ns)
+            else:
+                is_exact = row is not None and change == row
+            if (
+                is_exact
+                and path in self.disk.changes
+                and path not in self.observation.modified
+                and not is_rule_file(path)
+            ):
+                del changes[path]
+            else:
+                remaining.append(path)
+        self.observation = replace(self.observation, changes=changes)
+        self.disk = replace(self.disk, changes=changes.keys() & self.disk.changes)
+        return remaining
 
     def next_check_at(self, now: float, settle_seconds: float) -> float:
         """Return the monotonic time at which to scan the busy paths again. `disk.busy` must not be empty.

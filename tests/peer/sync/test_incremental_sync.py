@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import sys
 from collections import Counter
 from pathlib import Path
 from typing import Any
@@ -9,6 +11,7 @@ from typing import Any
 import pytest
 
 from peer.home.state_db import StateDatabase
+from peer.sync.scan import watcher
 from testkit.files import arrives, read, write
 from testkit.peers.devices import Device, Devices, fast
 from testkit.waiting import eventually, until
@@ -48,6 +51,53 @@ async def test_one_change_reads_the_rows_of_few_other_files(
         write(anas, {"z/note": str(version), f"z/new-{version}": "new"})
         await arrives(bens / "z/note", str(version))
         await until_idle(ana, ben)
+
+
+@pytest.fixture
+def walks(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
+    """Count how often each directory is listed, by its name."""
+    scandir, counts = os.scandir, Counter[str]()
+
+    def counted(path: Any) -> Any:
+        counts[str(path).rpartition("/")[2]] += 1
+        return scandir(path)
+
+    monkeypatch.setattr(os, "scandir", counted)
+    return counts
+
+
+@pytest.mark.skipif(
+    sys.platform != "linux", reason="optional: only inotify is trusted to report every change"
+)
+@pytest.mark.parametrize("shared", ["boats/data", "boats"])
+async def test_a_first_sync_walks_a_large_tree_once_and_still_sees_later_changes(
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, walks: Counter[str], shared: str
+) -> None:
+    monkeypatch.setattr("peer.sync.scan.scanner.PATHS_MAX", 10)
+    anas = write(tmp_path / "anas/data", {"note": "old"} | {f"photos/{number}": "x" for number in range(20)})
+    ana, ben = await devices.add("ana"), await devices.add("ben")
+    await ana.sync.add(shared, anas if "/" in shared else anas.parent)
+    write(anas, note="new")
+    await eventually(lambda: ana.ls("boats"), bool)
+    await ben.sync.add("boats/data", bens := tmp_path / "bens", mode="receive-only", include=("note",))
+    await arrives(bens / "note", "new")
+    await until_idle(ana)
+    assert walks["photos"] == 1
+
+
+@pytest.mark.skipif(
+    sys.platform != "linux", reason="optional: only inotify is trusted to report every change"
+)
+async def test_only_a_folder_without_reliable_events_is_scanned_while_it_is_idle(
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, walks: Counter[str]
+) -> None:
+    monkeypatch.setattr(watcher, "reports_all_changes", lambda folder: folder.name == "local")
+    ana = await devices.add("ana", timings=fast(rescan_seconds=0.05))
+    for name in ("local", "network"):
+        await ana.sync.add(f"boats/{name}", write(tmp_path / name, {f"{name}-photos/a": "a"}))
+    walks.clear()
+    await until(lambda: walks["network-photos"] >= 20)
+    assert walks["local-photos"] < 10
 
 
 @pytest.mark.parametrize("added", ["repo/refs/main", "repo/Refs./main"])
