@@ -21,6 +21,7 @@ Row = dict[str, Any]
 TITLES = {
     "goals": {
         "folder": "10,000 files, 1 GB",
+        "real-files": "20,000 real files, median 1 kB",
         "one-file": "One file of 1 GiB",
         "one-change": "One change among 100,000 files",
         "million-files": "One change among 1,000,000 files",

@@ -17,11 +17,13 @@ import random
 import shutil
 import statistics
 import sys
+import sysconfig
 import tempfile
 import time
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
+from itertools import islice
 from pathlib import Path
 from typing import Any
 
@@ -36,6 +38,7 @@ from testkit import network_namespaces
 from testkit.network_namespaces import Host
 
 MIB = 1 << 20
+REAL_FILE_BYTES_MAX = 256 << 10
 # Creates the hosts of a scenario: (seeders, leechers, the trackers' host).
 Topology = Callable[[], AbstractContextManager[tuple[list[Host], list[Host], Host]]]
 
@@ -51,6 +54,7 @@ class Scenario:
     bound_seconds: Callable[[int], float] | None = None  # The theoretical minimum time for a given size.
     full_only: bool = False
     distance: WanLink | None = None
+    has_real_files: bool = False
 
 
 def loopback(leechers: int) -> Topology:
@@ -105,8 +109,25 @@ SCENARIOS = (
 )  # fmt: skip
 
 
+def copy_real_files(target: Path, count: int) -> int:
+    """Copy small files from this Python's standard library and installed packages, and return their total size."""
+    files = (
+        (file, Path(library, file.relative_to(root)))
+        for library, root in ((name, Path(sysconfig.get_path(name))) for name in ("stdlib", "purelib"))
+        for file in sorted(root.rglob("[!.]*"))
+        if file.is_file() and file.stat().st_size <= REAL_FILE_BYTES_MAX
+    )
+    size_bytes = 0
+    for file, name in islice(files, count):
+        (target / name).parent.mkdir(parents=True, exist_ok=True)
+        size_bytes += (target / name).write_bytes(file.read_bytes())
+    return size_bytes
+
+
 def make_source(scenario: Scenario, folder: Path, scale: float) -> tuple[Path, int]:
-    """Create a scenario's source from random bytes, which defeat compression and deduplication. Return (path, size)."""
+    """Create a scenario's source, and return (path, size). Random bytes defeat compression and deduplication."""
+    if scenario.has_real_files:
+        return folder / "source", copy_real_files(folder / "source", int(scenario.files * scale))
     rng = random.Random(scenario.name)
     if scenario.files == 1:
         path = folder / "source.bin"

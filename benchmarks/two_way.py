@@ -231,7 +231,7 @@ def idle(trial: Trial) -> Iterator[Measurement]:
         return 100 * max(used) / seconds
 
     ours, theirs = compare(trial, random_files("old", IDLE_FILES * trial.scale), measure)
-    yield Measurement("percent of a core while idle", ours, 1, others={"Syncthing": theirs})
+    yield Measurement("percent of a core while idle", ours, 0.3, others={"Syncthing": theirs})
 
 
 SCENARIOS: Scenarios = {"edit": edit, "burst": burst, "busy-link": busy_link, "rename": rename, "idle": idle}
