@@ -173,12 +173,13 @@ class Observer:
             self._trace.fail("no liveness", problem)
 
     def _has_nothing_to_build_on(self, device: Device, online: list[Device]) -> bool:
-        """Whether a device's base was withdrawn, and no online device has the manifest of a later version."""
+        """Whether a device's base was withdrawn, and no online device has the manifest of a version that replaces it."""
         base = device.base()
         if base is None or base.version not in self._withdrawn:
             return False
         later = [version for version in self._tracker.history if version.version >= base.version]
-        return not any(other.has_manifest(version) for other in online for version in later)
+        successors = [version for version in later if version.includes(base)] or later
+        return not any(other.has_manifest(version) for other in online for version in successors)
 
     async def expect_convergence(self) -> None:
         """Wait until all devices have the head and say so, and then check the result."""

@@ -175,9 +175,14 @@ def _target(situation: Situation) -> t.FileView | None:
     held = _held_versions(situation, head)
     if base is None:
         return next(iter(held), None) if head.parent_id else head
-    if _may_be_withdrawn(situation, base):  # Building on it would publish its content again.
-        return next((version for version in held if position_of(version) > position_of(base)), None)
-    return next((version for version in held if version.includes(base)), base)
+    successor = next((version for version in held if version.includes(base)), None)
+    if not _may_be_withdrawn(situation, base):
+        return successor or base
+    # Building on the base would publish its content again. If an absent version still has some of its files, any other
+    # one would move them to the trash, from where they are not served.
+    if any(version.includes(base) for version in situation.history or ()):
+        return successor
+    return next((version for version in held if position_of(version) > position_of(base)), None)
 
 
 def _due_merge(situation: Situation, head: t.FileView, ours: t.FileView) -> Merge | None:
@@ -434,11 +439,10 @@ def _converge(situation: Situation, folder: FolderConfig, head: t.FileView) -> C
             yield _ahead_status(situation, base)
             return
     target = _target(situation)
-    is_awaiting_head = position_of(head) not in situation.unavailable and position_of(head) in map(
-        position_of, missing_versions(situation)
-    )
+    missing = [position_of(version) for version in missing_versions(situation)]
+    is_awaiting_head = position_of(head) in missing and position_of(head) not in situation.unavailable
     if target is None or (is_awaiting_head and has_version(copy, target)):
-        yield situation.unavailable.get(position_of(head), SYNCING)
+        yield situation.unavailable.get(missing[0], SYNCING) if missing else SYNCING
         return
     if base is not None and not copy.is_pinned and (merge := _due_merge(situation, head, target)):
         yield merge

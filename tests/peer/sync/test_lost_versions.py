@@ -198,6 +198,26 @@ async def test_a_withdrawal_spares_the_files_that_the_next_version_has(devices: 
     await eventually(lambda: ana.log(SHARE), lambda versions: versions[-1].seeders == 1)
 
 
+async def test_a_withdrawn_base_stays_until_its_absent_successor_arrives(
+    devices: Devices, ana: Device
+) -> None:
+    ben, cat = await start_syncing(devices, "ben", exclude=["results"]), await start_syncing(devices, "cat")
+    await devices.promote("ben")
+    await cat.stop()
+    await edit(ana, results="only on this device", plan="tuesday")
+    await arrives(directory_of(ben) / "plan", "tuesday")
+    await ana.stop()
+    await edit(ben, plan="monday")
+    await ben.rm(f"{SHARE}@2")
+    await ben.stop()
+    await skip_head(cat)
+    await ana.start()
+    await ana.until_sync(lambda report: "ben" in report.reason)
+    assert (directory_of(ana) / "results").exists()
+    await ben.start()
+    await arrives(directory_of(cat) / "results", "only on this device")
+
+
 async def test_deleting_a_top_level_folder_spares_a_skipped_edit(devices: Devices, ana: Device) -> None:
     ben = await devices.add("ben")
     await ben.sync.add("boats", directory_of(ben).parent, allow_mass_deletion=True)
