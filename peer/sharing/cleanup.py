@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 import sqlite3
 import time
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
+from pathlib import Path
 from typing import Final
 
 from cluster.client.errors import TrackerError
@@ -24,6 +26,8 @@ log = logging.getLogger("trimaran.peer.sharing")
 
 CLEAN_SECONDS: Final = 3600.0  # The interval between periodic cleanups.
 CLEAN_AFTER_LIST_BYTES: Final = 16 << 20  # Fetching this many bytes of chunk lists triggers a cleanup.
+# A replaced file of this size is absorbed at once. A smaller one has few chunks to share with its other versions.
+PROMPT_BYTES_MIN: Final = 256 << 10
 
 
 @dataclass(eq=False)
@@ -75,7 +79,13 @@ class Cleaner:
                 self._absorbed_at = time.time()
             else:
                 trashed_before = 0  # The small and the deleted files may be many, and are not urgent.
-            self._history.absorb_due(trashed_before, on_read)
+            # A deleted file waits, because it may be moving to another share, which takes it out of the trash.
+            due = [
+                row
+                for row in self._store.index.whole_trash(trashed_before, PROMPT_BYTES_MIN)
+                if row.trashed_at < trashed_before or os.path.lexists(Path(row.folder, row.path))
+            ]
+            self._history.absorb(due, on_read)
         except (OSError, sqlite3.Error) as error:
             log.warning("updating the history store failed: %s", error)
 

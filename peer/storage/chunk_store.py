@@ -58,6 +58,10 @@ class ChunkStore:
             return os.preadv(file.fileno(), [part], offset) == len(part) and blake3_digest(part) == digest
         return False
 
+    def names(self) -> set[str]:
+        """Return the names of all files. Raises OSError."""
+        return set(os.listdir(self.folder) if self.folder.exists() else ())  # noqa: PTH208 - faster
+
     def delete(self, names: Iterable[str]) -> None:
         """Delete files, ignoring errors."""
         for name in names:

@@ -1,11 +1,22 @@
 """The history store: published content, deduplicated in a `ChunkStore` in the home, within a size budget.
 
-Content enters in two ways. A publisher *captures* a snapshot of a file before the next save can destroy it, and a file
-that an update has moved to the trash is *absorbed* from there. Either way, the entry is a `TrashRow` with `is_chunked`
-set, so lookups and withdrawals treat it like a whole file in the trash.
+An entry is a `TrashRow` with `is_chunked` set, so lookups and withdrawals treat it like a whole file in the trash.
+There are four operations:
 
-Garbage collection is mark and sweep, so a crash can leave only unused chunks, or rows without chunks. The next
-collection removes both. See docs/decisions/history-store.md.
+    capture     working copy -> store   A publisher takes a snapshot before the next save can destroy the file.
+    absorb      trash -> store          The row stays, and the whole file is replaced with chunks.
+    collect     store -> nothing        Evicts what exceeds the budget, and deletes unused chunks.
+    make_room   both -> nothing         Evicts for a download that lacks space on the disk or in a quota.
+
+These rules keep them safe:
+
+- Chunks are written before their row, and are durable before a whole file is deleted. A crash therefore leaves only
+  unused chunks, or a snapshot without its chunks. `collect` removes both.
+- Only `_sweep` deletes chunks. It keeps those of every row, and of every entry inside an `_admitting` block.
+- Only `Trash` deletes whole files, after verifying them. `Trash.evictable_rows` never returns an unpublished edit.
+- No state but `used_bytes` outlives an operation, so a file that did not fit is considered afresh the next time.
+
+The order of eviction is a separate, pure policy; see `most_valuable_first` and docs/decisions/history-store.md.
 """
 
 from __future__ import annotations
@@ -27,45 +38,17 @@ from peer.chunks import blake3_digest
 from peer.home.records import GroupKey, WorkingCopy
 from peer.storage.atomic import sync_file_system
 from peer.storage.chunk_store import chunk_name
+from peer.storage.eviction import ENTRIES_MAX, kept_whole, most_valuable_first
 from peer.storage.index import FileStatus, Row, TrashReason, TrashRow, disk_bytes
 from peer.storage.store import Store, open_in_copy, open_regular_file
 from peer.storage.threads import OnRead
-from peer.storage.trash import Origin, Trash, as_snapshot, is_idle, location
+from peer.storage.trash import Origin, Trash, as_snapshot, is_idle, location, open_entry
 
 DEFAULT_BUDGET_BYTES_MAX: Final = 10 << 30
-ENTRIES_MAX: Final = 100_000  # This bounds the time and memory that a collection takes.
 BATCH_FILES: Final = 500
-# A replaced file of this size is absorbed at once. A smaller one has few chunks to share with its other versions.
-PROMPT_BYTES_MIN: Final = 256 << 10
 _LOW_WATERMARK: Final = 0.9  # A full store shrinks to this part of its budget, so that collections are rare.
 _CONTENT_PER_INDEX_BYTE: Final = 1000  # A file's chunk list and its reverse index count towards the budget.
 _USED_SETTING: Final = "history bytes"
-
-
-def most_valuable_first(rows: Sequence[TrashRow], current: Container[str]) -> list[TrashRow]:
-    """Order entries so that the last is evicted first. `rows` are oldest first, and `current` has `stored` names.
-
-    The files take turns, so that one file's versions cannot displace the only version of another:
-
-    1. each file's newest earlier state, starting with the files that have no other;
-    2. the current state of those files, which their next save would destroy;
-    3. each file's oldest state, which precedes any flood of saves, and then the others from new to old;
-    4. the current state of the files that have never changed;
-    5. content that no retained version needs, in the same order.
-    """
-    by_file: dict[object, list[TrashRow]] = {}
-    for row in reversed(rows):
-        by_file.setdefault((row.file_key, row.is_retained), []).append(row)
-    ranks = {}
-    for versions in by_file.values():
-        states = list(dict.fromkeys(row.content for row in versions if row.stored not in current))
-        turns = {content: turn for turn, content in enumerate(states, 2)}
-        if states:
-            turns |= {states[-1]: 2, states[0]: 0}
-        for row in versions:
-            turn = turns.get(row.content, 1 if states else ENTRIES_MAX)
-            ranks[row.stored] = not row.is_retained, turn, len(states), -row.trashed_at
-    return sorted(rows, key=lambda row: ranks[row.stored])
 
 
 @dataclass(eq=False)
@@ -77,15 +60,13 @@ class History:
 
     _store: Store
     _trash: Trash
-    configured_bytes: int | None = (
-        None  # The setting `history_size`: None is the default, and 0 is unlimited.
-    )
+    # The setting `history_size`: None is the default, and 0 is unlimited.
+    configured_bytes: int | None = None
 
     def __post_init__(self) -> None:
         self._index, self._chunks = self._store.index, self._store.history_chunks
         self._lock = threading.RLock()
         self._incoming: list[TrashRow] = []  # The entries whose chunks are being written.
-        self._rejected: set[str] = set()  # The `stored` names of the trash entries that did not fit.
         # This is an estimate, which each collection corrects.
         self.used_bytes = int(self._store.database.setting(_USED_SETTING) or 0)
 
@@ -122,66 +103,30 @@ class History:
                 # A snapshot must not bring back content that was withdrawn while it was copied.
                 served = self._index.statuses(copy.group, (row.content for row in taken))
                 self._index.put_trash(row for row in taken if row.content in served or not version)
-                self._save_usage()
             return {row.path for row in taken}
         return set()
-
-    def absorb_due(self, trashed_before: float, on_write: OnRead) -> None:
-        """Absorb the large replaced files, and all that were trashed before a Unix time.
-
-        A deleted file waits, because it may be moving to another share, which takes it out of the trash.
-        """
-        due = [
-            row
-            for row in self._index.whole_trash(trashed_before, PROMPT_BYTES_MIN)
-            if row.trashed_at < trashed_before or os.path.lexists(Path(row.folder, row.path))
-        ]
-        self.absorb(due, on_write)
 
     def absorb(self, rows: Sequence[TrashRow], on_write: OnRead = lambda _: None) -> None:
         """Replace the group's files among these trash entries with chunks. `rows` are oldest first.
 
-        Of the versions of a file that do not fit, the newest stays in the trash, and the others are deleted.
+        An entry that the store has no room for is deleted, unless it is `kept_whole`.
         """
-        rows = [row for row in self._trash.evictable_rows(rows) if row.scope]
-        deferred = self._deferred(rows)
-        new = (row for row in rows if row.stored not in self._rejected and row not in deferred)
-        for batch in batched(filter(is_idle, new), BATCH_FILES):
+        if not (rows := [row for row in self._trash.evictable_rows(rows) if row.scope]):
+            return
+        kept = kept_whole(rows, self._index.absorbed_sizes(), self.file_bytes_max())
+        for batch in batched((row for row in rows if row not in kept and is_idle(row)), BATCH_FILES):
             with self._admitting(batch) as admitted:
-                self._rejected |= {row.stored for row in batch} - {row.stored for row in admitted}
                 copied = []
                 for row in admitted:
-                    with (
-                        suppress(OSError),
-                        open_regular_file(str(location(row)), flags=os.O_NOFOLLOW) as file,
-                    ):
+                    with suppress(OSError), open_entry(row) as file:
                         if self._write(row, file, on_write):
                             copied.append(replace(row, mode=os.fstat(file).st_mode & 0o777))
                         else:
                             self._trash.reclassify(row)
-                if copied:
-                    self._flush(copied)
-                    self._save_usage()
-                    self._trash.release_files(copied)
-        rejected = [row for row in rows if row.stored in self._rejected or row in deferred]
-        newest = {(row.file_key, row.reason): row for row in rejected}
-        self._trash.evict(row for row in rejected if row is not newest[row.file_key, row.reason])
-
-    def _deferred(self, rows: Sequence[TrashRow]) -> set[TrashRow]:
-        """Return the last states of files that stay in the trash, because such states already take half of the store.
-
-        Otherwise the files of a large deletion would evict one another, although their own disk has space for them.
-        """
-        sizes, deferred = self._index.absorbed_sizes() if rows else {}, set()
-        remaining_bytes = self.file_bytes_max() - sum(sizes.values())
-        for key, row in {row.file_key: row for row in rows}.items():
-            added_bytes = row.size_bytes - sizes.get(key, 0)
-            if added_bytes > remaining_bytes or len(sizes) > ENTRIES_MAX // 2:
-                deferred.add(row)
-            else:
-                sizes[key] = row.size_bytes
-                remaining_bytes -= added_bytes
-        return deferred
+                self._flush(copied)
+                self._trash.release_files(copied)
+            names = {row.stored for row in admitted}
+            self._trash.evict(row for row in batch if row.stored not in names)
 
     @contextmanager
     def _admitting(self, rows: Iterable[TrashRow]) -> Iterator[list[TrashRow]]:
@@ -193,10 +138,9 @@ class History:
             parts = self._parts(*new)
             new_bytes = sum(size for name, size in parts.items() if not (self._chunks.folder / name).exists())
             if new and self.used_bytes + new_bytes > self.budget_bytes():
-                evicted = self.collect(new)
-                new = [row for row in new if row not in evicted]
+                new = self.collect(new)
             else:
-                self.used_bytes += new_bytes
+                self._save_usage(self.used_bytes + new_bytes)
             self._incoming += new
         try:
             yield new
@@ -223,21 +167,23 @@ class History:
                 sync_all(file)
         sync_folder(self._chunks.folder)
 
-    def _save_usage(self) -> None:
-        self._store.database.put_setting(_USED_SETTING, b"%d" % self.used_bytes)
+    def _save_usage(self, used_bytes: int) -> None:
+        self.used_bytes = used_bytes
+        self._store.database.put_setting(_USED_SETTING, b"%d" % used_bytes)
 
     # --- Eviction ---
 
-    def collect(self, new: Sequence[TrashRow] = ()) -> set[TrashRow]:
-        """Delete unused chunks, and evict the entries that exceed the budget. The `new` ones compete with them.
+    def collect(self, new: Sequence[TrashRow] = ()) -> list[TrashRow]:
+        """Evict the entries that exceed the budget, and delete unused chunks.
 
-        Returns the evicted entries, including those of `new` that do not fit.
+        The `new` entries compete with the stored ones. Returns those of them that fit.
         """
         with self._lock:
             rows = [*self._index.chunked_trash(), *new]
             evicted, _ = self._select(rows, int(self.budget_bytes() * _LOW_WATERMARK))
-            self._sweep(evicted, [row for row in new if row not in evicted])
-        return evicted
+            admitted = [row for row in new if row not in evicted]
+            self._sweep(evicted, admitted)
+        return admitted
 
     def forget(self, is_lost: Callable[[GroupKey], bool]) -> None:
         """Delete the snapshots of the groups that the user has left."""
@@ -281,16 +227,13 @@ class History:
           can destroy another's work by flooding the store.
         """
         own = {row.file_key: row for row in self._index.trash() if row.reason is TrashReason.SHARED}
-        wanted = set().union(*list(self._store.pinned_lists.values()))
         contents = {row.content for row in rows}
-        wanted |= self._index.contents_with(FileStatus.MISSING, contents)
+        wanted = self._index.contents_with(FileStatus.MISSING, contents)
+        wanted.update(*list(self._store.pinned_lists.values()))
         protected = {row for row in rows if own.get(row.file_key) == row or row.content in wanted}
-        # The snapshots of an unfinished publish are of current files too.
-        current = self._index.contents_with(FileStatus.UNCHANGED, contents)
-        snapshots = (row for row in rows if row.is_snapshot)
         ranked = most_valuable_first(
             sorted(rows, key=lambda row: row.trashed_at),
-            {row.stored for row in snapshots if row.content in current or not row.version},
+            self._index.contents_with(FileStatus.UNCHANGED, contents),
         )
         kept: set[str] = set()
         evicted = set()
@@ -306,7 +249,7 @@ class History:
 
     def _sweep(self, evicted: Container[TrashRow], new: Sequence[TrashRow]) -> None:
         """Delete the evicted entries, those that have lost a chunk, and the chunks that no other entry uses."""
-        names = {path.name for path in self._chunks.folder.glob("*")}
+        names = self._chunks.names()
         kept = self._parts(*new, *self._incoming)
         names.update(kept)  # These may have been written since the directory was listed.
         deleted = []
@@ -318,9 +261,8 @@ class History:
                 kept |= parts
         # The chunks go first, because on a full disk the database cannot be written before that.
         self._chunks.delete(names.difference(kept))
-        self.used_bytes = sum(kept.values())
+        self._save_usage(sum(kept.values()))
         self._trash.delete(deleted)
-        self._save_usage()
 
     def _parts(self, *rows: TrashRow) -> dict[str, int]:
         """Return the disk usage of entries: of each chunk by its name, and of the rest by the `stored` name."""

@@ -20,7 +20,7 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -122,6 +122,11 @@ def stored_path(row: TrashRow) -> str:
 def location(row: TrashRow) -> Path:
     """Return the absolute path of a trash entry."""
     return Path(trash_root(row), TRASH, row.stored)
+
+
+def open_entry(row: TrashRow) -> AbstractContextManager[int]:
+    """Open a whole file in the trash for reading, without following a symlink. Raises OSError."""
+    return open_regular_file(str(location(row)), flags=os.O_NOFOLLOW)
 
 
 def _remove_stored(row: TrashRow) -> None:
@@ -346,7 +351,7 @@ class Trash:
         """Delete the files that still match their hashes and are not being written, and return the other entries."""
         verified, spared = [], []
         for row in rows:
-            with suppress(OSError), open_regular_file(str(location(row)), flags=os.O_NOFOLLOW) as file:
+            with suppress(OSError), open_entry(row) as file:
                 if not self._store.has_content(row.group, file, row.content, row.size_bytes):
                     self.reclassify(row)
                 elif not may_be_written(file, idle_seconds=0):
@@ -371,6 +376,6 @@ class Trash:
 
 def is_idle(row: TrashRow) -> bool:
     """Whether a trashed file matches its row, and no program that opened it earlier can change it."""
-    with suppress(OSError), open_regular_file(str(location(row)), flags=os.O_NOFOLLOW) as file:
+    with suppress(OSError), open_entry(row) as file:
         return not may_be_written(file) and not was_modified(row, Signature.from_stat(os.fstat(file)))
     return False

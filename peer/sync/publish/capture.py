@@ -14,7 +14,8 @@ from msgspec.structs import replace
 from cluster.api.batching import batched
 from cluster.api.tasks import TaskSet
 from peer.home.records import WorkingCopy
-from peer.storage.history import BATCH_FILES, ENTRIES_MAX, History
+from peer.storage.eviction import ENTRIES_MAX
+from peer.storage.history import BATCH_FILES, History
 from peer.storage.index import Index, Row, disk_bytes
 from peer.storage.threads import Author, FileThreads, OnRead
 from peer.sync.planning.next_version import RowUpdates

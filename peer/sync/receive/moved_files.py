@@ -20,9 +20,9 @@ from peer.download.download import Download
 from peer.home.records import GroupKey, WorkingCopy
 from peer.storage.index import ContentLocation, ContentScope, FileStatus, Row, TrashReason, TrashRow
 from peer.storage.plan import TargetEntry
-from peer.storage.store import Store, open_regular_file
+from peer.storage.store import Store
 from peer.storage.threads import OnRead
-from peer.storage.trash import Trash, location, trash_root
+from peer.storage.trash import Trash, location, open_entry, trash_root
 from peer.sync.receive.job import OutdatedPlanError, UpdateJob, Work
 from peer.sync.state.copies import WorkingCopies
 from peer.sync.top_level.deletion import automatic_removals
@@ -116,7 +116,7 @@ class MovedFiles:
                 # An old version of a file that still exists has not moved, and stays in the trash.
                 if source is None or os.path.lexists(copy.folder / source.path):
                     continue
-                with suppress(OSError), open_regular_file(str(location(source)), flags=os.O_NOFOLLOW) as file:
+                with suppress(OSError), open_entry(source) as file:
                     has_mode = bool(os.fstat(file).st_mode & stat.S_IXUSR) == item.executable
                     if has_mode and self._store.has_content(
                         copy.group, file, item.content, item.size_bytes, on_read
