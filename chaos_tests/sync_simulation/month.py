@@ -1,7 +1,9 @@
 """Thirty days of a folder that three people sync without a replica, followed by a check of the retention policy.
 
 Ana's editor saves one file every minute of the working day, while all three occasionally edit and delete others.
-Cleo's device is off on some days. Idle time is skipped by advancing only the wall clock, as when a laptop sleeps.
+Ben's and Cleo's devices are on for a part of each day, and Cleo's stays off on some days. Most states are therefore
+only in Ana's history store. This is also what makes a whole month affordable, because each running device costs the
+same CPU time for each save. Idle time is skipped by advancing only the wall clock, as when a laptop sleeps.
 """
 
 from __future__ import annotations
@@ -30,6 +32,7 @@ _HOUR_SECONDS: Final = 3600
 _DAY_SECONDS: Final = 24 * _HOUR_SECONDS
 _AUTOSAVED: Final = "draft"
 _DOCUMENTS: Final = ("brief", "budget", "contract")
+_ONLINE_MINUTES: Final = 10  # Ben and Cleo are online this long before and after the day's other edit.
 _FILE_BYTES: Final = 4000
 _HISTORY_BYTES: Final = 1 << 20  # Half of what one full day writes.
 
@@ -50,7 +53,7 @@ class _Month:
         self._states: dict[str, list[_State]] = defaultdict(list)  # By path, oldest first.
 
     async def work(self, days: int, saves_per_day: int) -> None:
-        ana, _, cleo = self._devices
+        ana, ben, cleo = self._devices
         await self._tracker.start(self._directory / "tracker", StateMachine())
         await create_group(self._devices)
         ana.folder.mkdir()
@@ -62,13 +65,12 @@ class _Month:
             await _until(lambda: self._tracker.history, "the first version")
         midnight = (time.time() // _DAY_SECONDS + 1) * _DAY_SECONDS
         for day in [*_WORKING_DAYS[: days - 1], _WORKING_DAYS[-1]]:
-            if day % 5 == 1:
-                cleo.kill()
-            elif not cleo.is_running:
-                await cleo.start()
             other_minute = self._random.randrange(saves_per_day)
             for minute in range(saves_per_day):
                 _skip_to(midnight + day * _DAY_SECONDS + 9 * _HOUR_SECONDS + 60 * minute)
+                is_online = abs(minute - other_minute) <= _ONLINE_MINUTES
+                await _set_running(ben, is_running=is_online)
+                await _set_running(cleo, is_running=is_online and day % 5 != 1)
                 if minute == other_minute:
                     await self._edit_document(day)
                 await self._save(ana, _AUTOSAVED, self._random.randbytes(_FILE_BYTES))
@@ -113,6 +115,9 @@ class _Month:
 
     async def check(self) -> None:
         """Find each promised state in its file's log on the device that missed some, and restore it."""
+        for device in self._devices:
+            await _set_running(device, is_running=True)
+        await _until(self._is_synced, "all devices to catch up")
         cleo, count = self._devices[-1], 0
         for path, states in self._states.items():
             log = await cleo.call("files.history", shared=f"{SHARE}/{path}")
@@ -128,6 +133,13 @@ class _Month:
         shared = f"{SHARE}@{state.version}/{path}"
         await device.call("client.restore", shared=shared)
         await _until(lambda: self._all_have(path, state.content), shared)
+
+
+async def _set_running(device: Device, *, is_running: bool) -> None:
+    if not is_running:
+        device.kill()
+    elif not device.is_running:
+        await device.start()
 
 
 def _promised(path: str, states: list[_State]) -> list[_State]:
