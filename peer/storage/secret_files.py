@@ -24,6 +24,7 @@ from msgspec import Struct
 
 from peer.paths import canonical_name, fold_case
 from peer.patterns import SECRETS, Patterns
+from peer.storage.store import open_regular_file
 from trimaran.errors import TrimaranError, UsageError
 from trimaran.formatting import format_count
 from trimaran.hints import shell_line
@@ -91,9 +92,11 @@ def secret_file(path: Path) -> str:
 ENCRYPTED_SUFFIX: Final = ".kdbx"
 # Certificates and Keynote files use these too, so the content decides.
 _KEY_SUFFIXES: Final = (".pem", ".key")
-# The header of PEM, OpenSSH and OpenPGP keys.
-_PRIVATE_KEY: Final = re.compile(rb"PRIVATE KEY( BLOCK)?-----")
-_KEY_BYTES_MAX: Final = 64 << 10
+# The header of a PEM, OpenSSH or OpenPGP key, followed by a line of its base64 body (RFC 7468). Quotes, escapes and
+# other headers may come in between, as in source code and JSON. Code that only mentions the header does not match.
+_PRIVATE_KEY: Final = re.compile(rb"PRIVATE KEY( BLOCK)?-----.{0,300}?[A-Za-z0-9+/]{48}", re.DOTALL)
+_SNIFFED_BYTES: Final = 8000  # As in Git, a file is binary if it has a NUL among this many bytes.
+_SEARCHED_BYTES_MAX: Final = 1 << 20
 _DETAILS_MAX: Final = 50
 _secrets = Patterns(SECRETS)
 
@@ -118,22 +121,17 @@ def secret_reason(
 
 
 def _own_reason(path: Path, status: os.stat_result, relative: str = "") -> str:
-    """Return why the name or the content of an entry looks secret, or "".
-
-    A mode such as 0600 is no reason, because many libraries write ordinary files with it. It only makes a small file worth
-    searching for a private key.
-    """
+    """Return why the name or the content of an entry looks secret, or ""."""
     if stat.S_ISDIR(status.st_mode):
         is_secret = _secrets.match(relative or path.name, is_folder=True)
         return "folders with this name often contain credentials" if is_secret else ""
     if _secrets.match(relative or path.name):
         return "files with this name often contain credentials"
-    is_small_and_private = not status.st_mode & 0o077 and status.st_size <= _KEY_BYTES_MAX
-    if has_key_suffix(path.name) or is_small_and_private:
-        with path.open("rb") as file:
-            if _PRIVATE_KEY.search(file.read(_KEY_BYTES_MAX)):
-                return "it contains a private key"
-    return ""
+    with open_regular_file(str(path)) as file:
+        start = os.read(file, _SNIFFED_BYTES)
+        if len(start) == _SNIFFED_BYTES and b"\0" not in start:
+            start += os.read(file, _SEARCHED_BYTES_MAX - _SNIFFED_BYTES)
+    return "it contains a private key" if _PRIVATE_KEY.search(start) else ""
 
 
 def _target_reason(link: Path, status: os.stat_result) -> str:

@@ -11,7 +11,7 @@ from testkit.peers.manifests import write_content
 from testkit.waiting import until
 from trimaran.errors import TrimaranError
 
-PRIVATE_KEY = b"-----BEGIN PRIVATE KEY-----\nabc"
+PRIVATE_KEY = b"-----BEGIN PRIVATE KEY-----\n" + b"A" * 64
 
 
 def flagged(error: TrimaranError) -> list[str]:

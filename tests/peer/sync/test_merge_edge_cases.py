@@ -98,7 +98,7 @@ async def test_a_secret_in_place_of_a_received_single_file_is_not_published(
     await ana.sync.add("boats", tmp_path / "anas")
     await ben.sync.add("boats", bens)
     await arrives(bens / "server.key", "put the key here")
-    write(bens, {"server.key": "-----BEGIN PRIVATE KEY-----"})
+    write(bens, {"server.key": "-----BEGIN PRIVATE KEY-----\n" + "A" * 64})
     await ben.until_asked("secrets", 1)
     assert len(await ana.log("boats/server.key")) == 1
 

@@ -24,7 +24,7 @@ from trimaran.reports import SyncState
 SHARE = "boats/project"
 PRIVATE = dict.fromkeys((".netrc", ".aws/credentials", "config/prod.yml", "private/diary"), b"private")
 EXCLUDE = ("/config/prod.yml", "private/", "__pycache__")
-KEY = "-----BEGIN PRIVATE KEY-----"
+KEY = "-----BEGIN PRIVATE KEY-----\n" + "A" * 64
 
 
 async def start_victim(devices: Devices, project: Path, **patterns: Any) -> Device:
