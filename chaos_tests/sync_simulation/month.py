@@ -120,7 +120,7 @@ class _Month:
         await _until(self._is_synced, "all devices to catch up")
         cleo, count = self._devices[-1], 0
         for path, states in self._states.items():
-            log = await cleo.call("files.history", shared=f"{SHARE}/{path}")
+            log = await cleo.call("client.log", shared=f"{SHARE}/{path}")
             assert not log.warnings, log.warnings
             authors = {change.version: change.changed_by for change in log.changes}
             for state in _promised(path, states):

@@ -23,6 +23,7 @@ from peer.storage.index import FileStatus
 from state_machine import limits
 from state_machine.schema.timestamps import rfc3339
 from trimaran import reports as r
+from trimaran.client import Client
 from trimaran.errors import TrimaranError
 from trimaran.formatting import format_count, format_names, format_size, format_time
 from trimaran.rpc.files import ENTRIES_MAX, Files
@@ -43,11 +44,11 @@ class _Step(NamedTuple):
     own: list[r.Difference]  # The changes that were not made by a pruned, unreadable or merged version.
 
 
-@handles(Files.history)
+@handles(Client.log)
 async def history(host: Host, shared: str) -> r.History:
     group, name, path = parse_path_in_group(shared)
     engine = await host.engine()
-    versions = await files.versions(host, f"{group}/{name}")
+    versions = await files.current_versions(host, group, name)
     warnings = await _fetch_manifests(engine, versions)
     key = engine.agent.credentials.require_group(group)
     # The size of each file that the result concerns. For a whole folder, those are its current files.

@@ -12,8 +12,8 @@ const SLOW_MAX = 3;
 // These actions may have to wait for another member's device.
 const SLOW_ACTIONS = new Set([
   "client.diff",
+  "client.log",
   "files.deleted_from",
-  "files.history",
   "files.stat",
   "ui.browse",
   "ui.preview",

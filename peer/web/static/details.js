@@ -54,7 +54,7 @@ function DetailsBody({ group, file, entry, name, row, me, onClose }) {
   const shared = versionRef(version, path);
   const { data: found, error: statError } = useQuery(path && "files.stat", { shared }, null, 0);
   const shown = (path && (found || entry)) || version;
-  const history = useQuery("files.history", { shared: `${shareRef(file)}/${path}` }, [
+  const history = useQuery("client.log", { shared: `${shareRef(file)}/${path}` }, [
     file.version,
     file.seeders,
   ]);

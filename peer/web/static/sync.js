@@ -236,7 +236,7 @@ function Conflict({ folder, path, members }) {
   const { group } = folder;
   const { name, inner } = locate(folder, path);
   const shared = `${shareRef({ group, name })}/${inner.replace(CONFLICT_MARKER, "")}`;
-  const changes = useQuery("files.history", { shared }, folder.sync_state).data?.changes ?? [];
+  const changes = useQuery("client.log", { shared }, folder.sync_state).data?.changes ?? [];
   const authors = changes.map((change) => change.changed_by);
   const shown = shortPath(folder, path);
   const label = shown.match(CONFLICT_MARKER)?.[1];

@@ -115,7 +115,9 @@ def test_nothing_is_evicted_in_vain_or_if_a_download_wants_it(ben: Receiver) -> 
     assert serves(ben, blob(0))
 
 
-def test_a_file_too_large_for_the_budget_keeps_one_earlier_version_and_is_absorbed_once_the_budget_grows(ben: Receiver) -> None:
+def test_a_file_too_large_for_the_budget_keeps_one_earlier_version_and_is_absorbed_once_the_budget_grows(
+    ben: Receiver,
+) -> None:
     ben.history.configured_bytes = 50_000
     for save in range(4):
         update(ben, file=blob(save))

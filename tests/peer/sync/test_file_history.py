@@ -73,7 +73,7 @@ def test_pruning_all_redundant_versions_keeps_the_promised_states(
 
 
 async def summaries(device: Device, shared: str) -> list[tuple[int, str]]:
-    return [(change.version, change.summary) for change in (await device.files.history(shared)).changes]
+    return [(change.version, change.summary) for change in (await device.history(shared)).changes]
 
 
 async def test_autosaves_of_one_file_do_not_erase_the_history_of_another(
@@ -123,12 +123,12 @@ async def test_a_member_without_the_folder_sees_who_changed_and_deleted_what(
         (2, "ben edited brief"),
         (3, "ben deleted budget, raw/a and 1 more; renamed todo to done"),
     ]
-    changes = (await ben.files.history(f"{SHARE}/brief")).changes
+    changes = (await ben.history(f"{SHARE}/brief")).changes
     assert [(change.changed_by, change.size_bytes, change.available) for change in changes] == [
         ("ana", 3, "yes"),
         ("ben", 6, "yes"),
     ]
-    second = (await cleo.files.history(SHARE)).changes[1]
+    second = (await cleo.history(SHARE)).changes[1]
     assert second.available == ("yes" if second.seeders else "maybe")
     deleted = (await cleo.files.deleted_from(SHARE)).files
     assert [(file.path, file.size_bytes, file.removed_by) for file in deleted] == [
@@ -150,9 +150,9 @@ async def test_the_log_says_when_a_file_is_too_large_for_the_history(
     ana = await devices.add("ana", history_bytes=100_000)
     await ana.share(write(tmp_path / "work", video=bytes(60_000), brief="small"))
     for shared in (SHARE, f"{SHARE}/video"):
-        [warning] = (await ana.files.history(shared)).warnings
+        [warning] = (await ana.history(shared)).warnings
         assert "too large" in warning
-    assert not (await ana.files.history(f"{SHARE}/brief")).warnings
+    assert not (await ana.history(f"{SHARE}/brief")).warnings
 
 
 async def test_restoring_a_file_needs_no_other_file_of_a_synced_folder(

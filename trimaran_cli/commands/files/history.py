@@ -58,7 +58,7 @@ def log(
         trimaran log crew/campaign/brief.odt
     """
     with CommandClient(common) as client:
-        history = client.files.history(shared)
+        history = client.log(shared)
     rows = [
         (
             change.version,
