@@ -14,7 +14,7 @@ from peer.storage.store import Store
 from peer.sync.commands.folders import Folders
 from peer.sync.private_paths import ignores_of
 from peer.sync.state import folder_settings
-from peer.sync.state.copies import LiveCopy, WorkingCopies
+from peer.sync.state.copies import HeldPaths, LiveCopy, WorkingCopies
 from trimaran.reports import Answer
 from trimaran.values import exact_pattern
 
@@ -25,18 +25,20 @@ class Answers:
     _copies: WorkingCopies
     _folders: Folders
 
-    async def apply(self, folder: FolderConfig, kind: str, answer: Answer) -> FolderConfig:
-        """Answer a question for the paths that it holds now, and return the folder with its new settings.
+    async def apply(self, folder: FolderConfig, held: HeldPaths, kind: str, answer: Answer) -> FolderConfig:
+        """Answer a question for the `held` paths of its kind, and return the folder with its new settings.
 
         Raises `TrimaranError` and `OSError`.
         """
         settings = folder
-        for live, held in self._copies.held_paths(folder, kind).items():
-            copy, paths = live.copy, list(held)
+        for live, issues in held.items():
+            copy, paths = live.copy, [path for path, issue in issues.items() if issue.code == kind]
+            if not paths:
+                continue
             if answer == "share":
                 # Releasing a directory does not allow the secrets in it, which the user has not seen.
                 await asyncio.to_thread(ignores_of(copy, folder).release, paths)
-                paths = [path for path in paths if held[path] != WITHHELD]
+                paths = [path for path in paths if issues[path] != WITHHELD]
             if answer == "delete":
                 copy.mass_deletion = copy.mass_deletion | dict.fromkeys(paths, True)
                 await self._copies.save(live)

@@ -13,11 +13,11 @@ import os
 import secrets
 import time
 from bisect import bisect_left, insort
-from collections.abc import AsyncIterator, Callable, Container, Iterator
+from collections.abc import AsyncIterator, Callable, Container, Iterator, Mapping
 from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 from msgspec.structs import replace
 
@@ -116,6 +116,9 @@ class LiveCopy:
         future, self.outcome = self.outcome, None
         if future is not None and not future.done():
             future.set_result(outcome)
+
+
+HeldPaths: TypeAlias = Mapping[LiveCopy, Mapping[str, PathIssue]]
 
 
 @dataclass(eq=False)
@@ -269,15 +272,9 @@ class WorkingCopies:
     def in_folder(self, folder: FolderConfig) -> list[LiveCopy]:
         return [live for live in self.within(folder.path) if self.synced_folder(live.copy) == folder]
 
-    def held_paths(self, folder: FolderConfig, code: str) -> dict[LiveCopy, dict[str, PathIssue]]:
-        """Return the paths of a folder that are not published because of an issue with this code."""
-        return {
-            live: paths
-            for live in self.in_folder(folder)
-            if (
-                paths := {path: issue for path, issue in live.local.disk.issues.items() if issue.code == code}
-            )
-        }
+    def held_paths(self, folder: FolderConfig) -> HeldPaths:
+        """Return the paths of a folder that cannot be published now. Later scans do not modify the result."""
+        return {live: live.local.disk.issues for live in self.in_folder(folder) if live.local.disk.issues}
 
     # --- changes --------------------------------------------------------------------------------
 

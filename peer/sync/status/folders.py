@@ -166,7 +166,7 @@ class FolderReports:
                 report.command_failures.append(entry)
             elif status.code not in _LISTED_ELSEWHERE and not is_pending:
                 report.skipped.append(entry)
-        report.questions.extend(open_questions(self._copies, folder))
+        report.questions.extend(await open_questions(self._copies.held_paths(folder), folder))
         worst = next((state for state in _WORST_FIRST if state in states), SyncState.UP_TO_DATE)
         if folder.is_paused:
             worst = SyncState.PAUSED

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 import hashlib
 from collections.abc import Iterator
 from typing import Final
 
 from peer.home.records import FolderConfig
-from peer.sync.state.copies import WorkingCopies
+from peer.sync.state.copies import HeldPaths
 from trimaran.formatting import format_count
 from trimaran.reports import Answer, Question
 
@@ -25,12 +26,17 @@ QUESTIONS: Final[dict[str, tuple[str, dict[Answer, str]]]] = {
 }
 
 
-def open_questions(copies: WorkingCopies, folder: FolderConfig) -> Iterator[Question]:
+async def open_questions(held: HeldPaths, folder: FolderConfig) -> list[Question]:
+    """Return the questions of a folder. A thread builds them, because a guard may hold a million paths."""
+    return await asyncio.to_thread(list, _questions(held, folder)) if held else []
+
+
+def _questions(held: HeldPaths, folder: FolderConfig) -> Iterator[Question]:
     for kind, (message, answers) in QUESTIONS.items():
         paths = []
-        for live, held in copies.held_paths(folder, kind).items():
+        for live, issues in held.items():
             parent = live.copy.path.removesuffix(live.copy.top)
-            paths += [parent + path for path in held]
+            paths += [parent + path for path, issue in issues.items() if issue.code == kind]
         if paths:
             paths.sort()
             yield Question(
