@@ -160,6 +160,14 @@ class Folders:
             database.put_folder(user, folder)
         return folder
 
+    async def _replace(self, previous: FolderConfig | None, folder: FolderConfig) -> FolderConfig:
+        """Save new settings for a path, and return them as saved. The caller holds `_lock`, and then registers them."""
+        if previous is not None and previous.selection != folder.selection:
+            for live in self._copies.in_folder(previous):
+                await self._copies.forget_excluded_deletions(live, previous)
+                live.failures.clear()
+        return await asyncio.to_thread(self._save, folder, previous)
+
     async def add(self, folder: FolderConfig) -> FolderConfig:
         """Start syncing a checked folder, and return it as saved.
 
@@ -173,13 +181,10 @@ class Folders:
             previous = copies.folders.get((folder.group, folder.path))
             if previous is not None and bool(previous.name) != bool(folder.name):
                 previous = None
-            if previous is not None and previous.selection != folder.selection:
-                for live in copies.in_folder(previous):
-                    await self._copies.forget_excluded_deletions(live, previous)
             for other in self._copies.all_folders():
                 if other is not previous and _replaces(folder, other):
                     await self._remove(other)
-            folder = await asyncio.to_thread(self._save, folder, previous)
+            folder = await self._replace(previous, folder)
             self._top_level.unavailable.pop(previous or folder, None)
             await self._review_records(folder, is_new=previous is None)
             self._activate(folder)
@@ -205,10 +210,7 @@ class Folders:
             members = copies.in_folder(folder)
             for live in members:
                 await stack.enter_async_context(copies.suspended(live))
-                if changed.selection != folder.selection:
-                    await copies.forget_excluded_deletions(live, folder)
-                    live.failures.clear()
-            copies.put_folder(await asyncio.to_thread(self._save, changed, folder))
+            copies.put_folder(await self._replace(folder, changed))
             if members and changed.selection != folder.selection:
                 await self._scanner.scan_all(members)
         await self._top_level.scan(changed)
