@@ -44,6 +44,7 @@ nav:
       - guides/members.md
       - guides/devices.md
       - guides/nat.md
+      - guides/leave.md
   - Deploy and operate:
       - guides/fleets.md
       - guides/ci.md
