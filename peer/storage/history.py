@@ -261,7 +261,7 @@ class History:
         # The chunks go first, because on a full disk the database cannot be written before that.
         self._chunks.delete(names.difference(kept))
         self._save_usage(sum(kept.values()))
-        self._trash.delete(deleted)
+        self._trash.evict(deleted)
 
     def _parts(self, *rows: TrashRow) -> dict[str, int]:
         """Return the disk usage of entries: of each chunk by its name, and of the rest by the `stored` name."""

@@ -348,19 +348,23 @@ class Trash:
         return evictable
 
     def evict(self, rows: Iterable[TrashRow]) -> list[TrashRow]:
-        """Delete the files that still match their hashes and are not being written, and return the other entries."""
+        """Delete published entries early, and return those that stay because their file has changed or may be written."""
         verified, spared = [], []
         for row in rows:
-            with suppress(OSError), open_entry(row) as file:
-                if not self._store.has_content(row.group, file, row.content, row.size_bytes):
-                    self.reclassify(row)
-                elif not may_be_written(file, idle_seconds=0):
-                    verified.append(row)
-                    continue
-            spared.append(row)
+            (verified if self._is_intact(row) else spared).append(row)
         if verified:
             self.delete(verified)
         return spared
+
+    def _is_intact(self, row: TrashRow) -> bool:
+        """Whether deleting an entry loses only published content. A file that differs becomes a local change."""
+        if row.is_chunked and not os.path.lexists(location(row)):
+            return True
+        with suppress(OSError), open_entry(row) as file:
+            if self._store.has_content(row.group, file, row.content, row.size_bytes):
+                return not may_be_written(file, idle_seconds=0)
+            self.reclassify(row)
+        return False
 
     def reclassify(self, row: TrashRow) -> None:
         """Make an entry that does not match its hash a local change."""

@@ -72,7 +72,7 @@ async def _free_space(host: Host, live: LiveCopy, folder: FolderConfig, patterns
             await engine.sync.copies.forget(live, keeps_offers=True)
     # With snapshots of these files, the device would still count as a copy, although it may evict them at any time.
     snapshots = await asyncio.to_thread(engine.store.index.trash_with_content, copy.group, contents)
-    await asyncio.to_thread(engine.trash.delete, snapshots)
+    await asyncio.to_thread(engine.trash.evict, snapshots)
     # Two devices may deselect the same files at once. Each one withdraws its copy before it checks again, so they
     # cannot both rely on the other.
     await engine.offers.refresh(copy.group, copy.share_id)

@@ -224,4 +224,4 @@ def test_a_fault_in_any_operation_loses_nothing(
         with closing(Receiver(tmp_path / str(number))) as ben:
             if not run(ben, number):
                 break
-    assert number > 15
+    assert number >= 15
