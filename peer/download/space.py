@@ -9,7 +9,9 @@ import shutil
 import sys
 import threading
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
+from functools import cache
 from pathlib import Path
 from typing import Final
 
@@ -17,7 +19,6 @@ from peer.chunks import list_bytes_max
 from peer.download import errors
 from peer.home.records import GroupKey
 from peer.manifest import FileEntry
-from peer.paths import METADATA_FOLDER
 from peer.storage.history import History
 from peer.storage.index import TrashRow
 from peer.storage.staging import staged_bytes
@@ -81,9 +82,17 @@ class DiskSpace:
         lacking_bytes = needed_bytes - free_disk_bytes(disk, keeps_reserve=is_automatic)
         if not needed_bytes or lacking_bytes <= 0:
             return
-        root = folder.parent if folder.name == METADATA_FOLDER else folder
-        trash = [row for row in self._trash_of(group, None) if trash_root(row) == root]
-        frees_home = folder.stat().st_dev == self._store.home.folder.stat().st_dev
+        device = folder.stat().st_dev
+
+        @cache
+        def is_on_disk(directory: Path) -> bool:
+            with suppress(OSError):
+                return directory.stat().st_dev == device
+            return False
+
+        # One group's downloads never evict from the trash of another.
+        trash = [row for row in self._trash_of(group, None) if is_on_disk(trash_root(row))]
+        frees_home = is_on_disk(self._store.home.folder)
         if lacking_bytes := self._history.make_room(trash, lacking_bytes, frees_home=frees_home):
             raise (
                 errors.disk_almost_full(lacking_bytes)

@@ -9,11 +9,15 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from peer.download.space import DiskSpace
+from peer.home.records import GroupKey
 from peer.storage.index import TrashReason
 from peer.storage.plan import Policy
 from peer.storage.trash import TRASH_RETENTION_SECONDS, location
+from testkit.files import disk_space
 from testkit.peers.manifests import read_content, write_content
-from testkit.peers.receiver import Receiver
+from testkit.peers.receiver import CREW, Receiver
+from trimaran.errors import NoSpaceError
 
 
 def evict_one(ben: Receiver) -> bool:
@@ -84,6 +88,20 @@ def test_edit_with_unchanged_size_and_mtime_is_detected_before_eviction(ben: Rec
     get_versions(ben, b"new")
     assert not evict_one(ben)
     assert (ben.trashed(), ben.trash.rows()[0].reason) == ([b"own"], TrashReason.CHANGED)
+
+
+def test_a_download_evicts_from_every_trash_of_its_group_on_the_same_disk(
+    ben: Receiver, tmp_path: Path
+) -> None:
+    get_versions(ben, b"old", b"new")
+    space = DiskSpace(ben.store, ben.trash, ben.history)
+    (other_folder := tmp_path / "other").mkdir()
+    with disk_space(total_bytes=1000, free_bytes=0):
+        with pytest.raises(NoSpaceError):
+            space.require(GroupKey("rivals", 2), other_folder, 1, is_automatic=True)
+        assert ben.trashed() == [b"old"]
+        space.require(CREW, other_folder, 1, is_automatic=True)
+    assert ben.trashed() == []
 
 
 def test_restore_never_overwrites(ben: Receiver) -> None:
