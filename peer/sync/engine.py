@@ -105,7 +105,7 @@ class SyncEngine:
             Placer(agent, store, trash, space, offers, copies, scanner, guards, quota, file_threads),
         )
 
-        capturer = Capturer(store.index, history, file_threads, tasks)
+        capturer = Capturer(store, history, file_threads, tasks)
         hashing = Hashing(store, capturer, file_threads)
         sender = VersionSender(agent, store, offers, copies, scanner)
         publisher = ChangePublisher(store, downloads, copies, scanner, top_level, capturer, hashing, sender)

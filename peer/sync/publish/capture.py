@@ -16,33 +16,36 @@ from cluster.api.tasks import TaskSet
 from peer.home.records import WorkingCopy
 from peer.storage.eviction import ENTRIES_MAX
 from peer.storage.history import BATCH_FILES, History
-from peer.storage.index import Index, Row, disk_bytes
+from peer.storage.index import Row, disk_bytes
+from peer.storage.store import Store
 from peer.storage.threads import Author, FileThreads, OnRead
 from peer.sync.planning.next_version import RowUpdates
 
 FOREGROUND_BYTES_MAX: Final = 64 << 20  # A publish waits for this much, and for one batch of files at most.
-# The pause after each new chunk in the background. At about 30 MB/s, it leaves the disk and the CPU to transfers.
+# The pause after each new chunk in the background, which limits it to about 30 MB/s.
 PAUSE_SECONDS: Final = 0.002
+# The pause while the store has served a transfer within this time. Capturing then almost stops.
+BUSY_PAUSE_SECONDS: Final = 0.5
 
 
 @dataclass(eq=False)
 class Capturer:
     """Captures small changes before they are published, and the rest afterwards. This is a best effort."""
 
-    _index: Index
+    _store: Store
     _history: History
     _file_threads: FileThreads
     _tasks: TaskSet
 
-    async def capture_now(
-        self, copy: WorkingCopy, rows: RowUpdates, version: int = 0, urgent: Container[str] = ()
-    ) -> set[str]:
-        """Capture the `urgent` and the smallest files, and return the paths that have a snapshot."""
-        files = await asyncio.to_thread(_smallest, rows, FOREGROUND_BYTES_MAX, urgent)
-        # Without a share id, no withdrawal could find the snapshots.
-        if not (files and copy.share_id):
+    async def capture_now(self, copy: WorkingCopy, rows: RowUpdates, urgent: Container[str]) -> set[str]:
+        """Capture the `urgent` and the smallest files before they are published. Return the paths that have a snapshot."""
+        # Without a share id, no withdrawal could find the snapshots. A first version is therefore never delayed.
+        if not copy.share_id:
             return set()
-        return await asyncio.to_thread(self._history.capture, copy, dict(files[:BATCH_FILES]), version)
+        files = await asyncio.to_thread(_smallest, rows, FOREGROUND_BYTES_MAX, urgent)
+        if not files:
+            return set()
+        return await asyncio.to_thread(self._history.capture, copy, dict(files[:BATCH_FILES]), 0)
 
     def capture_later(self, copy: WorkingCopy, rows: RowUpdates, version: int) -> None:
         """Capture the published files that have no snapshot yet, in the background."""
@@ -54,12 +57,13 @@ class Capturer:
         def pause(written_bytes: int) -> None:
             on_read(written_bytes)
             if written_bytes:
-                time.sleep(PAUSE_SECONDS)
+                is_busy = time.monotonic() - self._store.last_read_at < BUSY_PAUSE_SECONDS
+                time.sleep(BUSY_PAUSE_SECONDS if is_busy else PAUSE_SECONDS)
 
         for batch in batched(
             _smallest(rows, self._history.file_bytes_max())[: ENTRIES_MAX // 2], BATCH_FILES
         ):
-            known = self._index.trash_with_content(copy.group, (row.content for _, row in batch))
+            known = self._store.index.trash_with_content(copy.group, (row.content for _, row in batch))
             taken = {(row.share_id, row.content) for row in known if row.is_snapshot}
             if files := {path: row for path, row in batch if (copy.share_id, row.content) not in taken}:
                 self._history.capture(copy, files, version, pause)

@@ -99,8 +99,6 @@ class ChangePublisher:
             if (version := await self._sender.try_send_version(live, manifest, pending)) is None:
                 return
             await self._sender.record_version(live, version, manifest, updates, is_whole=head is None)
-            if head is None:  # Snapshots belong to a share, which did not exist until now.
-                await self._capturer.capture_now(copy, updates, version.version)
             self._capturer.capture_later(copy, written, version.version)
             log.info("published %s@%d", copy.label, version.version)
         live.local.restart_timeouts(updates, time.monotonic())
