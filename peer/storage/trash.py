@@ -349,7 +349,8 @@ class Trash:
 
     def evict(self, rows: Iterable[TrashRow]) -> list[TrashRow]:
         """Delete published entries early, and return those that stay because their file has changed or may be written."""
-        verified, spared = [], []
+        verified: list[TrashRow] = []
+        spared: list[TrashRow] = []
         for row in rows:
             (verified if self._is_intact(row) else spared).append(row)
         if verified:
