@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import base64
 from collections.abc import AsyncGenerator
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from peer.storage.trash import TRASH
+from state_machine import limits
+from state_machine.state.rows import file_key
 from testkit import video
 from testkit.browser import WANTS_SCREENSHOTS, Browser, assert_accessible, take_screenshot
 from testkit.files import arrives, write
@@ -307,7 +311,7 @@ async def test_restore_versions_and_resolve_conflicts(
 
 
 @pytest.mark.slow
-async def test_a_file_is_undeleted_and_another_gets_its_earlier_version(
+async def test_a_file_is_undeleted_and_another_gets_yesterdays_version(
     devices: Devices, browser: Browser, tmp_path: Path
 ) -> None:
     ana, ben = await devices.add("ana"), await devices.add("ben")
@@ -324,6 +328,16 @@ async def test_a_file_is_undeleted_and_another_gets_its_earlier_version(
     await until(lambda: all((bens / name).exists() for name in ("brief.md", "budget.csv", "notes.txt")))
     (write(tmp_path, saved="pasted by mistake") / "saved").replace(bens / "brief.md")
     await arrives(anas / "brief.md", "pasted by mistake")
+    # The first version becomes yesterday's. Ana then saves so often that the trackers begin to prune.
+    for node in devices.trackers.nodes:
+        table, key = node.machine.state.versions, file_key("boats", "work")
+        first = table[key, "1"]
+        table.put(key, "1", replace(first, shared_ms=first.shared_ms - limits.DAY_MS))
+    for save in range(limits.AUTOMATIC_VERSIONS_KEPT + 3):
+        (write(tmp_path, saved=f"attempt {save}") / "saved").replace(anas / "brief.md")
+        await arrives(bens / "brief.md", f"attempt {save}")
+    listed = await ana.log("boats/work")
+    assert len(listed) < listed[-1].version
     (anas / "budget.csv").unlink()
     await until(lambda: not (bens / "budget.csv").exists())
 
@@ -339,10 +353,13 @@ async def test_a_file_is_undeleted_and_another_gets_its_earlier_version(
     await page.get_by_role("link", name="Files", exact=True).click()
     await page.get_by_role("link", name="work", exact=True).click()
     versions = (await open_details(page, "brief.md")).get_by_role("region", name="Versions")
+    await versions.get_by_role("button", name="Show").click()
     await versions.get_by_text("ben edited brief.md").wait_for()
-    assert await versions.get_by_role("listitem").count() == 2
     await assert_accessible(page)
-    await versions.get_by_role("button", name="Restore: version 1").click()
+    day = datetime.fromisoformat(listed[0].shared_at).astimezone()
+    assert datetime.now(UTC) - day > timedelta(days=1)
+    yesterdays = versions.get_by_role("listitem").filter(has_text=f"{day.day} {day:%b %Y}")
+    await yesterdays.get_by_role("button", name="Restore").click()
     await page.get_by_role("button", name="Restore", exact=True).click()
     await arrives(bens / "brief.md", "the agreed text")
     assert "brief" not in (await ana.log("boats/work"))[-1].message, "the trackers must learn no path"
