@@ -124,7 +124,7 @@ class PeerList:
         elif self._needs_unverified_slot(event.peer_id):
             evicted = self._unverified.take(event.peer_id, event.named_by)
             if evicted is not None:
-                self.peer_left(ev.PeerLeft(evicted), now)
+                self.peer_left(evicted)
         source = self._get_or_add(event.peer_id)
         if event.unverified:
             source.unverified_addresses = event.addresses
@@ -140,9 +140,9 @@ class PeerList:
             if source.contact is ConnectionState.NONE:
                 self._schedule_connect(source.connect_at)
 
-    def peer_left(self, event: ev.PeerLeft, now: float) -> None:
+    def peer_left(self, peer_id: str) -> None:
         """Open no new connection to a peer that the trackers no longer list. An existing connection stays in use."""
-        source = self.sources.get(event.peer_id)
+        source = self.sources.get(peer_id)
         if source is not None:
             source.is_listed = False
             self._remove_if_unused(source)

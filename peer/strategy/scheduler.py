@@ -21,8 +21,7 @@ finishes. A request whose `index` is None lets the seeder choose the piece.
 from __future__ import annotations
 
 import random
-from collections.abc import Callable
-from typing import Any, Final
+from typing import Final, assert_never
 
 from peer.bitfield import PieceSet, mask_from_indices
 from peer.strategy import events as ev
@@ -99,32 +98,13 @@ class PieceScheduler:
         self._is_done_reported = False
         self.wake_at: float | None = 0.0  # When to call `actions` even without an event. None means no timer.
         self.duplicate_pieces = 0  # Pieces that a peer sent, or started to send, redundantly.
-        self._handlers: dict[type[Any], Callable[[Any, float], None]] = {
-            ev.PeerJoined: self.peers.peer_joined,
-            ev.PeerLeft: self.peers.peer_left,
-            ev.Connected: self._on_connected,
-            ev.Disconnected: self._on_disconnected,
-            ev.Have: self._on_have,
-            ev.PieceStarted: self._on_piece_started,
-            ev.BytesArrived: self._on_bytes_arrived,
-            ev.PieceArrived: self._on_piece_arrived,
-            ev.PieceVerified: self._on_piece_verified,
-            ev.PieceCorrupt: self._on_piece_corrupt,
-            ev.PieceFailed: self._on_piece_failed,
-            ev.BudgetChanged: self._on_budget_changed,
-            ev.Wanted: self._on_wanted,
-            ev.TrackersUnreachable: self._on_trackers_unreachable,
-            ev.TrackersReachable: self._on_trackers_reachable,
-            ev.TokenExpired: self._on_token_expired,
-            ev.TokenRenewed: self._on_token_renewed,
-        }
 
     # ---- The driver's interface ----
 
     def feed(self, event: Event, now: float) -> bool:
         """Handle one event. Return True if `actions` should be called now; otherwise `wake_at` is soon enough."""
         candidates = len(self.peers.candidates)
-        self._handlers[type(event)](event, now)
+        self._handle(event, now)
         return (
             type(event) not in MINOR_EVENTS or bool(self._actions) or len(self.peers.candidates) > candidates
         )
@@ -150,10 +130,6 @@ class PieceScheduler:
         return actions
 
     @property
-    def connected_peers(self) -> list[str]:
-        return [source.peer_id for source in self.peers.connected()]
-
-    @property
     def has_listed_peers(self) -> bool:
         """Whether the trackers or PEX currently list any peer in the swarm."""
         return any(source.is_listed for source in self.peers.sources.values())
@@ -163,15 +139,48 @@ class PieceScheduler:
         source = self.peers.get(peer_id)
         return source.all_addresses if source is not None else ()
 
-    def bytes_per_second(self, now: float) -> float:
-        """Return the total download rate from all peers."""
-        return self.peers.bytes_per_second(now)
+    # ---- Events ----
 
-    # ---- Connection events ----
-
-    def _on_connected(self, event: ev.Connected, now: float) -> None:
-        self.peers.on_connected(event)
-        self._find_peers_seconds = FIND_PEERS_SECONDS
+    def _handle(self, event: Event, now: float) -> None:
+        match event:
+            case (
+                ev.BytesArrived()
+                | ev.PieceStarted()
+                | ev.PieceArrived()
+                | ev.PieceCorrupt()
+                | ev.PieceFailed()
+            ):
+                if (request := self.requests.get(event.request)) is not None:
+                    self._handle_response(request, event, now)
+            case ev.PieceVerified():
+                self._on_piece_verified(event, now)
+            case ev.Have():
+                self._on_have(event)
+            case ev.PeerJoined():
+                self.peers.peer_joined(event, now)
+            case ev.PeerLeft():
+                self.peers.peer_left(event.peer_id)
+            case ev.Connected():
+                self.peers.on_connected(event)
+                self._find_peers_seconds = FIND_PEERS_SECONDS
+            case ev.Disconnected():
+                self._on_disconnected(event, now)
+            case ev.BudgetChanged():
+                self._planner.set_budget(event.pieces, event.bytes_per_second)
+            case ev.Wanted():
+                self._on_wanted(event, now)
+            case ev.TrackersUnreachable():
+                self._has_tracker = False
+            case ev.TrackersReachable():
+                self._has_tracker = True
+                self._find_peers_at = now
+                self._find_peers_seconds = FIND_PEERS_SECONDS
+            case ev.TokenExpired():
+                self._has_valid_token = False
+            case ev.TokenRenewed():
+                self._on_token_renewed(now)
+            case _:
+                assert_never(event)
 
     def _on_disconnected(self, event: ev.Disconnected, now: float) -> None:
         source = self.peers.get(event.peer_id)
@@ -181,54 +190,54 @@ class PieceScheduler:
                     self.requests.cancel(request, now)
         self.peers.on_disconnected(event, now)
 
-    def _on_have(self, event: ev.Have, now: float) -> None:
+    def _on_have(self, event: ev.Have) -> None:
         source = self.peers.get(event.peer_id)
         if source is None or not self.peers.add_pieces(source, event.pieces):
             return
         if source.has_pipeline_capacity(self._piece_bytes, self.peers.connection_count):
             self.peers.candidates.add(source.peer_id)
 
-    # ---- Request events ----
-
-    def _on_piece_started(self, event: ev.PieceStarted, now: float) -> None:
-        request = self.requests.get(event.request)
-        if request is None:
-            return
+    def _handle_response(self, request: Request, event: Event, now: float) -> None:
+        """Handle an event about a request that is still open."""
         source = self.peers[request.peer_id]
+        match event:
+            case ev.BytesArrived():
+                self.requests.bytes_arrived(request, event.count, now)
+            case ev.PieceStarted():
+                self._on_piece_started(source, request, event.index, now)
+            case ev.PieceArrived():
+                self.requests.piece_arrived(request, now)
+            case ev.PieceCorrupt():
+                self.peers.report(source, Fault.BAD_PIECE)
+                self._drop_peer(source, now, "it sent a wrong piece", banned=True)
+            case ev.PieceFailed():
+                self._on_piece_failed(source, request, event, now)
+
+    def _on_piece_started(self, source: SourcePeer, request: Request, index: int, now: float) -> None:
         if request.is_latency_probe:
             source.latency.add(now - request.requested_at, now)
             request.is_latency_probe = False
         request.mark_received(now)
-        if request.index == event.index:  # The peer sends the piece that was requested.
+        if request.index == index:  # The peer sends the piece that was requested.
             return
         # Otherwise this must be a `RequestNext`, and the peer must have chosen one of the wanted pieces.
-        is_valid_choice = request.index is None and event.index >= 0 and request.wanted >> event.index & 1
+        is_valid_choice = request.index is None and index >= 0 and request.wanted >> index & 1
         if not is_valid_choice:
             self.requests.cancel(request, now)
             self._on_malformed_response(source, now)
-        elif self._is_duplicate(event.index):
+        elif self._is_duplicate(index):
             self.duplicate_pieces += 1
             self.requests.cancel(request, now)
         else:
             # None of the other requests for this piece has started to arrive.
-            self._cancel_requests_for(event.index, now)
-            self.requests.peer_chose(request, event.index)
+            self._cancel_requests_for(index, now)
+            self.requests.peer_chose(request, index)
 
     def _is_duplicate(self, index: int) -> bool:
         """Return whether a piece is already present, or is arriving from another peer."""
         return self.picker.has(index) or any(
             request.stage is not Stage.REQUESTED for request in self.requests.for_piece(index)
         )
-
-    def _on_bytes_arrived(self, event: ev.BytesArrived, now: float) -> None:
-        request = self.requests.get(event.request)
-        if request is not None:
-            self.requests.bytes_arrived(request, event.count, now)
-
-    def _on_piece_arrived(self, event: ev.PieceArrived, now: float) -> None:
-        request = self.requests.get(event.request)
-        if request is not None:
-            self.requests.piece_arrived(request, now)
 
     def _on_piece_verified(self, event: ev.PieceVerified, now: float) -> None:
         # The piece is written, so it counts even if its request was cancelled during the verification.
@@ -254,18 +263,9 @@ class PieceScheduler:
             if request is not keep:
                 self.requests.cancel(request, now)
 
-    def _on_piece_corrupt(self, event: ev.PieceCorrupt, now: float) -> None:
-        request = self.requests.get(event.request)
-        if request is not None:
-            source = self.peers[request.peer_id]
-            self.peers.report(source, Fault.BAD_PIECE)
-            self._drop_peer(source, now, "it sent a wrong piece", banned=True)
-
-    def _on_piece_failed(self, event: ev.PieceFailed, now: float) -> None:
-        request = self.requests.get(event.request)
-        if request is None:
-            return
-        source = self.peers[request.peer_id]
+    def _on_piece_failed(
+        self, source: SourcePeer, request: Request, event: ev.PieceFailed, now: float
+    ) -> None:
         self.requests.end(request, now)
         match event.failure:
             case Failure.BUSY:
@@ -309,11 +309,6 @@ class PieceScheduler:
             self.requests.cancel(request, now)
         self.peers.drop(source, now, reason, banned=banned)
 
-    # ---- Budget, tracker and token events ----
-
-    def _on_budget_changed(self, event: ev.BudgetChanged, now: float) -> None:
-        self._planner.set_budget(event.pieces, event.bytes_per_second)
-
     def _on_wanted(self, event: ev.Wanted, now: float) -> None:
         requested = mask_from_indices(request.index for request in self.requests if request.index is not None)
         self.picker.want(event.pieces, requested)
@@ -323,18 +318,7 @@ class PieceScheduler:
                 self.requests.cancel(request, now)
         self.peers.add_all_candidates()
 
-    def _on_trackers_unreachable(self, event: ev.TrackersUnreachable, now: float) -> None:
-        self._has_tracker = False
-
-    def _on_trackers_reachable(self, event: ev.TrackersReachable, now: float) -> None:
-        self._has_tracker = True
-        self._find_peers_at = now
-        self._find_peers_seconds = FIND_PEERS_SECONDS
-
-    def _on_token_expired(self, event: ev.TokenExpired, now: float) -> None:
-        self._has_valid_token = False
-
-    def _on_token_renewed(self, event: ev.TokenRenewed, now: float) -> None:
+    def _on_token_renewed(self, now: float) -> None:
         self._has_valid_token = True
         for source in self.peers.sources.values():
             if source.is_rejecting:
@@ -380,7 +364,7 @@ class PieceScheduler:
         Ask the trackers for peers, with backoff, while the download is waiting, is starved, or has fewer than
         two connections.
         """
-        self.wait_reason = None if len(self.requests) else self._find_wait_reason()
+        self.wait_reason = None if self.requests else self._find_wait_reason()
 
         # Replace a peer without needed pieces, once all peers have lacked them for `USELESS_SECONDS_MAX`.
         if self.wait_reason is not WaitReason.PIECES_MISSING:
@@ -424,7 +408,7 @@ class PieceScheduler:
         """
         if self.picker.is_complete:
             return None
-        times = [self._check_at] if len(self.requests) else []
+        times = [self._check_at] if self.requests else []
         if self._has_valid_token:
             if self._paused_until > now:
                 times.append(self._paused_until)
@@ -432,7 +416,7 @@ class PieceScheduler:
                 times.append(self._replace_useless_at)
             if self.peers.connect_at is not None:
                 times.append(self.peers.connect_at)
-            if not len(self.requests) or self.peers.connection_count < 2:
+            if not self.requests or self.peers.connection_count < 2:
                 times.append(self._find_peers_at)
             for peer_id in self.peers.candidates:
                 source = self.peers.get(peer_id)
