@@ -641,12 +641,11 @@ class Offers:
 
     def _set_pieces(self, swarm: Swarm, have: PieceSet) -> None:
         """Tell the connected peers which pieces this peer has now."""
-        new, lost = swarm.add_pieces(have), without(swarm.have, have)
+        previous, swarm.have = swarm.have, have
         # A `have` message can only add pieces, so after a loss the peers must reconnect for a new bitfield.
-        if lost:
-            swarm.remove_pieces(lost)
+        if without(previous, have):
             self._connections.reopen(swarm)
-        elif new:
+        elif have != previous:
             self._connections.push_have(swarm)
 
 

@@ -17,49 +17,31 @@ import heapq
 import random
 from typing import Final
 
-from msgspec import Struct
-
 from peer.bitfield import PieceCounts, PieceSet, full_mask, random_piece, without
 
 UNCONFIRMED_SECONDS_MIN: Final = 2.0
 UNCONFIRMED_SECONDS_MAX: Final = 60.0
 
 
-class _Send(Struct):
-    downloader: str
-    index: int
-    deadline: float
-    is_unconfirmed: bool = True  # The upload still counts: it was not confirmed, failed or expired.
-
-
 class SeedPicker:
     """Chooses pieces to seed in one swarm. Downloaders are identified by `peer_id`.
 
     The swarm connections report what other peers have (`peer_*`), and the piece server reports its uploads
-    (`send_*`). A choice among 4,096 pieces takes about 10 µs, regardless of the number of downloaders.
+    (`send_started`, `end_send`). A choice among 4,096 pieces takes about 10 µs, however many downloaders there are.
     """
 
-    def __init__(self, peer_id: str, manifest_id: str, pieces: int, have: PieceSet) -> None:
+    def __init__(self, peer_id: str, manifest_id: str, pieces: int) -> None:
         self._all = full_mask(pieces)
-        self._have = have
         self._known: dict[str, PieceSet] = {}  # The pieces of each connected peer.
         # Like `_known`, but empty for peers that connected as seeders. If their pieces counted, a second
         # seeder would give every piece a copy, and `pick` would never choose one.
         self._counted: dict[str, PieceSet] = {}
         self._copies = PieceCounts()  # Counts the copies in `_counted` and `_sends`.
-        self._sends: dict[str, dict[int, _Send]] = {}  # Unconfirmed uploads, by downloader and piece.
-        self._deadlines: list[tuple[float, int, _Send]] = []  # A min-heap with lazy deletion.
-        self._sequence = 0  # Breaks ties in the heap.
+        # The deadlines of the unconfirmed uploads, by downloader and piece.
+        self._sends: dict[str, dict[int, float]] = {}
+        self._deadlines: list[tuple[float, str, int]] = []  # The same as a min-heap, with lazy deletion.
         seed = hashlib.sha256(f"{peer_id}/{manifest_id}".encode()).digest()
         self._rng = random.Random(seed)  # noqa: S311 - only breaks ties
-
-    def add_own_pieces(self, pieces: PieceSet) -> None:
-        """Add pieces that can be sent from now on."""
-        self._have |= pieces
-
-    def remove_own_pieces(self, pieces: PieceSet) -> None:
-        """Remove pieces that cannot be sent any more."""
-        self._have = without(self._have, pieces)
 
     def peer_connected(self, peer_id: str, have: PieceSet) -> None:
         """Set the pieces of a connected peer, replacing those from an earlier connection."""
@@ -75,28 +57,22 @@ class SeedPicker:
         if known is None:
             return
         new = without(pieces, known)
-        if not new:
-            return
         self._known[peer_id] = known | new
         self._counted[peer_id] |= new
         self._copies.add(new)
-        confirmed = [send for index, send in self._sends.get(peer_id, {}).items() if new >> index & 1]
-        for send in confirmed:
-            self._remove(send)
+        for index in list(self._sends.get(peer_id, ())):
+            if new >> index & 1:
+                self.end_send(peer_id, index)
 
     def peer_disconnected(self, peer_id: str) -> None:
         """Forget the pieces of a peer whose connection ended."""
         self._known.pop(peer_id, None)
-        counted = self._counted.pop(peer_id, 0)
-        if counted:
-            self._copies.remove(counted)
+        self._copies.remove(self._counted.pop(peer_id, 0))
 
-    def pick(self, downloader: str, wanted: PieceSet, now: float) -> int | None:
-        """Return the piece to send, or None if every wanted piece that we have has a copy already."""
+    def pick(self, downloader: str, among: PieceSet, now: float) -> int | None:
+        """Return the piece to send, or None if every piece of `among` has a copy already."""
         self._remove_expired(now)
-        candidates = without(wanted & self._have, self._known.get(downloader, 0))
-        if candidates:
-            candidates = without(candidates, self._copies.at_least_one())
+        candidates = without(among, self._known.get(downloader, 0) | self._copies.at_least_one())
         return random_piece(candidates, self._rng) if candidates else None
 
     def send_started(self, downloader: str, index: int, now: float, expected_seconds: float) -> None:
@@ -107,31 +83,22 @@ class SeedPicker:
         if index in self._sends.get(downloader, ()) or self._known.get(downloader, 0) >> index & 1:
             return
         seconds = min(max(4 * expected_seconds, UNCONFIRMED_SECONDS_MIN), UNCONFIRMED_SECONDS_MAX)
-        send = _Send(downloader, index, now + seconds)
-        self._sends.setdefault(downloader, {})[index] = send
+        deadline = now + seconds
+        self._sends.setdefault(downloader, {})[index] = deadline
         self._copies.add(1 << index)
-        self._sequence += 1
-        heapq.heappush(self._deadlines, (send.deadline, self._sequence, send))
+        heapq.heappush(self._deadlines, (deadline, downloader, index))
 
-    def send_failed(self, downloader: str, index: int) -> None:
-        """Stop counting a send that ended before the piece was complete."""
-        send = self._sends.get(downloader, {}).get(index)
-        if send is not None:
-            self._remove(send)
-
-    def _remove(self, send: _Send) -> None:
-        sends = self._sends[send.downloader]
-        del sends[send.index]
-        if not sends:
-            del self._sends[send.downloader]
-        send.is_unconfirmed = False
-        self._copies.remove(1 << send.index)
+    def end_send(self, downloader: str, index: int) -> None:
+        """Stop counting an upload, because it has failed, was confirmed or has expired."""
+        sends = self._sends.get(downloader, {})
+        if sends.pop(index, None) is not None:
+            self._copies.remove(1 << index)
+            if not sends:
+                del self._sends[downloader]
 
     def _remove_expired(self, now: float) -> None:
-        while self._deadlines:
-            _, _, send = self._deadlines[0]
-            if send.is_unconfirmed and send.deadline > now:
-                return
-            heapq.heappop(self._deadlines)
-            if send.is_unconfirmed:
-                self._remove(send)
+        while self._deadlines and self._deadlines[0][0] <= now:
+            deadline, downloader, index = heapq.heappop(self._deadlines)
+            # A later upload of the same piece has its own deadline.
+            if self._sends.get(downloader, {}).get(index) == deadline:
+                self.end_send(downloader, index)

@@ -17,7 +17,7 @@ from collections.abc import Collection, Iterator
 from typing import Final, Protocol, TypeAlias
 
 from cluster.api.tokens import Claims
-from peer.bitfield import PieceSet, full_mask, without
+from peer.bitfield import PieceSet, full_mask
 from peer.home.records import GroupKey
 from peer.strategy.bandwidth import DisplayRate
 from peer.strategy.events import Event
@@ -59,7 +59,7 @@ class Swarm:
         self.names: set[str] = set()
         # The share names under which the version is being streamed. They are not offered to other peers.
         self.read_names: Collection[str] = ()
-        self.seed_picker = SeedPicker(peer_id, manifest_id, pieces, have=0)
+        self.seed_picker = SeedPicker(peer_id, manifest_id, pieces)
         self.head_start = HeadStart()
         self.connections: dict[str, SwarmConnection] = {}  # By peer id.
         self.connect_failures: dict[str, str] = {}  # Why the latest attempt failed, by peer id.
@@ -134,18 +134,8 @@ class Swarm:
                 break
         return True
 
-    def add_pieces(self, pieces: PieceSet) -> PieceSet:
-        """Add verified pieces. Return those that are new."""
-        new = without(pieces, self.have)
-        if new:
-            self.have |= new
-            self.seed_picker.add_own_pieces(new)
-        return new
-
-    def remove_pieces(self, pieces: PieceSet) -> None:
-        """Remove pieces that this peer does not have any more. Connected peers learn this only from a new connection."""
-        self.have = without(self.have, pieces)
-        self.seed_picker.remove_own_pieces(pieces)
+    def add_pieces(self, pieces: PieceSet) -> None:
+        self.have |= pieces
 
 
 class Swarms:

@@ -115,7 +115,7 @@ async def test_pieces_that_are_withdrawn_while_a_connection_opens_can_return(
         hello = await receive(socket)  # type: ignore[arg-type]
         if is_first:
             is_first = False
-            swarm.remove_pieces(swarm.all_pieces)
+            swarm.have = 0
             engine.connections.reopen(swarm)
             asyncio.get_running_loop().call_later(1.0, offer_again)
         return hello

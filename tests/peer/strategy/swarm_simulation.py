@@ -654,7 +654,7 @@ class Swarm:
             self._reject(flow, Failure.REJECTED)
             return
         if flow.index < 0:
-            index = server.choice.pick(asker.name, flow.want, self.now)
+            index = server.choice.pick(asker.name, flow.want & server.state.have, self.now)
             if index is None:
                 self._reject(flow, Failure.NOTHING_TO_CHOOSE)
                 return
@@ -766,7 +766,7 @@ class Swarm:
         if flow.state == "moving":
             self._move(flow)
             self._leave(flow)
-            flow.server.choice.send_failed(flow.asker.name, flow.index)
+            flow.server.choice.end_send(flow.asker.name, flow.index)
         flow.state = "over"
         if flow.ticket:
             self._slot_free(flow)

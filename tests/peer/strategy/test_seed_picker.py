@@ -10,7 +10,7 @@ from peer.strategy.seed_picker import SeedPicker
 
 
 def test_each_piece_is_sent_once_and_then_nothing_is_left_to_choose() -> None:
-    picker = SeedPicker("s", "m", 100, full_mask(100))
+    picker = SeedPicker("s", "m", 100)
     sent = []
     for number in range(100):
         downloader = f"a{number % 3}"
@@ -23,7 +23,7 @@ def test_each_piece_is_sent_once_and_then_nothing_is_left_to_choose() -> None:
 
 
 def test_a_send_that_is_never_confirmed_stops_counting() -> None:
-    picker = SeedPicker("s", "m", 4, full_mask(4))
+    picker = SeedPicker("s", "m", 4)
     for _ in range(4):
         index = picker.pick("liar", full_mask(4), 0.0)
         assert index is not None
@@ -33,7 +33,7 @@ def test_a_send_that_is_never_confirmed_stops_counting() -> None:
 
 
 def test_sends_of_pieces_requested_by_index_use_no_memory_after_they_end() -> None:
-    picker = SeedPicker("s", "m", 1000, full_mask(1000))
+    picker = SeedPicker("s", "m", 1000)
     picker.peer_connected("alone", 0)
     for index in range(1000):
         picker.send_started("alone", index, float(index), 0.1)
@@ -44,7 +44,7 @@ def test_sends_of_pieces_requested_by_index_use_no_memory_after_they_end() -> No
 
 
 def test_a_confirmed_copy_counts_until_its_peer_leaves() -> None:
-    picker = SeedPicker("s", "m", 1, 1)
+    picker = SeedPicker("s", "m", 1)
     picker.peer_connected("a", 0)
     picker.send_started("a", 0, 0.0, 0.1)
     picker.peer_has("a", 1)
@@ -54,35 +54,30 @@ def test_a_confirmed_copy_counts_until_its_peer_leaves() -> None:
 
 
 def test_a_failed_send_stops_counting_and_copies_of_seeders_do_not_count() -> None:
-    picker = SeedPicker("s", "m", 2, 0b11)
+    picker = SeedPicker("s", "m", 2)
     picker.peer_connected("seeder", 0b11)
     picker.send_started("a", 0, 0.0, 1.0)
     picker.send_started("a", 1, 0.0, 1.0)
     assert picker.pick("b", 0b11, 0.0) is None
-    picker.send_failed("a", 1)
+    picker.end_send("a", 1)
     assert picker.pick("b", 0b11, 0.0) == 1
 
 
-def test_picks_only_local_pieces_that_the_downloader_wants_and_lacks() -> None:
-    picker = SeedPicker("s", "m", 8, 0b00001111)
+def test_picks_only_pieces_that_the_downloader_wants_and_lacks() -> None:
+    picker = SeedPicker("s", "m", 8)
     picker.peer_connected("a", 0b00000001)
-    seen = {picker.pick("a", 0b11110111, 0.0) for _ in range(50)}
-    assert seen == {1, 2}
-    picker.add_own_pieces(0b10000000)
-    assert {picker.pick("a", 0b11110111, 0.0) for _ in range(50)} == {1, 2, 7}
+    assert {picker.pick("a", 0b10000111, 0.0) for _ in range(50)} == {1, 2, 7}
 
 
 def test_different_seeders_begin_with_different_pieces() -> None:
-    firsts = {
-        SeedPicker(f"s{n}", "m", 4096, full_mask(4096)).pick("a", full_mask(4096), 0.0) for n in range(20)
-    }
+    firsts = {SeedPicker(f"s{n}", "m", 4096).pick("a", full_mask(4096), 0.0) for n in range(20)}
     assert len(firsts) > 15
 
 
 @settings(max_examples=100, deadline=None)
 @given(st.lists(st.tuples(st.integers(0, 5), st.integers(0, 3), st.integers(0, 255)), max_size=60))
 def test_the_picker_agrees_with_a_naive_model(steps: list[tuple[int, int, int]]) -> None:
-    picker = SeedPicker("s", "m", 8, 255)
+    picker = SeedPicker("s", "m", 8)
     known: dict[str, set[int]] = {}
     counted: dict[str, set[int]] = {}
     sends: dict[tuple[str, int], float] = {}
@@ -108,7 +103,7 @@ def test_the_picker_agrees_with_a_naive_model(steps: list[tuple[int, int, int]])
                 known.pop(peer, None)
                 counted.pop(peer, None)
             case 3:
-                picker.send_failed(peer, value % 8)
+                picker.end_send(peer, value % 8)
                 sends.pop((peer, value % 8), None)
             case _:
                 sends = {key: end for key, end in sends.items() if end > now}

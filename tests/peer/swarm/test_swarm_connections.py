@@ -194,7 +194,7 @@ async def test_one_user_cannot_hold_all_connections_of_a_swarm(
     engine, key = ada.internals.engine, Ed25519PrivateKey.generate()
     engine.authorizer.keys["test"] = VerifyingKey("test", key.public_key().public_bytes_raw())
     (swarm,) = engine.swarms
-    swarm.remove_pieces(swarm.all_pieces)  # Only a leecher limits its connections to leechers.
+    swarm.have = 0  # Only a leecher limits its connections to leechers.
     url = f"http://{ada.address}/v2/swarms/{swarm.manifest_id}/link"
 
     async def connect(user: str, device: str, *, sends_hello: bool) -> aiohttp.ClientWebSocketResponse:
