@@ -18,15 +18,15 @@ from __future__ import annotations
 
 import re
 import sys
-import threading
 from array import array
 from bisect import bisect_left
-from collections import OrderedDict, deque
+from collections import deque
 from collections.abc import Callable, Hashable, Iterator, Sequence
 from typing import Final, NamedTuple, TypeAlias
 
 from msgspec import Struct
 
+from peer.caches import LruCache
 from peer.manifest import Entry, FileEntry, FolderEntry, LinkEntry, Manifest, path_of
 from peer.paths import PATH_BYTES_MAX, base_name, fold_case
 from trimaran.errors import ConflictError
@@ -253,14 +253,20 @@ class Tree:
             )
 
 
+_Key: TypeAlias = tuple[Hashable, ...]
+
+
+def _listing_bytes(listing: tuple[_Key, Sequence[int]]) -> dict[object, int]:
+    """Estimate the memory of a cached listing. It includes the key, because a search text can be long."""
+    key, rows = listing
+    return {key: _ENTRY_OVERHEAD_BYTES + sum(map(sys.getsizeof, (rows, *key)))}
+
+
 class Listings:
     """A thread-safe LRU cache of listings, so that paging through a folder does not sort it again."""
 
     def __init__(self) -> None:
-        # Values are the rows and their size in bytes. `_lock` guards the cache and its size.
-        self._cache: OrderedDict[Hashable, tuple[Sequence[int], int]] = OrderedDict()
-        self._cache_bytes = 0
-        self._lock = threading.Lock()
+        self._cache = LruCache(LISTING_CACHE_BYTES_MAX, _listing_bytes)
 
     def find(self, manifest: Manifest, order: Order, search: str) -> Sequence[int]:
         """Return the sorted rows whose names contain `search`, ignoring case and Unicode form. Folders come
@@ -292,21 +298,10 @@ class Listings:
         """Return the cached result of `Tree.walk`."""
         return self._cached((manifest.id, folder, depth), lambda: Tree(manifest).walk(folder, depth))
 
-    def _cached(self, key: tuple[Hashable, ...], make: Callable[[], Iterator[int]]) -> Sequence[int]:
-        with self._lock:
-            if key in self._cache:
-                self._cache.move_to_end(key)
-                return self._cache[key][0]
-        rows = array("i", make())
-        size_bytes = _ENTRY_OVERHEAD_BYTES + sum(map(sys.getsizeof, (rows, *key)))
-        with self._lock:
-            if key not in self._cache:
-                self._cache[key] = rows, size_bytes
-                self._cache_bytes += size_bytes
-            while self._cache_bytes > LISTING_CACHE_BYTES_MAX:
-                _, (_, evicted_bytes) = self._cache.popitem(last=False)
-                self._cache_bytes -= evicted_bytes
-        return rows
+    def _cached(self, key: _Key, make: Callable[[], Iterator[int]]) -> Sequence[int]:
+        listing = self._cache.get(key, lambda: (key, array("i", make())))
+        assert listing is not None
+        return listing[1]
 
 
 def _natural_key(name: str) -> str:

@@ -18,6 +18,7 @@ from typing import Any, Final
 
 from cluster.api.tasks import TaskSet
 from cluster.client.errors import TrackerError
+from peer.caches import evict_oldest
 from peer.chunks import SMALL_BYTES_MAX, ChunkList, ChunkListError
 from peer.download import errors
 from peer.download.drivers import Drivers
@@ -172,8 +173,7 @@ class Readings:
         self._check_access(group)
         cached = self._cached.setdefault(key, _CachedVersion())
         cached.names[share_id] = name
-        if len(cached.names) > SHARES_MAX:
-            del cached.names[next(iter(cached.names))]
+        evict_oldest(cached.names, SHARES_MAX)
         if key not in self._open:
             self._close_idle(READINGS_MAX - 1)
             swarm = self._offers.swarm_of(key, manifest.pieces)

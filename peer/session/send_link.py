@@ -19,6 +19,7 @@ from msgspec.structs import replace
 from cluster.api import certificates
 from cluster.api.durable_files import write_durably
 from peer.bitfield import PieceSet
+from peer.caches import evict_oldest
 from peer.home.home import Home
 from peer.home.identity import SignIn
 from peer.send_links.discovery import DiscoveryMethod
@@ -92,8 +93,7 @@ class LinkSession(LocalSession):
 
     def _record_piece(self, peer_id: str, index: int) -> None:
         self._sent[peer_id] = self._sent.pop(peer_id, 0) | 1 << index
-        if len(self._sent) > RECEIVERS_MAX:
-            del self._sent[next(iter(self._sent))]
+        evict_oldest(self._sent, RECEIVERS_MAX)
 
     async def close(self) -> None:
         await super().close()

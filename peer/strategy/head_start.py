@@ -17,6 +17,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from peer.caches import evict_oldest
+
 MANIFEST: Final = -1  # Pieces use their index as the part id. The other parts have negative ids.
 LISTS: Final = -2
 FEW_DOWNLOADERS: Final = 2
@@ -49,8 +51,7 @@ class HeadStart:
         """Record that a downloader is active."""
         self._asked_at.pop(downloader, None)
         self._asked_at[downloader] = now
-        if len(self._asked_at) > _DOWNLOADERS_MAX:
-            del self._asked_at[next(iter(self._asked_at))]
+        evict_oldest(self._asked_at, _DOWNLOADERS_MAX)
 
     def may_send(self, downloader: str, part: int, now: float) -> bool:
         """Record a request, and return whether to serve it now. If so, the part counts as sent."""

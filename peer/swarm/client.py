@@ -21,6 +21,7 @@ from msgspec import Struct
 from cluster.api.network.abort import abort
 from cluster.api.network.addresses import host_and_port
 from cluster.api.network.resolver import connect_to_host
+from peer.caches import evict_oldest
 from peer.strategy.bandwidth import RateLimiter, take_all
 from peer.strategy.events import Failure
 from peer.swarm.address_order import answering_first
@@ -284,8 +285,7 @@ class PeerClient:
                 continue
             connection.address = address
             self._last_address[endpoint.peer_id] = address, found_at
-            if len(self._last_address) > REMEMBERED_PEERS_MAX:
-                del self._last_address[next(iter(self._last_address))]
+            evict_oldest(self._last_address, REMEMBERED_PEERS_MAX)
             return connection
         raise FetchError(Failure.DISCONNECTED, "; ".join(failures) or "its address is not known")
 

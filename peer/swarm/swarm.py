@@ -18,6 +18,7 @@ from typing import Final, Protocol, TypeAlias
 
 from cluster.api.tokens import Claims
 from peer.bitfield import PieceSet, full_mask
+from peer.caches import evict_oldest
 from peer.home.records import GroupKey
 from peer.strategy.bandwidth import DisplayRate
 from peer.strategy.events import Event
@@ -91,8 +92,7 @@ class Swarm:
     def record_connect_failure(self, peer_id: str, reason: str) -> None:
         """Record why a connection to a peer failed. Only the latest failures are kept."""
         self.connect_failures[peer_id] = reason
-        if len(self.connect_failures) > CONNECT_FAILURES_MAX:
-            del self.connect_failures[next(iter(self.connect_failures))]
+        evict_oldest(self.connect_failures, CONNECT_FAILURES_MAX)
 
     def has(self, index: int) -> bool:
         return bool(self.have >> index & 1)

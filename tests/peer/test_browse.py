@@ -81,6 +81,8 @@ def test_a_folder_is_sorted_once_for_all_its_pages(monkeypatch: pytest.MonkeyPat
     rows = listings.find(manifest, order, "")
     assert listings.find(manifest, order, "") is rows
     monkeypatch.setattr("peer.listing.LISTING_CACHE_BYTES_MAX", 0)
+    listings = Listings()
+    rows = listings.find(manifest, order, "")
     listings.find(manifest, order, "a")
     assert listings.find(manifest, order, "") is not rows
 
