@@ -422,10 +422,10 @@ class Engine:
         self.offers.reject(key, reason)
 
     def relayed(self, opened: socket.socket, caller: str) -> None:
-        self.server.serve_relayed(opened, caller)
+        self.server.http.add_relayed(opened, caller)
 
     def relay_ended(self) -> None:
-        self.server.close_relayed()
+        self.server.http.close_relayed()
 
     def trackers_unreachable(self) -> None:
         for driver in self.drivers:

@@ -125,7 +125,7 @@ class LimitedServer(web.Server):
         self._relayed_handshakes.add(opened, caller)
 
     def close_relayed(self) -> None:
-        """Close each relayed connection after its current response."""
+        """Close each relayed connection after its current response, so that the peer reconnects directly."""
         for connection in list(self._relayed):
             connection.close()
 

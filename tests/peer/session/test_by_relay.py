@@ -50,7 +50,7 @@ async def test_a_file_is_relayed_until_a_direct_connection_works(
     assert status.reachable
     assert ada.address in status.reachability
     await until(
-        lambda: not any(_is_relayed(connection.transport, first) for connection in server.connections)
+        lambda: not any(_is_relayed(connection.transport, first) for connection in server.http.connections)
     )
 
 

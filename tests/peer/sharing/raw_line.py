@@ -18,7 +18,7 @@ class RawLine:
     @classmethod
     async def to(cls, server: PieceServer, port: int, *, buffer_bytes: int = 0) -> Self:
         """`buffer_bytes` is the size of each socket's buffer, or 0 for the system default."""
-        before = set(server.connections)
+        before = set(server.http.connections)
         own = socket.socket()
         if buffer_bytes:
             own.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, buffer_bytes)
@@ -26,9 +26,9 @@ class RawLine:
         await asyncio.get_running_loop().sock_connect(own, ("127.0.0.1", port))
         reader, writer = await asyncio.open_connection(sock=own, limit=buffer_bytes or 1 << 16)
         async with asyncio.timeout(10):
-            while not set(server.connections) - before:
+            while not set(server.http.connections) - before:
                 await asyncio.sleep(0.01)
-        (theirs,) = set(server.connections) - before
+        (theirs,) = set(server.http.connections) - before
         if buffer_bytes:
             assert theirs.transport is not None
             theirs.transport.get_extra_info("socket").setsockopt(

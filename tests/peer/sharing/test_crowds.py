@@ -122,7 +122,7 @@ async def test_the_idle_connections_of_a_fleet_evict_no_active_connection(
                 line.feed(seeder.piece(LAST))
                 assert (await line.answer())[0] == 200
         await lines[2].ended()
-        assert link.theirs in seeder.server.connections
+        assert link.theirs in seeder.server.http.connections
         for line in lines:
             line.writer.transport.abort()
 

@@ -528,13 +528,13 @@ async def test_members_are_served_during_a_flood_of_unauthenticated_connections(
     early = range(1, 20, 2)
     outsiders = [asyncio.create_task(hold(number)) for number in early]
     try:
-        await until(lambda: len(here.server.connections) >= 10)
+        await until(lambda: len(here.server.http.connections) >= 10)
         outsiders += [asyncio.create_task(hold(number)) for number in range(40) if number not in early]
         first = await served(here, "ben")
         for _ in range(10):
             (await served(here, "eve")).transport.abort()
         assert not first.transport.is_closing()
-        assert len(here.server.connections) <= 80
+        assert len(here.server.http.connections) <= 80
         first.transport.abort()
     finally:
         for outsider in outsiders:
@@ -546,7 +546,7 @@ async def test_members_are_served_during_a_flood_of_unauthenticated_connections(
 async def test_a_user_with_many_connections_evicts_none_of_other_users(here: Here) -> None:
     own = await served(here, "ben")
     many = [await served(here, "eve") for _ in range(64)]
-    await until(lambda: len(here.server.connections) <= 60)
+    await until(lambda: len(here.server.http.connections) <= 60)
     assert not own.transport.is_closing()
     (await served(here, "ben")).transport.abort()
     for writer in (own, *many):
@@ -555,7 +555,7 @@ async def test_a_user_with_many_connections_evicts_none_of_other_users(here: Her
 
 async def no_connection_is_left(here: Here) -> None:
     async with asyncio.timeout(10):
-        while here.server.connections:
+        while here.server.http.connections:
             await asyncio.sleep(0.02)
 
 

@@ -204,7 +204,7 @@ async def test_a_lost_connection_frees_its_slot_and_its_files(seeder: Seeder) ->
         line.feed(seeder.piece(1, more))
         await until(lambda: len(seeder.server.uploads) == 1)
         line.writer.transport.abort()
-        await until(lambda: not seeder.server.connections)
+        await until(lambda: not seeder.server.http.connections)
         await until(lambda: seeder.server.slots.sending == 0)
     assert len(list(Path("/proc/self/fd").iterdir())) <= descriptors
 
