@@ -11,7 +11,6 @@ from pathlib import Path
 from cluster.api import types as t
 from cluster.client.errors import TrackerError
 from trimaran.errors import (
-    DeniedError,
     IntegrityError,
     NoSpaceError,
     NotFoundError,
@@ -63,45 +62,6 @@ class ShortageError(NoSpaceError):
         self.lacking_bytes = lacking_bytes
 
 
-def disk_almost_full(lacking_bytes: int) -> TrimaranError:
-    message = f"there is not enough disk space; free some, for example with `{command_line('trash empty')}`"
-    return ShortageError(message, "no-space", lacking_bytes)
-
-
-def home_almost_full() -> TrimaranError:
-    return NoSpaceError("the home's disk is almost full", code="no-space")
-
-
-def manifest_quota_exceeded(publisher: str, quota_bytes: int) -> TrimaranError:
-    return NoSpaceError(
-        f"the manifests of {publisher}'s shares would exceed their quota of {format_size(quota_bytes)}; raise it with --quota",
-        code="over-quota",
-    )
-
-
-def too_many_pieces(publisher: str) -> TrimaranError:
-    return NoSpaceError(
-        f"the versions that {publisher} has published are too large in total; remove some of them, or download this one with `get`",
-        code="over-quota",
-    )
-
-
-def too_little_memory(needed_bytes: int) -> TrimaranError:
-    return NoSpaceError(
-        f"it has so many files that syncing it needs a device with {format_size(needed_bytes)} of memory",
-        code="over-quota",
-    )
-
-
-def over_quota(trash_bytes: int, lacking_bytes: int) -> TrimaranError:
-    trash = (
-        f"; {format_size(trash_bytes)} of it is in the trash, see: {command_line('trash list')}"
-        if trash_bytes
-        else ""
-    )
-    return ShortageError(f"it would exceed the group's quota{trash}", "over-quota", lacking_bytes)
-
-
 def bad_manifest(file: t.FileView | Entry, error: ValueError) -> TrimaranError:
     return IntegrityError(
         f"The manifest of {share_label(file)} cannot be used: {error}.",
@@ -111,14 +71,6 @@ def bad_manifest(file: t.FileView | Entry, error: ValueError) -> TrimaranError:
 
 
 # --- reading ----------------------------------------------------------------------------------------
-
-
-def not_readable(group: str, name: str, reason: str) -> TrimaranError:
-    return UnfinishedError(
-        f"{f'{group}/{name}'.lstrip('/')} cannot be read now: {reason}.",
-        code="no-peers",
-        hint="Try again when a peer that has it is reachable.",
-    )
 
 
 def no_such_file(entry: Entry) -> TrimaranError:
@@ -136,22 +88,6 @@ def version_gone(group: str, name: str) -> TrimaranError:
         f"This version of {group}/{name} can no longer be read: it was deleted or removed from the history.",
         code="withdrawn",
         hint=f"To list the group's files: {command_line('ls', group)}",
-    )
-
-
-def read_of_earlier_group(group: str) -> TrimaranError:
-    return DeniedError(
-        f"This file belongs to a deleted group. Another group now has the name {group}.",
-        code="withdrawn",
-        hint="Open the file again by its name.",
-    )
-
-
-def too_many_readers(count: int) -> TrimaranError:
-    return UnfinishedError(
-        f"The daemon is already serving {count} reads.",
-        code="busy",
-        hint="Try again when one of them has finished.",
     )
 
 

@@ -19,7 +19,6 @@ from typing import Final
 
 from cluster.api import types as t
 from cluster.api.tasks import KeyedLocks
-from peer.download import errors
 from peer.home.records import GroupKey
 from peer.manifest import Manifest
 from peer.manifest_folder import file_sizes
@@ -28,6 +27,8 @@ from peer.sharing.offers import Offers
 from peer.storage.index import disk_bytes
 from peer.storage.store import Store
 from peer.tracker.group_view import GroupViews
+from trimaran.errors import NoSpaceError
+from trimaran.formatting import format_size
 
 # A publisher's allowance equals the folder's quota, but is never less than this.
 QUOTA_BYTES_MIN: Final = 8 << 20
@@ -66,12 +67,20 @@ class ManifestQuota:
             if offers.pieces_after_offer(group, version) > PIECES_MAX:
                 await self._reclaim(group, purpose, account)
                 if offers.pieces_after_offer(group, version) > PIECES_MAX:
-                    raise errors.too_many_pieces(publisher)
+                    raise NoSpaceError(
+                        f"the versions that {publisher} has published are too large in total; "
+                        "remove some of them, or download this one with `get`",
+                        code="over-quota",
+                    )
             if await asyncio.to_thread(self._store_if_it_fits, account, manifest, quota_bytes):
                 return
             await self._reclaim(group, purpose, account)
             if not await asyncio.to_thread(self._store_if_it_fits, account, manifest, quota_bytes):
-                raise errors.manifest_quota_exceeded(publisher, quota_bytes)
+                raise NoSpaceError(
+                    f"the manifests of {publisher}'s shares would exceed their quota of "
+                    f"{format_size(quota_bytes)}; raise it with --quota",
+                    code="over-quota",
+                )
 
     def _store_if_it_fits(self, account: str, manifest: Manifest, quota_bytes: int) -> bool:
         """Save and charge a manifest, or return False if that would exceed the allowance.

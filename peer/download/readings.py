@@ -33,7 +33,7 @@ from peer.strategy.bandwidth import DisplayRate
 from peer.swarm.swarm import SwarmKey
 from peer.tracker.agent import TrackerAgent
 from peer.tracker.group_view import GroupView
-from trimaran.errors import TrimaranError
+from trimaran.errors import DeniedError, TrimaranError, UnfinishedError
 from trimaran.reports import Entry
 
 READERS_MAX: Final = 128  # Concurrent calls of `read`.
@@ -101,7 +101,11 @@ class Readings:
         `reads_whole_range` says that the caller intends to consume the whole range, so more is read ahead.
         """
         if self._reader_count >= READERS_MAX:
-            raise errors.too_many_readers(READERS_MAX)
+            raise UnfinishedError(
+                f"The daemon is already serving {READERS_MAX} reads.",
+                code="busy",
+                hint="Try again when one of them has finished.",
+            )
         key, reading = (GroupKey(entry.group, entry.group_id), entry.manifest_id), None
         self._reader_count += 1
         try:
@@ -263,7 +267,11 @@ class Readings:
         if self._error is not None:
             raise self._error.with_traceback(None)
         if self._agent.credentials.require_group(group.name) != group:
-            raise errors.read_of_earlier_group(group.name)
+            raise DeniedError(
+                f"This file belongs to a deleted group. Another group now has the name {group.name}.",
+                code="withdrawn",
+                hint="Open the file again by its name.",
+            )
 
     def permissions_changed(self) -> None:
         """End the readings in groups to which the user has lost access."""

@@ -24,6 +24,9 @@ from peer.storage.index import TrashRow
 from peer.storage.staging import staged_bytes
 from peer.storage.store import Store
 from peer.storage.trash import Trash, total_used_bytes, trash_root
+from trimaran.errors import NoSpaceError
+from trimaran.formatting import format_size
+from trimaran.hints import command_line
 
 # Automatic downloads leave this much of each disk free, or a twentieth of a smaller disk.
 FREE_BYTES: Final = 5 << 30
@@ -71,7 +74,7 @@ class DiskSpace:
         if lists_bytes > _NEGLIGIBLE_LISTS_BYTES:
             disk = shutil.disk_usage(self._store.home.folder)
             if lists_bytes > free_disk_bytes(disk, keeps_reserve=True):
-                raise errors.home_almost_full()
+                raise NoSpaceError("the home's disk is almost full", code="no-space")
 
     def require(self, group: GroupKey, folder: Path, needed_bytes: int, is_automatic: bool) -> None:
         """Check that the disk of `folder` has `needed_bytes` free, evicting old versions if that is enough.
@@ -94,11 +97,10 @@ class DiskSpace:
         trash = [row for row in self._trash_of(group, None) if is_on_disk(trash_root(row))]
         frees_home = is_on_disk(self._store.home.folder)
         if lacking_bytes := self._history.make_room(trash, lacking_bytes, frees_home=frees_home):
-            raise (
-                errors.disk_almost_full(lacking_bytes)
-                if is_automatic
-                else errors.no_space(folder, needed_bytes, disk.free)
-            )
+            if not is_automatic:
+                raise errors.no_space(folder, needed_bytes, disk.free)
+            remedy = f"free some, for example with `{command_line('trash empty')}`"
+            raise errors.ShortageError(f"there is not enough disk space; {remedy}", "no-space", lacking_bytes)
 
     def require_quota(self, group: GroupKey, folder: Path, quota_bytes: int, added_bytes: int) -> None:
         """Check that a group's working copies in a folder, their trash and `added_bytes` fit into a quota."""
@@ -110,7 +112,12 @@ class DiskSpace:
         if excess_bytes > 0 and (
             lacking_bytes := self._history.make_room(trash, excess_bytes, frees_home=False)
         ):
-            raise errors.over_quota(trash_bytes, lacking_bytes)
+            message = "it would exceed the group's quota"
+            if trash_bytes:
+                message += (
+                    f"; {format_size(trash_bytes)} of it is in the trash, see: {command_line('trash list')}"
+                )
+            raise errors.ShortageError(message, "over-quota", lacking_bytes)
 
     def _trash_of(self, group: GroupKey, folder: Path | None) -> list[TrashRow]:
         return [row for row in self._trash.rows(folder) if row.group_key == str(group)]
