@@ -145,9 +145,7 @@ class Engine:
         self.offers = offers = Offers(
             agent, store, self.swarms, self.connections, self.authorizer, tasks, lambda: self.server.recheck()
         )
-        self.cleaner = Cleaner(
-            agent, store, trash, self.history, offers, self.file_threads, self._content_in_use
-        )
+        self.cleaner = Cleaner(agent, store, trash, self.history, self.file_threads, self._content_in_use)
         response_budget = ResponseBudget()
         self.fetcher = Fetcher(
             agent.views, store, offers, self.cleaner, MetadataClient(agent, self.peer_client, response_budget)

@@ -14,8 +14,9 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
+from cluster.api.tasks import wait_for_event
 from cluster.client.errors import TrackerError
-from peer.sharing.offers import Offers
+from peer.sharing.held import offered_manifest_ids
 from peer.storage.history import History
 from peer.storage.store import Store
 from peer.storage.threads import Author, FileThreads, OnRead
@@ -42,7 +43,6 @@ class Cleaner:
     _store: Store
     _trash: Trash
     _history: History
-    _offers: Offers
     _file_threads: FileThreads
     _find_needed: Callable[[], tuple[set[str], set[bytes]]]
 
@@ -63,9 +63,7 @@ class Cleaner:
         changed = asyncio.Event()
         self._trash.on_changed = partial(asyncio.get_running_loop().call_soon_threadsafe, changed.set)
         while True:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(self._agent.timings.rescan_seconds):
-                    await changed.wait()
+            await wait_for_event(changed, self._agent.timings.rescan_seconds)
             await asyncio.sleep(self._agent.timings.debounce_seconds)
             changed.clear()
             await self._file_threads.run(self._absorb, author=Author("", "absorb"))
@@ -130,8 +128,8 @@ class Cleaner:
             if trackers_seconds is not None:
                 self._trash.delete_expired(trackers_seconds)
                 self._history.collect()
-            manifest_ids |= self._offers.needed_manifests()
-            for copy in self._store.database.copies():  # This includes those of other users of the home.
+            manifest_ids |= offered_manifest_ids(store.database)
+            for copy in store.database.copies():  # This includes those of other users of the home.
                 if copy.base is not None:
                     manifest_ids.add(copy.base.manifest_id)
                 if copy.pending is not None:

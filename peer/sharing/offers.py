@@ -32,7 +32,6 @@ from peer.sharing.held import (
     OfferedManifest,
     OfferState,
     load_offered,
-    offered_manifest_ids,
     save_offered,
 )
 from peer.storage.index import ContentScope
@@ -133,10 +132,6 @@ class Offers:
     def rejection_reason(self, key: ShareKey) -> str:
         """Return why the trackers have dropped the announcement of a version, or "" if they have not."""
         return self._rejections.get(key, "")
-
-    def needed_manifests(self) -> set[str]:
-        """Return the ids of the manifests that must stay in the home. May be called from any thread."""
-        return offered_manifest_ids(self._store.database)
 
     async def wait_for_withdrawals(self, group: GroupKey) -> None:
         """Wait until the withdrawals that this peer has missed are applied, or no tracker responds."""
@@ -453,10 +448,10 @@ class Offers:
 
     def _save(self, saved: Iterable[OfferedManifest], deleted: Iterable[OfferedManifest] = ()) -> None:
         """Write rows to the table. Blocks. A row that was removed meanwhile is not written."""
-        with self._store.database.transaction():
-            save_offered(
-                self._store.database, self._agent.records_owner, filter(self._is_current, saved), deleted
-            )
+        # The filter is lazy, so it runs inside the transaction.
+        save_offered(
+            self._store.database, self._agent.records_owner, filter(self._is_current, saved), deleted
+        )
 
     def _write_later(self, group: GroupKey, share_id: int, write: Callable[[], None]) -> asyncio.Task[None]:
         """Run a blocking write after the earlier writes of the share. A full disk is only logged.
@@ -629,9 +624,9 @@ class Offers:
             self._set_pieces(swarm, from_wire(measured.have, swarm.pieces))
         for share_key, held in offered.items():
             # A replica's copy keeps counting while another download of its version runs.
-            is_kept = self._is_replicated(held)
+            is_replicated = self._is_replicated(held)
             self._agent.announcer.announce(
-                share_key, complete=swarm.is_whole or is_kept, is_in_replica=is_kept
+                share_key, complete=swarm.is_whole or is_replicated, is_in_replica=is_replicated
             )
         for name in dropped_names:
             self._agent.announcer.withdraw(ShareKey(group.name, name, manifest_id))

@@ -135,7 +135,7 @@ class RateLimiter:
     def __init__(self, bytes_per_second: float = 0.0) -> None:
         self.bytes_per_second = bytes_per_second
         self._tokens = self._burst()
-        self._refilled_at: float | None = None
+        self._refilled_at = 0.0  # The bucket starts full, so the first refill adds nothing.
 
     def _burst(self) -> float:
         return max(BURST_BYTES_MIN, self.bytes_per_second * BURST_SECONDS)
@@ -155,10 +155,8 @@ class RateLimiter:
         return max(0.0, -self._tokens / self.bytes_per_second)
 
     def _refill(self, now: float) -> None:
-        if self._refilled_at is not None and now > self._refilled_at:
-            self._tokens = min(
-                self._tokens + (now - self._refilled_at) * self.bytes_per_second, self._burst()
-            )
+        new_tokens = max(0.0, now - self._refilled_at) * self.bytes_per_second
+        self._tokens = min(self._tokens + new_tokens, self._burst())
         self._refilled_at = now
 
 

@@ -233,7 +233,6 @@ class RequestPiece(_Message):
     request: int
     peer_id: str
     index: int
-    length_bytes: int
 
 
 class RequestNext(_Message):

@@ -60,10 +60,9 @@ class OpenRequests:
 
     def request_piece(self, source: SourcePeer, index: int, now: float) -> None:
         """Request one piece from a peer."""
-        length = self.piece_length(index)
-        request = self._add(source, index, length, wanted=0, now=now)
+        request = self._add(source, index, self.piece_length(index), wanted=0, now=now)
         self._assign_piece(request, index)
-        self._actions.append(ev.RequestPiece(request.number, source.peer_id, index, length))
+        self._actions.append(ev.RequestPiece(request.number, source.peer_id, index))
 
     def request_next(self, source: SourcePeer, wanted: PieceSet, now: float) -> None:
         """Request a piece that the peer chooses from `wanted`."""

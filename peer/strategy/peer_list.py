@@ -49,13 +49,6 @@ REPLACED_CONNECTION_SECONDS: Final = 30.0  # The wait before reconnecting to a p
 UNVERIFIED_PEERS_MAX: Final = 1024  # Bounds the memory that a hostile peer can fill with fake PEX entries.
 
 
-def accepts_connection(*, complete: bool, leechers: int) -> bool:
-    """Return whether to accept another connection. A seeder always does; a leecher does below its leecher
-    limit.
-    """
-    return complete or leechers < LEECHER_CONNECTIONS_ACCEPTED_MAX
-
-
 @dataclass(eq=False)
 class PeerList:
     """All known peers of one swarm. It appends the resulting driver actions to the shared `actions` list."""
@@ -76,7 +69,7 @@ class PeerList:
         self.connect_at: float | None = 0.0
         self._received_pieces = 0
         self._further_connection_at = 0.0  # The earliest time for a connection beyond `FIRST_CONNECTIONS`.
-        self._banned: set[str] = set()
+        self.banned: set[str] = set()
         # Peers known only from PEX, which no tracker or connection has confirmed. The slots are shared fairly
         # among the users who reported them.
         self._unverified: ConnectionSlots[str] = ConnectionSlots(UNVERIFIED_PEERS_MAX)
@@ -92,9 +85,6 @@ class PeerList:
 
     def connected(self) -> Iterator[SourcePeer]:
         return (source for source in self.sources.values() if source.is_connected)
-
-    def is_banned(self, peer_id: str) -> bool:
-        return peer_id in self._banned
 
     def has_leechers(self) -> bool:
         """Return whether other peers of the swarm are still downloading."""
@@ -117,7 +107,7 @@ class PeerList:
         """Add or update a peer. PEX data never overrides the trackers or the peer itself; it only adds
         fallback addresses.
         """
-        if event.peer_id == self._own_peer_id or event.peer_id in self._banned:
+        if event.peer_id == self._own_peer_id or event.peer_id in self.banned:
             return
         if not event.unverified:
             self._unverified.release(event.peer_id)
@@ -151,7 +141,7 @@ class PeerList:
         """Register a new connection. Its bitfield replaces that of any earlier connection."""
         if event.peer_id == self._own_peer_id:
             return
-        if event.peer_id in self._banned:
+        if event.peer_id in self.banned:
             self._actions.append(ev.DropPeer(event.peer_id, "it sent a wrong piece before", banned=True))
             return
         self._unverified.release(event.peer_id)
@@ -229,7 +219,7 @@ class PeerList:
         source.connect_failures = max(source.connect_failures, DROPPED_PEER_FAILURES)
         source.connection_failed(now, self._rng)
         if banned:
-            self._banned.add(source.peer_id)
+            self.banned.add(source.peer_id)
         self._schedule_connect(now)
         self._actions.append(ev.DropPeer(source.peer_id, reason, banned))
 
@@ -369,10 +359,9 @@ class PeerList:
         )
 
     def _get_or_add(self, peer_id: str) -> SourcePeer:
-        source = self.sources.get(peer_id)
-        if source is None:
-            source = self.sources[peer_id] = SourcePeer(peer_id)
-        return source
+        if peer_id not in self.sources:
+            self.sources[peer_id] = SourcePeer(peer_id)
+        return self.sources[peer_id]
 
     def _remove_if_unused(self, source: SourcePeer) -> None:
         """Forget a departed peer, unless it delivered pieces: its measurements are useful if it returns."""

@@ -30,7 +30,6 @@ class PiecePicker:
         self._all = full_mask(pieces)
         self.have: PieceSet = have & self._all
         self.free: PieceSet = self._all ^ self.have  # Missing, and not requested from any peer.
-        self.missing = pieces - self.have.bit_count()
         self.order: tuple[int, ...] | None = None  # Set only for streaming reads; see `want`.
         self.priorities: list[PieceSet] = []  # Most urgent first.
         self._copies = PieceCounts()
@@ -38,7 +37,11 @@ class PiecePicker:
 
     @property
     def is_complete(self) -> bool:
-        return not self.missing
+        return self.is_full(self.have)
+
+    @property
+    def missing(self) -> int:
+        return self.pieces - self.have.bit_count()
 
     def is_full(self, pieces: PieceSet) -> bool:
         """Return whether a set contains every piece of the file."""
@@ -50,7 +53,7 @@ class PiecePicker:
     def want(self, order: tuple[int, ...], requested: PieceSet) -> None:
         """Switch to streaming: treat only the pieces in `order` as missing, and pick them in that order."""
         wanted = mask_from_indices(order)
-        self.order, self.missing = order, len(order)
+        self.order = order
         self.have, self.free = without(self._all, wanted), without(wanted, requested)
 
     def add_copies(self, pieces: PieceSet) -> None:
@@ -90,9 +93,7 @@ class PiecePicker:
 
     def release(self, index: int) -> None:
         """Record that a piece has no open request. It becomes free again if it is still missing."""
-        bit = 1 << index
-        if not (self.have | self.free) & bit:
-            self.free ^= bit
+        self.free |= without(1 << index, self.have)
 
     def add_piece(self, index: int) -> bool:
         """Record that a piece is verified and written. Return False if it was already present."""
@@ -100,6 +101,5 @@ class PiecePicker:
         if self.have & bit:
             return False
         self.have |= bit
-        self.missing -= 1
         self.free = without(self.free, bit)
         return True

@@ -16,6 +16,7 @@ missing and not requested. `PiecePicker.order` is set only for streaming reads.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import dataclass
 from typing import Final
 
 from peer.strategy.open_requests import OpenRequests
@@ -39,22 +40,17 @@ BYTES_PER_SECOND_PER_REQUEST_MIN: Final = 16384.0
 SILENCE_SECONDS_MIN: Final = 1.0
 
 
+@dataclass(eq=False)
 class RequestPlanner:
     """Makes requests within the limits of memory and of the download rate."""
 
-    def __init__(
-        self,
-        picker: PiecePicker,
-        peers: PeerList,
-        requests: OpenRequests,
-        piece_bytes: int,
-        budget_pieces: int,
-    ) -> None:
-        self._picker = picker
-        self._peers = peers
-        self._requests = requests
-        self._piece_bytes = piece_bytes
-        self._budget_pieces = max(1, budget_pieces)
+    _picker: PiecePicker
+    _peers: PeerList
+    _requests: OpenRequests
+    _piece_bytes: int
+    _budget_pieces: int
+
+    def __post_init__(self) -> None:
         self._limit_bytes_per_second = 0.0  # The local download limit. 0 means unlimited.
         self._ahead_pieces = 0  # The number of requests that keeps all connections busy.
 
@@ -181,9 +177,10 @@ class RequestPlanner:
         return (
             bool(source.have >> index & 1)
             and len(duplicates) < COPIES_REQUESTED_MAX
-            and all(request.requested_at <= requested_before for request in duplicates)
             and all(
-                request.peer_id != source.peer_id and request.stage is not Stage.CHECKING
+                request.requested_at <= requested_before
+                and request.peer_id != source.peer_id
+                and request.stage is not Stage.CHECKING
                 for request in duplicates
             )
         )

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
+from contextlib import suppress
 from typing import Final
 
 import aiohttp
@@ -43,7 +44,6 @@ class SwarmConnection:
         self, socket: WebSocket, claims: Claims, hello: Hello, have: PieceSet, *, is_outgoing: bool
     ) -> None:
         self.peer_id = hello.peer_id
-        self.group = claims.group
         self.user = claims.user
         self.claims = claims
         self.addresses = tuple(hello.addresses)
@@ -112,8 +112,6 @@ _closing = TaskSet()  # asyncio keeps only weak references to tasks.
 
 async def close_socket(socket: WebSocket) -> None:
     """Close a socket. Wait only briefly for the other side to confirm."""
-    try:
+    with suppress(TimeoutError, ConnectionError, aiohttp.ClientError, RuntimeError):
         async with asyncio.timeout(CLOSE_SECONDS):
             await socket.close()
-    except (TimeoutError, ConnectionError, aiohttp.ClientError, RuntimeError):
-        return

@@ -46,7 +46,6 @@ from peer.swarm.messages import (
     HaveFrame,
     Hello,
     PexFrame,
-    PexPeer,
     TokenFrame,
     decode,
     encode,
@@ -99,7 +98,6 @@ class SwarmConnections:
         self._peer_id = peer_id
         self._swarms = swarms
         self._authorizer = authorizer
-
         self._token = token
         self._addresses = addresses
         self._tls = tls
@@ -198,8 +196,7 @@ class SwarmConnections:
             swarm.feed(ev.Disconnected(endpoint.peer_id, reached))
 
     async def _connect(self, swarm: Swarm, peer_id: str, address: str) -> SwarmConnection:
-        group = swarm.group.name
-        token = self._token(group)
+        token = self._token(swarm.group.name)
         if token is None or self._http is None:
             raise PeerRejectedError("this peer has no token for the group")
         # This only validates the URL, and raises ValueError.
@@ -214,7 +211,7 @@ class SwarmConnections:
             heartbeat=PING_SECONDS,
             autoping=False,  # `SwarmConnection` handles pings, so that they count towards the flood limit.
         )
-        return await self._handshake(swarm, socket, peer_id, group, token, is_outgoing=True)
+        return await self._handshake(swarm, socket, peer_id, token, is_outgoing=True)
 
     # --- Incoming connections ---
 
@@ -239,9 +236,7 @@ class SwarmConnections:
         try:
             await socket.prepare(request)
             with suppress(PeerRejectedError, TimeoutError, ConnectionError):
-                connection = await self._handshake(
-                    swarm, socket, peer_id, claims.group, token, is_outgoing=False
-                )
+                connection = await self._handshake(swarm, socket, peer_id, token, is_outgoing=False)
         finally:
             swarm.accepting.pop(peer_id, None)
         if connection is not None:
@@ -253,7 +248,7 @@ class SwarmConnections:
     # --- The handshake, which is the same on both sides ---
 
     async def _handshake(
-        self, swarm: Swarm, socket: WebSocket, peer_id: str, group: str, token: str, *, is_outgoing: bool
+        self, swarm: Swarm, socket: WebSocket, peer_id: str, token: str, *, is_outgoing: bool
     ) -> SwarmConnection:
         """Send our `hello`, check the other peer's, and add the connection to the swarm.
 
@@ -265,7 +260,7 @@ class SwarmConnections:
             await socket.send_bytes(encode(Hello(self._peer_id, token, list(self._addresses()), bitmap)))
             async with asyncio.timeout(HELLO_SECONDS):
                 hello = await _receive_hello(socket)
-            claims, have = self._check_hello(swarm, hello, peer_id, group)
+            claims, have = self._check_hello(swarm, hello, peer_id)
             if self._is_redundant(swarm, peer_id, is_outgoing=is_outgoing):
                 raise PeerRejectedError("there is a connection to this peer already")
             if without(announced, swarm.have):  # `reopen` misses connections that are still in the handshake.
@@ -280,14 +275,14 @@ class SwarmConnections:
         swarm.report_connected(connection)
         return connection
 
-    def _check_hello(self, swarm: Swarm, hello: Hello, peer_id: str, group: str) -> tuple[Claims, PieceSet]:
+    def _check_hello(self, swarm: Swarm, hello: Hello, peer_id: str) -> tuple[Claims, PieceSet]:
         """Return the remote peer's claims and pieces. Raises PeerRejectedError if it may not join."""
         if hello.peer_id != peer_id:
             raise PeerRejectedError("another peer answered")
         if peer_id in swarm.banned:
             raise PeerRejectedError("the peer is banned from this swarm")
         try:
-            claims = self._authorizer.check(hello.token, peer_id, group)
+            claims = self._authorizer.check(hello.token, peer_id, swarm.group.name)
             have = from_wire(hello.have, swarm.pieces)
         except (RequestRejectedError, BitfieldError) as error:
             raise PeerRejectedError(str(error)) from error
@@ -351,24 +346,18 @@ class SwarmConnections:
                 if connection.have == swarm.all_pieces:
                     self._peer_exchange.introduce_second_seeder(swarm, connection)
         elif isinstance(frame, PexFrame):
-            self._on_pex(swarm, connection, frame.peers)
+            for peer in frame.peers:
+                addresses, user = tuple(peer.addresses), connection.user
+                swarm.feed(
+                    ev.PeerJoined(peer.peer_id, addresses, peer.complete, unverified=True, named_by=user)
+                )
         elif isinstance(frame, TokenFrame):
-            connection.claims = self._authorizer.check(frame.token, connection.peer_id, connection.group)
+            connection.claims = self._authorizer.check(frame.token, connection.peer_id, swarm.group.name)
         elif isinstance(frame, GoneFrame):
             connection.is_leaving = True
             connection.close()
         else:
             raise FrameError("a second hello")
-
-    def _on_pex(self, swarm: Swarm, connection: SwarmConnection, peers: list[PexPeer]) -> None:
-        for peer in peers:
-            if peer.peer_id != self._peer_id:
-                addresses = tuple(peer.addresses)
-                swarm.feed(
-                    ev.PeerJoined(
-                        peer.peer_id, addresses, peer.complete, unverified=True, named_by=connection.user
-                    )
-                )
 
     # --- Sending ---
 
@@ -394,8 +383,8 @@ class SwarmConnections:
             return
         frame = encode(TokenFrame(token))
         for swarm in self._connected_swarms():
-            for connection in list(swarm.connections.values()):
-                if connection.group == group:
+            if swarm.group.name == group:
+                for connection in swarm.connections.values():
                     connection.send(frame)
 
     # --- Closing ---

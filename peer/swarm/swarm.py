@@ -23,7 +23,7 @@ from peer.home.records import GroupKey
 from peer.strategy.bandwidth import DisplayRate
 from peer.strategy.events import Event
 from peer.strategy.head_start import HeadStart
-from peer.strategy.peer_list import accepts_connection
+from peer.strategy.peer_list import LEECHER_CONNECTIONS_ACCEPTED_MAX
 from peer.strategy.seed_picker import SeedPicker
 from peer.swarm.connection import SwarmConnection
 
@@ -35,8 +35,6 @@ SwarmKey: TypeAlias = tuple[GroupKey, str]  # The group and the manifest id.
 
 class SwarmDownload(Protocol):
     """The interface of a running download or streaming read, implemented by `DownloadDriver`."""
-
-    group: str
 
     def feed(self, event: Event) -> None: ...
     def on_connected(self, peer_id: str, addresses: tuple[str, ...], have: PieceSet, user: str) -> None: ...
@@ -111,7 +109,8 @@ class Swarm:
             connection.have != self.all_pieces for connection in self.connections.values()
         )
         is_full = len(self.connections) + len(self.accepting) >= CONNECTIONS_PER_SWARM_MAX
-        return not is_full and accepts_connection(complete=self.is_complete, leechers=leechers)
+        # Only a leecher limits its connections to other leechers.
+        return not is_full and (self.is_complete or leechers < LEECHER_CONNECTIONS_ACCEPTED_MAX)
 
     def evict_connection_for(self, user: str) -> bool:
         """In a full swarm, close the oldest connection of the user with the most, to admit `user`.

@@ -539,7 +539,7 @@ class Swarm:
             self._feed(peer, ev.Connected(other.name, peer.connections[other.name].have, ADDRESSES))
         elif line is None or not other.alive:
             self._feed(peer, ev.Disconnected(other.name, reached=False))
-        elif other.download.peers.is_banned(peer.name) or not other.state.accepts_connection(peer.name):
+        elif peer.name in other.download.peers.banned or not other.state.accepts_connection(peer.name):
             self._feed(peer, ev.Disconnected(other.name, reached=True))
         else:
             line.is_link = True

@@ -52,7 +52,6 @@ def check_invariants(download: PieceScheduler, open_requests: dict[int, ev.Actio
     assert picker.have & picker.free == 0
     assert picker.free & asked == 0
     assert picker.have | picker.free | asked == full_mask(picker.pieces), "a piece was lost"
-    assert picker.missing == picker.pieces - picker.have.bit_count()
     for source in download.peers.sources.values():
         assert source.in_flight == sum(1 for r in source.requests.values() if r.stage.value != "checking")
         assert source.in_flight_bytes >= 0
@@ -85,7 +84,8 @@ def test_after_any_events_no_piece_is_lost_or_counted_twice_and_the_download_com
             match action:
                 case ev.RequestPiece():
                     assert not download.picker.have >> action.index & 1
-                    assert action.length_bytes == (PIECE if action.index < pieces - 1 else PIECE - 7)
+                    length_bytes = download.requests.piece_length(action.index)
+                    assert length_bytes == (PIECE if action.index < pieces - 1 else PIECE - 7)
                     assert action.peer_id not in banned
                     open_requests[action.request] = action
                 case ev.RequestNext():
@@ -188,7 +188,7 @@ def test_after_any_events_no_piece_is_lost_or_counted_twice_and_the_download_com
     act()
     assert download.picker.is_complete and done
     assert download.picker.have == everything
-    assert not download.peers.is_banned("honest")
+    assert "honest" not in download.peers.banned
 
 
 def test_a_new_peer_gets_one_request_first_and_more_after_its_first_piece() -> None:

@@ -204,7 +204,7 @@ def test_peer_that_sends_corrupt_pieces_is_banned_by_each_receiver() -> None:
         if peer.name.startswith("leecher"):
             assert peer.wrong_received <= 4, "it got requests after its first wrong piece"
             if peer.wrong_received:
-                assert peer.download.peers.is_banned("liar")
+                assert "liar" in peer.download.peers.banned
                 assert [r.fault for r in peer.reports if r.peer_id == "liar"] == [Fault.BAD_PIECE]
             assert not [r for r in peer.reports if r.peer_id != "liar" and r.fault is Fault.BAD_PIECE]
     assert len(liar.sent) <= 4 * 10
