@@ -35,10 +35,10 @@ from peer.errors import translate_system_error
 from peer.paths import staging_name
 from peer.storage.atomic import Tree, remove_tree, rename_new
 from peer.storage.unsafe_paths import reject_homes, reject_unsafe_target
-from peer.torrent.messages import Answer, Complete, Download, Failed, Running
-from trimaran.errors import ConflictError, TrimaranError, UsageError
+from peer.torrent.messages import Complete, Crashed, Download, Failed, Response, Running
+from trimaran.errors import ConflictError, ErrorDocument, TrimaranError, UsageError
 from trimaran.ownership import is_owned_by_user, make_own_folder
-from trimaran.reports import State
+from trimaran.reports import Progress, State, TorrentResult
 
 REPORT_SECONDS: Final = 0.25
 # The DHT reveals to many nodes who downloads what, so it is a fallback for when trackers and explicit peers
@@ -76,6 +76,7 @@ class Downloader:
 
     def __init__(self, request: Download, report: Callable[[Running], None], stop: Event) -> None:
         self._params = _read_source(request.source)
+        self._name = request.name
         self._folder = Path(request.folder)
         self._home = Path(request.home)
         self._report = report
@@ -94,11 +95,12 @@ class Downloader:
             }
         )
 
-    def run(self) -> Complete:
+    def run(self) -> TorrentResult:
         """Download into the staging folder, then rename the result into place.
 
         An existing target is verified and never overwritten. Raises TrimaranError, OSError and Stopped.
         """
+        started_at = time.monotonic()
         self._folder.mkdir(parents=True, exist_ok=True)
         make_own_folder(self._staging)
         torrent = self._add(_pinned_path(self._staging))
@@ -132,9 +134,11 @@ class Downloader:
                 raise _conflict(target) from None
             remove_tree(self._staging)
             sync_folder(self._folder)
-        return Complete(
+        return TorrentResult(
             path=str(target),
             size_bytes=files.total_size(),
+            verified=True,
+            seconds=time.monotonic() - started_at,
             info_hash=self._info_hash,
             received_bytes=status.total_payload_download,
         )
@@ -149,7 +153,7 @@ class Downloader:
         """Report progress until `is_reached(status)` is true, and return that status."""
         while not is_reached(status := torrent.status()):
             self._raise_errors(status)
-            self._report(_progress(status))
+            self._report(Running(progress=_progress(self._name, status)))
             if not status.num_peers and time.monotonic() >= self._dht_start_time:
                 self._session.apply_settings({"enable_dht": True})
             if self._stop.wait(REPORT_SECONDS):
@@ -218,7 +222,7 @@ def _read_source(source: str) -> Any:
         ) from None
 
 
-def _progress(status: Any) -> Running:
+def _progress(name: str, status: Any) -> Progress:
     message = ""
     if status.state in _CHECKING:
         state = State.VERIFYING
@@ -227,12 +231,15 @@ def _progress(status: Any) -> Running:
         message = "" if status.has_metadata else "fetching metadata"
     else:
         state, message = State.WAITING, "no peer with this download was found yet"
-    return Running(
-        name=status.name,
+    rate = status.download_payload_rate
+    return Progress(
+        group="",
+        name=name,
         state=state,
         done_bytes=status.total_wanted_done,
         size_bytes=status.total_wanted,
-        rate_bytes_per_second=status.download_payload_rate,
+        rate_bytes_per_second=rate,
+        seconds_left=(status.total_wanted - status.total_wanted_done) / rate if rate else None,
         peers=status.num_peers,
         message=message,
     )
@@ -266,13 +273,11 @@ def _conflict(target: Path) -> TrimaranError:
     )
 
 
-def _failure(error: Exception) -> Failed:
-    known = error if isinstance(error, TrimaranError) else None
-    if isinstance(error, OSError):
-        known = translate_system_error(error)
-    if known is None:
-        return Failed(message="".join(traceback.format_exception(error)))
-    return Failed(message=known.message, code=known.code, exit_code=known.exit_code, hint=known.hint)
+def _failure(error: Exception) -> Failed | Crashed:
+    known = translate_system_error(error) if isinstance(error, OSError) else error
+    if isinstance(known, TrimaranError):
+        return Failed(error=ErrorDocument.from_error(known), exit_code=known.exit_code)
+    return Crashed(traceback="".join(traceback.format_exception(error)))
 
 
 def main() -> None:
@@ -283,14 +288,14 @@ def main() -> None:
         sys.stdin.buffer.read()
         stop.set()
 
-    def write(response: Answer) -> None:
+    def write(response: Response) -> None:
         sys.stdout.buffer.write(msgspec.json.encode(response) + b"\n")
         sys.stdout.buffer.flush()
 
     Thread(target=wait_for_eof, daemon=True).start()
     with suppress(Stopped, BrokenPipeError):
         try:
-            write(Downloader(request, write, stop).run())
+            write(Complete(result=Downloader(request, write, stop).run()))
         except (Stopped, BrokenPipeError):
             raise
         except Exception as error:

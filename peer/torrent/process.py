@@ -5,23 +5,22 @@ from __future__ import annotations
 import asyncio
 import sys
 from asyncio.subprocess import DEVNULL, PIPE, Process
-from collections.abc import Callable
 from importlib.util import find_spec
 from typing import Final
 
 import msgspec
 
 from peer.extras import install_command
-from peer.torrent.messages import LINE_BYTES_MAX, Answer, Complete, Download, Failed, Running
+from peer.torrent.messages import LINE_BYTES_MAX, Complete, Crashed, Download, Failed, Response, Running
 from trimaran.child_processes import child_options, module_command
 from trimaran.errors import TrimaranError, UnfinishedError, UsageError
+from trimaran.reports import OnProgress, TorrentResult
 
 END_SECONDS_MAX: Final = 10.0  # How long the subprocess may take to flush its data before it is killed.
 
 
-async def download(request: Download, on_progress: Callable[[Running], None]) -> Complete:
-    """Download a magnet link or torrent file. After a cancellation, the next call resumes from the received
-    data.
+async def download(request: Download, on_progress: OnProgress) -> TorrentResult:
+    """Download a magnet link or torrent file. After a cancellation, the next call resumes from the received data.
 
     Raises TrimaranError, including when libtorrent is not installed.
     """
@@ -41,17 +40,21 @@ async def download(request: Download, on_progress: Callable[[Running], None]) ->
         await _stop(process)
 
 
-async def _result(process: Process, request: Download, on_progress: Callable[[Running], None]) -> Complete:
+async def _result(process: Process, request: Download, on_progress: OnProgress) -> TorrentResult:
     assert process.stdin is not None
     assert process.stdout is not None
     process.stdin.write(msgspec.json.encode(request) + b"\n")
     async for line in process.stdout:
-        response = msgspec.json.decode(line, type=Answer)
-        if isinstance(response, Complete):
-            return response
-        if isinstance(response, Failed):
-            raise response.error()
-        on_progress(response)
+        response: Response = msgspec.json.decode(line, type=Response)
+        match response:
+            case Running():
+                on_progress(response.progress)
+            case Complete():
+                return response.result
+            case Failed():
+                raise response.error.to_error(response.exit_code)
+            case Crashed():
+                raise RuntimeError(f"the BitTorrent process failed:\n{response.traceback}")
     raise UnfinishedError(
         f"The BitTorrent process ended unexpectedly (exit code {await process.wait()}).",
         code="torrent-process-ended",
