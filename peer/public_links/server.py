@@ -141,8 +141,7 @@ class PublicLinkServer:
         host = address.listen.rpartition(":")[0]
         url = address.url  # Set by the user, or else derived from the first local address.
         if not url:
-            advertised = self._advertise
-            name = urlsplit(advertised[0]).hostname if advertised else None
+            name = urlsplit(self._advertise[0]).hostname if self._advertise else None
             local = LocalAddresses("http", name or host.strip("[]"), self._port, lambda: [_INTERNET_URL])
             url = next(iter(await asyncio.to_thread(local.urls)), f"http://127.0.0.1:{self._port}")
         await self._links.save_address(replace(address, listen=f"{host}:{self._port}"), url)
@@ -212,7 +211,6 @@ class PublicLinkServer:
         """Send a file or the requested range of it, after evaluating the conditional headers."""
         size_bytes = entry.size_bytes
         etag = f'"{hashlib.sha256(link.secret.encode() + entry.file_hash).hexdigest()[:32]}"'
-        start, end = 0, size_bytes
         headers = {
             "Accept-Ranges": "bytes",
             "Cache-Control": "private, no-transform",
@@ -231,13 +229,15 @@ class PublicLinkServer:
             return web.Response(
                 status=304, headers={name: headers[name] for name in ("Cache-Control", "ETag", "Vary")}
             )
-        if (part := requested_range(request, size_bytes, etag)) is not None:
-            if not part:
-                return _plain(416, "The requested range is not satisfiable.", content_range(part, size_bytes))
-            start, end = part.start, part.stop
+        if (part := requested_range(request, size_bytes, etag)) is None:
+            status, part = 200, range(size_bytes)
+        elif part:
+            status = 206
             headers |= content_range(part, size_bytes)
-        response = web.StreamResponse(status=206 if "Content-Range" in headers else 200, headers=headers)
-        response.content_length = end - start
+        else:
+            return _plain(416, "The requested range is not satisfiable.", content_range(part, size_bytes))
+        response = web.StreamResponse(status=status, headers=headers)
+        response.content_length = len(part)
         if request.method == "HEAD":
             await response.prepare(request)
             return response
@@ -246,11 +246,11 @@ class PublicLinkServer:
             return response
         self._transfers[transport] = link
         try:
-            if not await self._send_bytes(request, response, link, group, (entry, start, end)):
+            if not await self._send_bytes(request, response, link, group, entry, part):
                 if response.prepared:
                     raise ConnectionResetError
                 return _plain(503, "This file has changed on the sender's device and is unavailable.")
-        except (OSError, TimeoutError):
+        except OSError:  # This includes timeouts.
             reset(transport)  # After the headers, only a reset can signal an error.
             raise
         finally:
@@ -263,14 +263,15 @@ class PublicLinkServer:
         response: web.StreamResponse,
         link: PublicLink,
         group: GroupKey,
-        part: tuple[FileEntry, int, int],
+        entry: FileEntry,
+        part: range,
     ) -> bool:
-        """Stream `part`, which is (file, start, end), within the upload limit.
+        """Stream a byte range of a file, within the upload limit.
 
         Return False if some data is unavailable or the link may no longer be served. The store verifies
         the hashes of what it reads, because an HTTP client cannot.
         """
-        entry, start, end = part
+        start, end = part.start, part.stop
         loop = asyncio.get_running_loop()
         swarm = self._swarms.get((group, link.manifest_id))  # Only for upload statistics.
         block = memoryview(b"")  # The bytes from `start` onwards that were read but not yet sent.

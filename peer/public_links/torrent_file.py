@@ -131,9 +131,6 @@ def _progress(link: PublicLink, done_bytes: int, seconds: float) -> Progress:
         done_bytes=done_bytes,
         size_bytes=link.size_bytes,
         rate_bytes_per_second=done_bytes / seconds,
-        seconds_left=None,
-        peers=0,
-        sources=[],
     )
 
 

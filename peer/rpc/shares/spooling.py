@@ -20,7 +20,7 @@ import msgspec
 from peer.errors import require_valid_name, translate_system_error
 from peer.home.records import ShareRequest, WorkingCopy
 from peer.paths import check_name
-from peer.rpc.admin import groups, replication
+from peer.rpc.admin import replication
 from peer.rpc.folders import default_parent
 from peer.rpc.host import Host, Seconds, handles
 from peer.rpc.shares import conflicts, files
@@ -172,9 +172,9 @@ async def _spool(
         finally:
             await asyncio.to_thread(spool.close)
     except OSError as error:
-        if (known := translate_system_error(error)) is None:
-            raise
-        raise known from error
+        if known := translate_system_error(error):
+            raise known from error
+        raise
 
 
 @handles(Client._prepare_stream)
@@ -226,13 +226,13 @@ async def share_spooled(
 ) -> r.ShareResult:
     """Share a spooled file. `on_shared` is called before the optional wait for replicas."""
     files.check_message(message)
-    engine = await host.engine()
-    is_offline, is_group_new = await files.check_group(host, group, creates_group=True, wait=False)
-    if is_group_new:
-        await groups.create(host, group)
     request = ShareRequest(replace=replace, force=replace, message=message, is_spooled=True)
-    report = await engine.sync.shares.share(path, group, name, request, on_progress, is_offline=is_offline)
+    report = await files.submit_share(
+        host, path, group, name, request, on_progress, checks_secrets=False, creates_group=True
+    )
     on_shared(report)
-    done = await replication.wait_for_replicas(host, report, timeout_seconds, on_progress) if wait else report
+    if not wait:
+        return report
+    done = await replication.wait_for_replicas(host, report, timeout_seconds, on_progress)
     warnings = tuple(dict.fromkeys((*report.warnings, *done.warnings)))
-    return msgspec.structs.replace(done, is_group_new=is_group_new, warnings=warnings)
+    return msgspec.structs.replace(done, is_group_new=report.is_group_new, warnings=warnings)
