@@ -130,9 +130,8 @@ class Tree:
                 path = paths[first]
                 name, slash, _ = path[name_start:].partition("/")
                 after = first + 1
-                if (
-                    slash and after < stop
-                ):  # The child is a folder, so skip all paths that start with "name/".
+                if slash and after < stop:
+                    # The child is a folder, so skip all paths that start with "name/".
                     after = bisect_left(paths, f"{path[:name_start]}{name}0", after, stop)
                 found.append((name, first, after))
                 first = after

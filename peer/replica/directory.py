@@ -182,9 +182,6 @@ def take_ownership(folder: Path, group: GroupKey, peer_id: str) -> None:
     write_durably(folder / _OWNER, f"{REPLICA_FORMAT}\n{group} {peer_id}\n".encode())
 
 
-_record_decoder = msgspec.json.Decoder(ShareRecord)
-
-
 def read_records(folder: Path) -> list[ShareRecord]:
     """Return the records of all shares.
 
@@ -193,7 +190,7 @@ def read_records(folder: Path) -> list[ShareRecord]:
     records = []
     for index_file in (folder / SHARES).glob("*/index.json"):
         try:
-            record = _record_decoder.decode(index_file.read_bytes())
+            record = msgspec.json.decode(index_file.read_bytes(), type=ShareRecord)
             # The directory name is authoritative, because `ObjectStore.reassign` changes a share's id by
             # renaming the directory.
             record.share_id = int(index_file.parent.name)

@@ -17,7 +17,7 @@ import logging
 import shutil
 import time
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterable, Set
+from collections.abc import Iterable, Set
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -32,7 +32,7 @@ from peer.chunks import blake3_digest
 from peer.download.activity import Activity
 from peer.download.download import Download
 from peer.download.downloads import Downloads
-from peer.download.space import DiskSpace, free_disk_bytes, unfinished_bytes
+from peer.download.space import free_disk_bytes, unfinished_bytes
 from peer.manifest import Manifest
 from peer.paths import staging_name
 from peer.replica import plain_files
@@ -106,18 +106,15 @@ class Failure(NamedTuple):
 class ReplicaDownloads:
     """Plans and runs the downloads of one replica, and tracks their failures and reserved space.
 
-    `on_change(name)` asks the replica to reconcile a share. Use only from the event loop.
+    Use only from the event loop.
     """
 
     _agent: TrackerAgent
     _store: Store
     _trash: Trash
     _offers: Offers
-    _space: DiskSpace
     _downloads: Downloads
     _inventory: Inventory
-    _quota_bytes: int  # 0 is unlimited.
-    _on_change: Callable[[str], None]
 
     def __post_init__(self) -> None:
         self.retry_seconds = self._agent.timings.rescan_seconds
@@ -157,8 +154,9 @@ class ReplicaDownloads:
                 staging_path, blocker = self._lane(version, "express"), running
             # A job keeps its lane, unless it is stalled and this version is newer.
             if (running := self.jobs.get(staging_path)) is not None:
-                running.has_successor |= version.version_id > running.version.version_id
-                if not (running.is_stalled and version.version_id > running.version.version_id):
+                is_newer = version.version_id > running.version.version_id
+                running.has_successor |= is_newer
+                if not (running.is_stalled and is_newer):
                     continue
                 await self.cancel([running])
             authors = Counter(job.version.shared_by for job in self.jobs.values())
@@ -218,11 +216,12 @@ class ReplicaDownloads:
         swarm_count = self._agent.announcer.offered_count + len(self.jobs)
         if not is_offered and swarm_count >= limits.SWARM_ENTRIES_PER_PEER_MAX:
             return TOO_MANY_VERSIONS
-        if needed_bytes and needed_bytes + self._reserved_bytes() > await asyncio.to_thread(
-            self._available_bytes
-        ):
-            return OVER_QUOTA
-        return None
+        if not needed_bytes:
+            return None
+        # Stalled jobs do not count, so they cannot block others.
+        reserved_bytes = sum(job.reserved_bytes for job in self.jobs.values() if not job.is_stalled)
+        available_bytes = await asyncio.to_thread(self._available_bytes)
+        return OVER_QUOTA if needed_bytes + reserved_bytes > available_bytes else None
 
     def retry_now(self, share_id: int, manifest_id: str) -> None:
         """End the backoff of a version, because it may have a new source."""
@@ -239,14 +238,13 @@ class ReplicaDownloads:
 
     async def delete_unused_stagings(self) -> None:
         """Delete the staging directories that no version wants. Call this after planning all shares."""
-        # The pattern matches the staging directory of any lane.
         found = await asyncio.to_thread(self._staging_paths)
         for path in found - self._resumable - self.jobs.keys():
             await asyncio.to_thread(remove_tree, path)
 
     def _staging_paths(self) -> set[Path]:
         """Return the staging directories on disk, whether or not they have a job. Blocks."""
-        return set(self._inventory.folder.glob(staging_name("?" * 24)))
+        return set(self._inventory.folder.glob(staging_name("?" * 24)))  # The pattern matches any lane.
 
     # --- Quota ---
 
@@ -265,23 +263,16 @@ class ReplicaDownloads:
         """
         trash, folder = self._trash, self._inventory.folder
         free_bytes = free_disk_bytes(shutil.disk_usage(folder), keeps_reserve=True)
-        if self._quota_bytes:
-            free_bytes = min(free_bytes, self._quota_bytes - self._stored_bytes())
+        if quota_bytes := self._inventory.quota_bytes:
+            free_bytes = min(free_bytes, quota_bytes - self._stored_bytes())
         return free_bytes + total_used_bytes(trash.evictable_rows(trash.rows(folder)))
-
-    def _reserved_bytes(self) -> int:
-        """Return the space that jobs have reserved.
-
-        Stalled jobs do not count, so they cannot block others.
-        """
-        return sum(job.reserved_bytes for job in self.jobs.values() if not job.is_stalled)
 
     async def _reserve(self, job: Job, needed_bytes: int) -> None:
         """Reserve a part of the quota for a job, evicting trash if necessary. Raises NoSpaceError."""
         inventory = self._inventory
         async with self._quota_lock:
             job.reserved_bytes = 0
-            if self._quota_bytes and needed_bytes:
+            if inventory.quota_bytes and needed_bytes:
                 claims = dict.fromkeys(await asyncio.to_thread(self._staging_paths), 0)
                 # A stalled job that has its manifest can resume at any time, without another check.
                 claims |= {
@@ -291,27 +282,13 @@ class ReplicaDownloads:
                 }
                 claims.pop(job.staging_path, None)
                 others_bytes = await asyncio.to_thread(unfinished_bytes, claims)
-                total_bytes = inventory.share_bytes() + others_bytes + needed_bytes
-                await asyncio.to_thread(
-                    self._space.require_quota,
-                    inventory.group,
-                    inventory.folder,
-                    self._quota_bytes,
-                    total_bytes,
-                )
+                await asyncio.to_thread(inventory.require_quota, others_bytes + needed_bytes)
             job.reserved_bytes = needed_bytes
 
-    async def _reserve_manifest(self, job: Job, manifest: Manifest) -> None:
-        """Reserve space for a manifest, of which each share stores its own copy. Raises NoSpaceError."""
-        directory = ShareDirectory(self._inventory.folder, job.version.file_id)
-        needed_bytes = await asyncio.to_thread(directory.unsaved_bytes, manifest)
-        await self._require_disk_space(needed_bytes)
+    async def _reserve_metadata(self, job: Job, needed_bytes: int) -> None:
+        """Check the disk and the quota for data other than files, which the download checks. Raises NoSpaceError."""
+        await asyncio.to_thread(self._inventory.require_disk_space, needed_bytes)
         await self._reserve(job, max(job.reserved_bytes, needed_bytes))
-
-    async def _require_disk_space(self, needed_bytes: int) -> None:
-        """Check that metadata leaves the disk's reserve free, as a download does for files. Raises NoSpaceError."""
-        group, folder = self._inventory.group, self._inventory.folder
-        await asyncio.to_thread(self._space.require, group, folder, needed_bytes, True)
 
     # --- Running ---
 
@@ -329,7 +306,7 @@ class ReplicaDownloads:
         if self.jobs.get(job.staging_path) is job:
             del self.jobs[job.staging_path]
             if waiting := self.backlog.get(job.version.shared_by):
-                self._on_change(waiting.pop())
+                self._inventory.on_change(waiting.pop())
 
     async def _run(self, job: Job, response: t.AssignmentsResponse) -> None:
         """Run a job, record its outcome for the retry backoff, and have its share reconciled again."""
@@ -354,7 +331,7 @@ class ReplicaDownloads:
             failures[version.manifest_id] = Failure(version.name, problem, time.monotonic() + delay_seconds)
         self._remove(job)
         share = self._inventory.shares.get(version.file_id)
-        self._on_change(share.record.name if share else version.name)
+        self._inventory.on_change(share.record.name if share else version.name)
 
     async def _download(self, job: Job, response: t.AssignmentsResponse) -> None:
         """Download the missing objects of a version. Only an express job may leave the version incomplete."""
@@ -365,18 +342,17 @@ class ReplicaDownloads:
                 version,
                 job.staging_path,
                 account="replica",
-                quota_bytes=self._quota_bytes,
+                quota_bytes=inventory.quota_bytes,
                 has_failed=self.last_failure(version) is not None,
             ) as job.download,
             job.download.manifest_in_turn() as manifest,
         ):
-            await self._reserve_manifest(job, manifest)
+            directory = ShareDirectory(inventory.folder, version.file_id)
+            await self._reserve_metadata(job, await asyncio.to_thread(directory.unsaved_bytes, manifest))
             share = await inventory.add_version(version, manifest, job.head, response)
-            growth_bytes = (
-                await asyncio.to_thread(plain_files.overhead_bytes, manifest) - share.record.plain.size_bytes
-            )
-            await self._require_disk_space(max(0, growth_bytes))
-            await self._reserve(job, max(job.reserved_bytes, growth_bytes))
+            plain_bytes = await asyncio.to_thread(plain_files.overhead_bytes, manifest)
+            growth_bytes = max(0, plain_bytes - share.record.plain.size_bytes)
+            await self._reserve_metadata(job, growth_bytes)
             job.download.is_eager = True
             store = partial(inventory.on_disk, self._move_staged, job, share)
             started_at = time.monotonic()
@@ -387,7 +363,7 @@ class ReplicaDownloads:
                     if not sizes:
                         break
                 await self._choose_files(job, job.download, sizes, started_at)
-                await self._reserve(job, sum(map(disk_bytes, job.fetching.values())) + max(0, growth_bytes))
+                await self._reserve(job, sum(map(disk_bytes, job.fetching.values())) + growth_bytes)
                 numbers = [missing[file_hash] for file_hash in job.fetching]
                 job.download.retained = sizes
                 fetch = asyncio.create_task(job.download.fetch_files(numbers, store))
@@ -470,5 +446,4 @@ def _worth_waiting_for(
 def _sizes_by_hash(manifest: Manifest, numbers: Iterable[int]) -> dict[bytes, int]:
     """Return the sizes of the files with these numbers. Blocks."""
     # In this order, each page is decoded only once.
-    entries = (manifest.files[number] for number in sorted(numbers))
-    return {entry.file_hash: entry.size_bytes for entry in entries}
+    return {entry.file_hash: entry.size_bytes for entry in manifest.files.pick(sorted(numbers))}

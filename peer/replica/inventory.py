@@ -55,8 +55,8 @@ class Inventory:
     _space: DiskSpace
     group: GroupKey
     folder: Path
-    _quota_bytes: int  # 0 is unlimited.
-    _on_change: Callable[[str], None]
+    quota_bytes: int  # 0 is unlimited.
+    on_change: Callable[[str], None]
 
     def __post_init__(self) -> None:
         self.objects = ObjectStore(self.folder, self.group, self._store, self._trash)
@@ -111,6 +111,17 @@ class Inventory:
             share.object_bytes + share.manifest_bytes + share.record.plain.size_bytes for share in shares
         )
 
+    def require_disk_space(self, needed_bytes: int) -> None:
+        """Check that `needed_bytes` leave the disk's reserve free. Blocks. Raises NoSpaceError."""
+        self._space.require(self.group, self.folder, needed_bytes, is_automatic=True)
+
+    def require_quota(self, needed_bytes: int) -> None:
+        """Check that `needed_bytes` fit into the quota, evicting trash if necessary. Blocks. Raises NoSpaceError."""
+        if self.quota_bytes:
+            self._space.require_quota(
+                self.group, self.folder, self.quota_bytes, self.share_bytes() + needed_bytes
+            )
+
     # --- Serving (ObjectSource) ---
 
     def locate(
@@ -132,13 +143,10 @@ class Inventory:
                 is_settled = head.withdrawn_revision <= share.record.withdrawn_revision
                 if is_settled or (self.is_reconciling and not for_reading):
                     path = share.directory.object_path(file_hash)
+                    location = ContentLocation(None, path, FileStatus.UNCHANGED, signature.size_bytes)
                     if file_hash in share.record.damaged:  # It may have been truncated.
-                        yield file_hash, ContentLocation(None, path, FileStatus.CHANGED, None)
-                    else:
-                        yield (
-                            file_hash,
-                            ContentLocation(None, path, FileStatus.UNCHANGED, signature.size_bytes),
-                        )
+                        location = ContentLocation(None, path, FileStatus.CHANGED, None)
+                    yield file_hash, location
 
     def file_hashes(self) -> Iterable[bytes]:
         return list(self.objects.holders)
@@ -350,11 +358,9 @@ class Inventory:
 
         A download checks this too, but a revert or a withdrawal shows another version without a download.
         """
-        group, folder = self.group, self.folder
         try:
-            self._space.require(group, folder, needed_bytes, is_automatic=True)
-            if self._quota_bytes:
-                self._space.require_quota(group, folder, self._quota_bytes, self.share_bytes() + needed_bytes)
+            self.require_disk_space(needed_bytes)
+            self.require_quota(needed_bytes)
         except NoSpaceError:
             return False
         return True
@@ -372,7 +378,7 @@ class Inventory:
 
         await self.on_disk(hide)
         self._plain_names.pop(fold_case(name), None)
-        self._on_change(name)  # Another share may have that name now.
+        self.on_change(name)  # Another share may have that name now.
 
     # --- Shares that leave ---
 
@@ -392,9 +398,8 @@ class Inventory:
         its lease expires.
         """
         await self.release(share)
-        confirmed_seconds = time.monotonic() - self.over_replicated_since.setdefault(
-            share.id, time.monotonic()
-        )
+        now = time.monotonic()
+        confirmed_seconds = now - self.over_replicated_since.setdefault(share.id, now)
         released_seconds = time.time() - (share.record.released_at or 0)
         if released_seconds >= response.silence_seconds and confirmed_seconds >= response.patience_seconds:
             await self.delete(share)
@@ -443,10 +448,7 @@ class Inventory:
         for share in [share for share in self.shares.values() if share.record.is_orphaned]:
             versions = share.record.versions
             # Only a restore of the trackers counts. An owner can also orphan a share by flooding the list of removals.
-            is_lost = any(
-                version.is_orphaned or version.era != response.era or version.revision > response.revision
-                for version in versions
-            )
+            is_lost = any(version.may_be_lost(response) for version in versions)
             if is_lost and all(version.manifest_id in replicated for version in versions):
                 self.republished.add(share.id)
                 await self.delete_when_due(share, response)

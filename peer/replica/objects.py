@@ -68,10 +68,6 @@ class StoredShare:
             if not self.has(entry.file_hash, entry.size_bytes)
         }
 
-    def whole_manifests(self) -> set[str]:
-        """Return the manifest ids of the versions whose objects are all present and intact."""
-        return {version.manifest_id for version in self.record.versions if version.is_whole}
-
     def scan(self) -> dict[bytes, Signature]:
         """Return the signatures of the objects that are on disk now. Blocks. Raises OSError."""
         self.directory.create()

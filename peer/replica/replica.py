@@ -106,10 +106,8 @@ class Replica:
             config.quota_bytes,
             self.mark_dirty,
         )
-        self.downloads = ReplicaDownloads(
-            agent, store, trash, offers, space, downloads, self.inventory, config.quota_bytes, self.mark_dirty
-        )
-        self.scrubber = Scrubber(agent.timings, file_threads, self.inventory, self.mark_dirty)
+        self.downloads = ReplicaDownloads(agent, store, trash, offers, downloads, self.inventory)
+        self.scrubber = Scrubber(agent.timings, file_threads, self.inventory)
         self.lock = asyncio.Lock()  # Held during a round.
         self._problem: Problem | None = Problem("starting", "waiting for the trackers")
         self._woken = asyncio.Event()

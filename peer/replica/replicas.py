@@ -94,10 +94,8 @@ class Replicas:
         """Start the reconciliation loop of each replica that has none yet. This may be called repeatedly."""
         for group, replica in self._all.items():
             if group.name not in self._loops:
-                # The saved offers are wrong if the directory has changed or disappeared since the daemon last
-                # ran.
-                held_ids = self._agent.views.get(group).tracked
-                self._tasks.start(replica.inventory.announce(held_ids))
+                # The saved offers are wrong if the directory has changed or disappeared since the daemon last ran.
+                self._tasks.start(replica.inventory.announce(self._agent.views.get(group).tracked))
         for name, replica in self.by_group.items():
             if name not in self._loops:
                 self._agent.join_group(name)
@@ -121,7 +119,8 @@ class Replicas:
         if replica is None or replica.config.is_removed:
             return False
         share = replica.inventory.shares.get(share_id)
-        return share is not None and manifest_id in share.whole_manifests()
+        versions = share.record.versions if share is not None else ()
+        return any(version.is_whole and version.manifest_id == manifest_id for version in versions)
 
     # --- Events ---
 

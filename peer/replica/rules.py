@@ -38,6 +38,10 @@ class StoredVersion(Struct, kw_only=True):
         """Whether `listed` is this version. The id alone may have been reused by another cluster."""
         return (self.version_id, self.manifest_id) == (listed.version_id, listed.manifest_id)
 
+    def may_be_lost(self, response: t.AssignmentsResponse) -> bool:
+        """Whether the version is orphaned, or the trackers' state is from another era or older than the version."""
+        return self.is_orphaned or self.era != response.era or self.revision > response.revision
+
 
 class LocalShareState(FrozenStruct):
     """What a replica has of a share."""
@@ -103,9 +107,4 @@ def is_orphaned(version: StoredVersion, head: t.FileView, response: t.Assignment
     The trackers may have lost a version if they are in another era, or if their state or the share's head is
     older than the version. A version stays orphaned until it is listed again or the user purges it.
     """
-    return not version.is_purged and (
-        version.is_orphaned
-        or version.era != response.era
-        or version.revision > response.revision
-        or version.number > head.version
-    )
+    return not version.is_purged and (version.may_be_lost(response) or version.number > head.version)

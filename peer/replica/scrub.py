@@ -11,7 +11,7 @@ import asyncio
 import logging
 import os
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import chain
 from typing import Final
@@ -38,13 +38,12 @@ _Results = dict[bytes, tuple[Signature | None, bool]]
 class Scrubber:
     """Verifies the objects of one replica, and records the results in its inventory.
 
-    `on_change(name)` asks the replica to reconcile a share. Use only from the event loop.
+    Use only from the event loop.
     """
 
     _timings: Timings
     _file_threads: FileThreads
     _inventory: Inventory
-    _on_change: Callable[[str], None]
 
     async def run_checks(self) -> None:
         """Run the quick check periodically, and after a failed read, until cancelled."""
@@ -122,7 +121,7 @@ class Scrubber:
             record.scrubbed_at, record.scrub_position = time.time(), b""
             record.plain.manifest_id = ""  # This restores plain files that the user has deleted or replaced.
             await inventory.on_disk(share.save)
-            self._on_change(record.name)
+            inventory.on_change(record.name)
         return is_intact
 
     async def _verify_batch(
@@ -156,7 +155,7 @@ class Scrubber:
         results = await self._file_threads.run(verify, throttle, author=author)
         if await inventory.on_disk(self._apply, share, results):
             await inventory.announce([share.id])
-            self._on_change(share.record.name)
+            inventory.on_change(share.record.name)
         return results if inventory.shares.get(share.id) is share else {}
 
     def _apply(self, share: StoredShare, results: _Results) -> bool:
