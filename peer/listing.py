@@ -9,7 +9,6 @@ their paths together can be far larger than the manifest. A listing therefore ho
 of paths. A row is `leaf_number * _LENGTHS + length`, and stands for the first `length` characters of that
 leaf's path. Row 0 is the root.
 
-A *share* is a named file or folder in a group, and a *manifest* lists the contents of one of its versions.
 Manifests are immutable, so a cached listing is never stale. Rows are stored as signed 32-bit integers, so
 `FILES_MAX * _LENGTHS` must stay below 2**31.
 """
@@ -45,9 +44,7 @@ _NEWEST_NS: Final = 1 << 63
 
 
 class Folder(Struct, frozen=True, gc=False):
-    """A folder, with the total size and the newest mtime of the files below it. `mtime_ns` is None without
-    files.
-    """
+    """A folder, with the total size and the newest mtime of the files below it. `mtime_ns` is None without files."""
 
     path: str
     size_bytes: int
@@ -67,8 +64,7 @@ class Order(NamedTuple):
 
 
 class Tree:
-    """Navigates one manifest. Create an instance per request, because it accumulates steps against
-    `STEPS_MAX`.
+    """Navigates one manifest. Create an instance per request, because it accumulates steps against `STEPS_MAX`.
 
     Leaves are numbered in the order of `Manifest.paths`: files, then links, then empty folders.
     """
@@ -268,9 +264,7 @@ class Listings:
         self._cache = LruCache(LISTING_CACHE_BYTES_MAX, _listing_bytes)
 
     def find(self, manifest: Manifest, order: Order, search: str) -> Sequence[int]:
-        """Return the sorted rows whose names contain `search`, ignoring case and Unicode form. Folders come
-        first.
-        """
+        """Return the sorted rows whose names contain `search`, ignoring case and Unicode form. Folders come first."""
         tree, search = Tree(manifest), fold_case(search)
 
         def rows() -> Iterator[int]:

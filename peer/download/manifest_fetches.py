@@ -23,7 +23,7 @@ SLOW_SECONDS_MAX: Final = 1800.0  # The timeout while a peer is sending it.
 # The most fetches that continue in the background. The least recently requested one is cancelled first.
 FETCHES_MAX: Final = 8
 # How long a failed fetch is kept, so that the next call gets its error instead of starting over.
-FAILURE_KEPT_SECONDS: Final = 20.0
+FAILURE_CACHE_SECONDS: Final = 20.0
 
 
 @dataclass(eq=False)
@@ -64,7 +64,7 @@ class ManifestFetches:
             if fetch.cancelled() or fetch.exception() is None:
                 self._forget(key, fetch)
             else:
-                fetch.get_loop().call_later(FAILURE_KEPT_SECONDS, self._forget, key, fetch)
+                fetch.get_loop().call_later(FAILURE_CACHE_SECONDS, self._forget, key, fetch)
 
         work = self._downloads.fetch_manifest(file, PATIENCE_SECONDS, slow_seconds_max=SLOW_SECONDS_MAX)
         fetch = self._tasks.start(work)

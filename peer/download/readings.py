@@ -321,14 +321,14 @@ class Readings:
             if is_expired or rank >= VERSIONS_MAX or not cache.has_version(key):
                 self._end(key, errors.reading_stopped())
 
-    def _close_idle(self, kept_count: int) -> None:
+    def _close_idle(self, open_max: int) -> None:
         """Close the idle readings that have timed out.
 
-        Other idle readings are closed too, in LRU order, while more than `kept_count` readings are open.
+        Other idle readings are closed too, in LRU order, while more than `open_max` readings are open.
         """
         idle = [(key, reading) for key, reading in self._open.items() if not reading.call_count]
         for key, reading in sorted(idle, key=lambda pair: pair[1].used_at):
-            if len(self._open) > kept_count or time.monotonic() > reading.used_at + IDLE_SECONDS:
+            if len(self._open) > open_max or time.monotonic() > reading.used_at + IDLE_SECONDS:
                 self._cached[key].used_at = reading.used_at
                 self._close(key, errors.reading_stopped(), drops_chunks=False)
 

@@ -3,8 +3,7 @@
 `PublicLinkServer` sends them with `HEADERS`. Group members choose the names on these pages, so every name
 is escaped, and the Content-Security-Policy forbids scripts and external resources.
 
-A *public link* is a secret URL at which this device serves one version of a file or folder to people without
-an account. `HEADERS` allows the inline stylesheet by its hash, so `_STYLE` must be the only style on a page.
+`HEADERS` allows the inline stylesheet by its hash, so `_STYLE` must be the only style on a page.
 """
 
 from __future__ import annotations

@@ -9,9 +9,8 @@ The server has its own port, separate from the peer protocol. It starts when the
 with the daemon if there are saved links. `PublicLinks` authorizes every request, and a running transfer is
 aborted as soon as its link may no longer be served.
 
-A *public link* is a secret URL for one version of a group's file or folder. `PublicLinks.find` returns None
-for a link that is permanently invalid (404), and `group_if_servable` returns None for one that may only be suspended
-(503). The version's *manifest* lists its files. The data comes from the user's own files, which can change at
+`PublicLinks.find` returns None for a link that is permanently invalid (404), and `group_if_servable` returns
+None for one that may only be suspended (503). The data comes from the user's own files, which can change at
 any time, so it must be read through the store, which verifies hashes.
 """
 
@@ -338,9 +337,7 @@ def _is_browser(request: web.BaseRequest) -> bool:
 
 
 def _disposition(name: str) -> str:
-    """Return a Content-Disposition value that saves the file under `name`, with an ASCII fallback (RFC
-    6266).
-    """
+    """Return a Content-Disposition value that saves the file under `name`, with an ASCII fallback (RFC 6266)."""
     fallback = re.sub(r'[^ -~]|["\\%]', "_", name)
     return f"attachment; filename=\"{fallback}\"; filename*=UTF-8''{quote(name, safe='')}"
 

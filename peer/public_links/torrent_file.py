@@ -3,9 +3,8 @@
 The torrent uses the version 1 format (BEP 3), which all clients read. It is private (BEP 27), uses the
 manifest's piece boundaries, and has the link as its web seed (BEP 19).
 
-A *public link* is a secret URL at which this device serves one version of a share, and the *manifest* lists
-that version's files. The torrent contains the secret, so its file is private. The caller revokes the link if
-`write_torrent` fails, which is why the errors say that no link was created.
+The torrent contains the secret, so its file is private. The caller revokes the link if `write_torrent` fails,
+which is why the errors say that no link was created.
 """
 
 from __future__ import annotations

@@ -45,9 +45,7 @@ def nat_pmp(port: int, external_port: int, seconds: int) -> Mapping:
 
 
 def _nat_pmp_request(router: socket.socket, request: bytes, fields: str) -> list[Any]:
-    """Send a request with retries, and unpack `fields` after the response header (RFC 6886, sections 3.2 and
-    3.3).
-    """
+    """Send a request with retries, and unpack `fields` after the response header (RFC 6886, sections 3.2 and 3.3)."""
     for seconds in _RETRY_TIMEOUTS_SECONDS:
         router.settimeout(seconds)
         with suppress(TimeoutError, ConnectionRefusedError, struct.error):

@@ -3,7 +3,6 @@
 This is a read-only node (BEP 43): it keeps no routing table and answers no queries. It uses the link's daily
 rendezvous key as the info hash, so the DHT learns this peer's address, but never the file's name or hash.
 
-A *send link* shares one file without a tracker. Its holders derive the rendezvous key from the link's secret.
 Addresses from the DHT are untrusted, and the caller verifies them with a TLS handshake.
 """
 
@@ -80,9 +79,7 @@ class Dht:
     async def _look_up_and_announce(
         self, family: socket.AddressFamily, info_hash: bytes, port: int, found: Found
     ) -> int:
-        """Look up an info hash, and announce `port` (unless 0) to the closest nodes. Return the number of those
-        nodes.
-        """
+        """Look up an info hash, and announce `port` (unless 0) to the closest nodes. Return the number of those nodes."""
         loop = asyncio.get_running_loop()
         first: list[Address] = []
         for host, node_port in self._first_nodes:

@@ -2,9 +2,6 @@
 
 Each peer publishes its addresses under a rendezvous key, and looks up those of others. `Lan` and `Dht` implement
 this, and `PeerSearch` runs them. Discovery is untrusted: a peer must prove in the TLS handshake that it has the link.
-
-A *send link* shares one file without a tracker. Its holders derive the rendezvous key, which changes daily,
-from the link's secret.
 """
 
 from __future__ import annotations

@@ -4,10 +4,8 @@ A separate home gives the transfer its own key and certificates, apart from the 
 resumable: sending the same content from the same path gives the same link and port, and a repeated download
 fetches only what is missing.
 
-A *send link* shares one file or folder without a tracker, with anyone who has the link's secret. A *home* is
-a directory with a device key and a database; the argument `home` is the user's own. Locking a home rewrites
-its `lock` file, so that file's mtime is the time of the last use. The prefix of a folder's name is "sent",
-"received" or "read" (piped to a program).
+Locking a home rewrites its `lock` file, so that file's mtime is the time of the last use. The prefix of a
+folder's name is "sent", "received" or "read" (piped to a program).
 """
 
 from __future__ import annotations
@@ -101,9 +99,7 @@ def _path_bytes(path: Path) -> bytes:
 
 
 def _folder(home: Path, kind: str, what: bytes) -> Path:
-    """Return the path of a link's home. The parent is private, because the name would confirm a guess of what was
-    sent.
-    """
+    """Return the path of a link's home. The parent is private, because the name would confirm a guess of what was sent."""
     with contextlib.suppress(OSError):  # An unusable home is reported when it is opened.
         for parent in (home, home / "links"):
             parent.mkdir(mode=0o700, parents=True, exist_ok=True)

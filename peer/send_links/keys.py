@@ -3,9 +3,7 @@
 Every holder of the link derives the same keys, and issues its own certificate and tokens. A peer without the link has
 no valid certificate, and fails the TLS handshake.
 
-A *send link* shares one file without a tracker. A *token* is what a peer presents with each piece request,
-and a *rendezvous key* is the name under which peers find each other in the DHT or the LAN. The salt, the
-labels and the CA's name are part of the protocol: changing one breaks existing links.
+The salt, the labels and the CA's name are part of the protocol: changing one breaks existing links.
 """
 
 from __future__ import annotations

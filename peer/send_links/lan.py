@@ -3,7 +3,6 @@
 A peer's service name starts with the link's daily rendezvous key. The network learns that key, the peer's address,
 and that it runs Trimaran. This module needs the optional `lan` extra.
 
-A *send link* shares one file without a tracker. Its holders derive the rendezvous key from the link's secret.
 The addresses found are untrusted, and the caller verifies them with a TLS handshake.
 """
 

@@ -2,8 +2,7 @@
 
 Each candidate address is probed with a TLS handshake, which proves that the peer has the link and reveals its id.
 
-A *send link* shares one file without a tracker. Only its holders can derive the CA that `context` trusts.
-`discovery_methods` are the discovery methods.
+Only the link's holders can derive the CA that `context` trusts.
 """
 
 from __future__ import annotations

@@ -53,7 +53,7 @@ MEASURE_PAUSE_FACTOR: Final = 20  # The pause is at least this many times as lon
 LACK_SECONDS: Final = 10.0  # The shortest interval between measurements that a missing chunk triggers.
 EXPIRY_SECONDS: Final = 3600.0  # The interval between searches for rows that are no longer needed.
 # Without a working copy, how long the row of a deleted share stays, and how long a row without pieces stays.
-UNLISTED_KEPT_SECONDS: Final = limits.REMOVED_RETENTION_MS / 1000
+UNLISTED_RETENTION_SECONDS: Final = limits.REMOVED_RETENTION_MS / 1000
 EMPTY_KEPT_SECONDS: Final = 86_400.0
 
 
@@ -698,5 +698,5 @@ def _has_expired(held: OfferedManifest) -> bool:
     """Return whether a row has been unlisted, or has no pieces, and is past its retention period."""
     age_seconds = time.time() - held.changed_at
     if held.state is not OfferState.LISTED:
-        return age_seconds > UNLISTED_KEPT_SECONDS
+        return age_seconds > UNLISTED_RETENTION_SECONDS
     return not held.is_whole and not any(held.have) and age_seconds > EMPTY_KEPT_SECONDS

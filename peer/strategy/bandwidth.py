@@ -82,8 +82,7 @@ class Latency:
 
 
 class Delivery:
-    """The maximum recent delivery rate (BtlBw in BBR): the bytes received during a request, over its
-    duration.
+    """The maximum recent delivery rate (BtlBw in BBR): the bytes received during a request, over its duration.
 
     When the pipeline deepens, a maximum adapts within one round trip, whereas an average would lag. The
     caller adds received bytes to `total_bytes`.

@@ -17,9 +17,6 @@ late `PieceVerified` still marks its piece as present. The life cycle is:
                  ->  PieceFailed(NOTHING_TO_CHOOSE)
 
 `PieceFailed` may occur at any point.
-
-A *piece* is the unit of transfer, and consists of separately hashed *chunks*. A *token* is the trackers'
-signed, expiring permission to download from a group, which each request carries.
 """
 
 from __future__ import annotations
@@ -140,9 +137,7 @@ class PieceVerified(_Message):
 
 
 class PieceCorrupt(_Message):
-    """A chunk of the piece failed verification. Senders verify what they send, so an honest peer never causes
-    this.
-    """
+    """A chunk of the piece failed verification. Senders verify what they send, so an honest peer never causes this."""
 
     request: int
 
@@ -156,18 +151,14 @@ class PieceFailed(_Message):
 
 
 class BudgetChanged(_Message):
-    """The download's limits changed. The scheduler needs the rate to tell our own throttling from a stalled
-    peer.
-    """
+    """The download's limits changed. The scheduler needs the rate to tell our own throttling from a stalled peer."""
 
     pieces: int  # The maximum number of pieces in memory, whether requested or being verified.
     bytes_per_second: float = 0.0  # The local download limit. 0 means unlimited.
 
 
 class Wanted(_Message):
-    """Streaming readers need exactly these pieces, in this order. A piece may be needed again for other
-    chunks.
-    """
+    """Streaming readers need exactly these pieces, in this order. A piece may be needed again for other chunks."""
 
     pieces: tuple[int, ...]
 

@@ -1,5 +1,4 @@
-"""Flash-crowd protection: the publisher sends each part once, then briefly defers other requests for that
-part.
+"""Flash-crowd protection: the publisher sends each part once, then briefly defers other requests for that part.
 
 The delay lets the first receiver forward the part. Without it, all devices would fetch a small change from
 the publisher before they discover each other. The piece server calls `HeadStart.may_send` for each *part*: a
@@ -8,9 +7,7 @@ piece, the manifest or the chunk lists.
 The delay grows with the number of downloaders, up to `SECONDS_MAX`, so little is lost if peers cannot reach
 each other or the first receiver forwards nothing. With at most two downloaders there is no delay.
 
-The *publisher* is the peer that shared a new version, and is at first its only seeder. The *manifest* and the
-*chunk lists* are the version's metadata, which a downloader needs before any piece. Times are monotonic
-seconds.
+Times are monotonic seconds.
 """
 
 from __future__ import annotations

@@ -25,9 +25,7 @@ from peer.strategy.request import Request, Stage
 
 
 class OpenRequests:
-    """Creates, tracks and ends requests. It appends the resulting driver actions to the shared `actions`
-    list.
-    """
+    """Creates, tracks and ends requests. It appends the resulting driver actions to the shared `actions` list."""
 
     def __init__(
         self, picker: PiecePicker, peers: PeerList, piece_bytes: int, size_bytes: int, actions: list[Action]
@@ -91,9 +89,7 @@ class OpenRequests:
         source.delivery.total_bytes += count
 
     def piece_arrived(self, request: Request, now: float) -> None:
-        """Record that a piece has fully arrived. The peer can take another request while the driver verifies
-        it.
-        """
+        """Record that a piece has fully arrived. The peer can take another request while the driver verifies it."""
         if request.stage is Stage.CHECKING:
             return
         self.bytes_arrived(request, request.length_bytes, now)

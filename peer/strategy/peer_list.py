@@ -224,9 +224,7 @@ class PeerList:
         self._actions.append(ev.DropPeer(source.peer_id, reason, banned))
 
     def report(self, source: SourcePeer, fault: Fault) -> None:
-        """Report a peer to the trackers, once per kind of fault. In a large swarm, report only corrupt
-        pieces.
-        """
+        """Report a peer to the trackers, once per kind of fault. In a large swarm, report only corrupt pieces."""
         is_large_swarm = len(self.sources) - len(self._unverified) >= LARGE_SWARM_PEERS
         if fault not in source.reported and (fault is Fault.BAD_PIECE or not is_large_swarm):
             source.reported.add(fault)
@@ -284,18 +282,14 @@ class PeerList:
         return seeders, leechers
 
     def replace_useless_connection(self, now: float) -> None:
-        """If a connection limit is reached, replace one peer that has no needed piece with an unconnected
-        peer.
-        """
+        """If a connection limit is reached, replace one peer that has no needed piece with an unconnected peer."""
         is_full = self.connection_count >= CONNECTIONS_MAX or not self._free_leecher_slots()
         if is_full:
             useless = (source for source in self.connected() if not source.have & self._picker.free)
             self._replace_one(useless, "it has none of the missing pieces", now)
 
     def replace_idle_connection(self, now: float) -> bool:
-        """If at `CONNECTIONS_MAX`, replace one peer that is in request backoff. Return whether one was
-        replaced.
-        """
+        """If at `CONNECTIONS_MAX`, replace one peer that is in request backoff. Return whether one was replaced."""
         idle = (source for source in self.connected() if source.available_at > now)
         return self.connection_count >= CONNECTIONS_MAX and self._replace_one(idle, "it sends nothing", now)
 

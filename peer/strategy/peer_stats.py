@@ -3,8 +3,7 @@
 `PeerList` holds one `SourcePeer` per peer. The measurements determine the request pipeline depth, the
 expected arrival time of a piece, and the stall timeouts. All times are monotonic seconds.
 
-With `RequestNext`, a seeder chooses which piece to send. A *token* is the trackers' signed permission to
-download, which each request carries.
+With `RequestNext`, a seeder chooses which piece to send.
 """
 
 from __future__ import annotations
@@ -90,8 +89,7 @@ class SourcePeer:
         return self.in_flight < self._pipeline_depth(piece_bytes, connection_count)
 
     def _pipeline_depth(self, piece_bytes: int, connection_count: int) -> int:
-        """Return the number of requests that keeps the peer busy: twice the bandwidth-delay product, plus one
-        or two.
+        """Return the number of requests that keeps the peer busy: twice the bandwidth-delay product, plus one or two.
 
         The second extra request is queued while the peer sends the first. A leecher in a large swarm does not
         get it, because it serves other downloaders in between and another peer may deliver sooner. A peer
@@ -150,9 +148,7 @@ class SourcePeer:
             self.pipeline_depth_max = 2
 
     def record_busy(self, now: float, rng: random.Random, retry_after_seconds: float) -> None:
-        """Honor the peer's retry-after time, and cap the pipeline at its current depth. This is not a
-        failure.
-        """
+        """Honor the peer's retry-after time, and cap the pipeline at its current depth. This is not a failure."""
         pause = min(max(retry_after_seconds, 0.02), 60.0)
         self.available_at = max(self.available_at, now + pause * (1.0 + 0.25 * rng.random()))
         self.pipeline_depth_max = max(1, self.in_flight)
@@ -165,9 +161,7 @@ class SourcePeer:
         self.received_bytes += length_bytes
 
     def connection_failed(self, now: float, rng: random.Random) -> None:
-        """Schedule the next attempt with exponential backoff. Jitter keeps a swarm from reconnecting all at
-        once.
-        """
+        """Schedule the next attempt with exponential backoff. Jitter keeps a swarm from reconnecting all at once."""
         self.connect_failures += 1
         pause = backoff_seconds(self.connect_failures, CONNECTION_RETRY_SECONDS, CONNECTION_RETRY_SECONDS_MAX)
         self.connect_at = now + pause * (0.5 + rng.random())

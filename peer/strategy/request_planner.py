@@ -1,5 +1,4 @@
-"""Decides which piece to request from which peer. `PieceScheduler` runs it whenever a pipeline may have a
-free slot.
+"""Decides which piece to request from which peer. `PieceScheduler` runs it whenever a pipeline may have a free slot.
 
 - Requests are dealt round-robin to peers with a free slot, starting with the peer expected to finish first.
 - While other peers are also downloading, a seeder chooses the piece itself (`RequestNext`), because it knows
@@ -67,9 +66,7 @@ class RequestPlanner:
         self._ahead_pieces = int(ahead_bytes / self._piece_bytes)
 
     def stalled_requests(self, now: float) -> Iterator[Request]:
-        """Yield the requests that are silent for too long or too slow. The caller may end them while
-        iterating.
-        """
+        """Yield the requests that are silent for too long or too slow. The caller may end them while iterating."""
         limit_share = self._limit_bytes_per_second / max(1, len(self._requests))
         for request in self._requests:
             if request.stage is Stage.CHECKING:

@@ -13,9 +13,8 @@ This module dispatches events and handles failures:
 `RequestPlanner` assigns pieces to peers, `OpenRequests` tracks the requests, `PeerList` manages the peers and
 connections, and `PiecePicker` tracks the pieces.
 
-Times are monotonic seconds. A *token* is the trackers' signed, expiring permission to download, without which
-no request is made. `picker.order` is set only for a *streaming read*, which wants specific pieces and never
-finishes. A request whose `index` is None lets the seeder choose the piece.
+Times are monotonic seconds. `picker.order` is set only for a *streaming read*, which wants specific pieces
+and never finishes. A request whose `index` is None lets the seeder choose the piece.
 """
 
 from __future__ import annotations

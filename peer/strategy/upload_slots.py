@@ -155,9 +155,7 @@ class UploadSlots:
         return min(max(expected, RETRY_AFTER_SECONDS_MIN), RETRY_AFTER_SECONDS_MAX)
 
     def _may_start(self, user: str, downloader: str) -> bool:
-        """Return whether a downloader may get a slot now. A user may exceed the fair share only without
-        competition.
-        """
+        """Return whether a downloader may get a slot now. A user may exceed the fair share only without competition."""
         is_free = len(self._sending) < self._slots and downloader not in self._sending
         share = max(1, self._slots // 2) if is_key_user(user) else 1
         # If the only user with tickets is someone else, `user` has no slot and is below its share anyway.

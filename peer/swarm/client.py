@@ -4,9 +4,8 @@ Unlike a general-purpose client, it receives the response body directly into the
 keep-alive connections, and remembers each peer's working address. The TLS handshake authenticates the peer
 before the token is sent.
 
-The *token* is the trackers' signed permission to download from a group. A peer's certificate names its peer
-id, so passing that id as `server_hostname` is what authenticates it; the addresses are untrusted. Manifests
-and chunk lists are a version's metadata. The caller verifies the hashes of all bodies.
+A peer's certificate names its peer id, so passing that id as `server_hostname` is what authenticates it; the
+addresses are untrusted. The caller verifies the hashes of all bodies.
 """
 
 from __future__ import annotations

@@ -3,9 +3,8 @@
 Tokens expire by the trackers' clock. With this correction, a device whose clock is hours off can still judge
 its own tokens and those of other peers.
 
-A *token* is the trackers' signed, expiring permission to download from a group. Token verification tolerates
-a clock error of `SKEW_MS`, so an error below half of that is not corrected. Use `now_ms` for tokens, and
-`tracker_time_seconds` where a wrong system clock must have no effect at all.
+Token verification tolerates a clock error of `SKEW_MS`, so an error below half of that is not corrected. Use
+`now_ms` for tokens, and `tracker_time_seconds` where a wrong system clock must have no effect at all.
 """
 
 from __future__ import annotations

@@ -4,8 +4,8 @@
 the caller.
 
 Control connections carry piece announcements and peer exchange, never piece data. `claims` is the verified
-content of the remote peer's token, the trackers' signed permission to download from a group.
-`SwarmConnections` replaces it on renewal, and closes the connection when it is no longer valid.
+content of the remote peer's token. `SwarmConnections` replaces it on renewal, and closes the connection when
+it is no longer valid.
 """
 
 from __future__ import annotations
@@ -60,18 +60,14 @@ class SwarmConnection:
         self._writer = asyncio.create_task(self._write())
 
     def send(self, frame: bytes) -> None:
-        """Queue an encoded frame. If the queue is full, close the connection, because the peer's view is too
-        stale.
-        """
+        """Queue an encoded frame. If the queue is full, close the connection, because the peer's view is too stale."""
         try:
             self._frames.put_nowait(frame)
         except asyncio.QueueFull:
             self.close()
 
     async def received_frames(self) -> AsyncIterator[bytes]:
-        """Yield the peer's encoded frames until the connection ends, and respond to its pings. Raises
-        FloodError.
-        """
+        """Yield the peer's encoded frames until the connection ends, and respond to its pings. Raises FloodError."""
         async for message in self._socket:
             self._count_message()
             if message.type is aiohttp.WSMsgType.PING:

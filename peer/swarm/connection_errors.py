@@ -1,7 +1,7 @@
 """Turns peer connection errors into user-facing explanations, which a waiting download displays.
 
-Peers connect with mutual TLS, and then present a *token*, the trackers' signed and expiring permission to
-download from a group. Both depend on the clock, so several explanations point to it.
+Peers connect with mutual TLS, and then present a token. Both depend on the clock, so several explanations
+point to it.
 """
 
 from __future__ import annotations

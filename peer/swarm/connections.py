@@ -6,9 +6,6 @@ over incoming ones, and `Offers` closes them. Piece data travels separately, thr
 Two peers keep one connection per shared swarm, and either may open it. In the handshake, each sends a `Hello`
 with its group token and bitfield, and closes the connection if the other's token is invalid. Everything here
 runs on the event loop.
-
-A *token* is the trackers' signed, expiring permission for one peer to download from one group, and `Claims`
-is its verified content. A *swarm* is the set of peers that exchange one version of a file within one group.
 """
 
 from __future__ import annotations
@@ -149,9 +146,7 @@ class SwarmConnections:
     # --- Outgoing connections ---
 
     def open(self, swarm: Swarm, endpoint: Endpoint) -> None:
-        """Start connecting. The swarm's downloads get `on_connected`, also for an existing connection, or
-        `Disconnected`.
-        """
+        """Start connecting. The swarm's downloads get `on_connected`, also for an existing connection, or `Disconnected`."""
         key = (swarm, endpoint.peer_id)
         if key in self._opening or endpoint.peer_id == self._peer_id:
             return
@@ -457,9 +452,7 @@ def _send_have(swarm: Swarm, connection: SwarmConnection) -> None:
 async def _reject_redirects(
     request: aiohttp.ClientRequest, handler: aiohttp.ClientHandlerType
 ) -> aiohttp.ClientResponse:
-    """Raise PeerRejectedError for a redirect. aiohttp would follow it anywhere, and `ws_connect` cannot
-    disable that.
-    """
+    """Raise PeerRejectedError for a redirect. aiohttp would follow it anywhere, and `ws_connect` cannot disable that."""
     response = await handler(request)
     if 300 <= response.status < 400:
         response.close()

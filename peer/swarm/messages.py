@@ -4,10 +4,7 @@ A frame is a msgpack array whose first element is its tag. The type annotations 
 field, and a peer closes the connection on a frame that violates them. The peer protocol reference has the
 full specification.
 
-A *manifest* lists the files of one version, and its hash names the swarm. A piece consists of the hashed
-*chunks* that start in its range of the concatenated files, and a *chunk list* gives the chunk hashes of one
-file. A *token* is the trackers' signed permission to download from a group. Frames are encoded by position,
-so the order of their fields is part of the protocol.
+Frames are encoded by position, so the order of their fields is part of the protocol.
 """
 
 from __future__ import annotations

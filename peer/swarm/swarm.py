@@ -5,9 +5,7 @@ could leak content between groups.
 
 The piece server, the control connections and the downloads share this state. Use it only on the event loop.
 
-A *share* is a named file or folder in a group, and a *manifest id* is the hash of one version's file list.
-`Claims` is the verified content of a remote peer's token, which names its user and group. A swarm without
-`names` exists only for a local streaming read, and serves no one.
+A swarm without `names` exists only for a local streaming read, and serves no one.
 """
 
 from __future__ import annotations
@@ -100,9 +98,7 @@ class Swarm:
         return self.have == self.all_pieces
 
     def accepts_connection(self, peer_id: str) -> bool:
-        """Return whether to accept a peer's connection. Handshakes in progress count, because many may
-        overlap.
-        """
+        """Return whether to accept a peer's connection. Handshakes in progress count, because many may overlap."""
         if peer_id in self.connections:
             return True
         leechers = len(self.accepting) + sum(
@@ -150,9 +146,7 @@ class Swarms:
         return self._by_key.get(key)
 
     def offered_to(self, claims: Claims, manifest_id: str) -> Swarm | None:
-        """Return the swarm offered to a token's group. The group id must match too, since names can be
-        reused.
-        """
+        """Return the swarm offered to a token's group. The group id must match too, since names can be reused."""
         swarm = self.get((GroupKey(claims.group, claims.group_id), manifest_id))
         return swarm if swarm is not None and swarm.names else None
 

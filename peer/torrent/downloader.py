@@ -9,8 +9,8 @@ and report a crash.
 Data is staged in a hidden folder next to the target. No resume data is kept: after an interruption,
 libtorrent rehashes the existing files.
 
-The torrent chooses the target's name, so `reject_homes` keeps it from writing into a Trimaran *home*, the
-directory with the device's keys and settings. `reject_unsafe_target` keeps it from planting a startup file.
+The torrent chooses the target's name, so `reject_homes` keeps it from writing into a home.
+`reject_unsafe_target` keeps it from planting a startup file.
 """
 
 from __future__ import annotations
@@ -246,9 +246,7 @@ def _progress(name: str, status: Any) -> Progress:
 
 
 def _file_sizes(target: Path) -> dict[str, int]:
-    """Return the size of every file at or below `target`, keyed by its path relative to the parent of
-    `target`.
-    """
+    """Return the size of every file at or below `target`, keyed by its path relative to the parent of `target`."""
     files = [target] if target.is_file() else [path for path in target.rglob("*") if path.is_file()]
     return {str(path.relative_to(target.parent)): path.stat().st_size for path in files}
 

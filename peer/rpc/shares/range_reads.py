@@ -1,8 +1,6 @@
 """Range reads of a shared file without downloading all of it, for the streaming RPC methods and web UI previews.
 
-An `Entry` names one file in one version of a share, so a read is not affected by newer versions. The
-*engine*, the part of the daemon that transfers files, fetches the missing chunks from other peers into a
-cache.
+An `Entry` names one file in one version of a share, so a read is not affected by newer versions.
 """
 
 from __future__ import annotations

@@ -87,8 +87,7 @@ async def _ask(host: Host, group: str, name: str, version: int | None, key: str)
 
 
 def _has_ended(report: r.Rollout, expect: int) -> bool:
-    """Return whether the rollout has succeeded, or False while it is in progress. Raises `TrimaranError` if it
-    failed.
+    """Return whether the rollout has succeeded, or False while it is in progress. Raises `TrimaranError` if it failed.
 
     A device that went offline recently may be restarting, so it is waited for unless another device has failed. The
     same holds for devices that have yet to report, while fewer than `expect` are done.

@@ -4,8 +4,8 @@ The data is first spooled to a file in `~/Trimaran/GROUP`. That file is shared, 
 copy. Downloads started from the web UI go to the same folder. A file that is uploaded into a shared folder instead
 goes to that share's synced folder, which publishes it like any other edit.
 
-A *share* is a named file or folder in a group. There is no separate blob store: other members download from
-the *working copy* on this device, so the spooled file must stay on disk.
+There is no separate blob store: other members download from the working copy on this device, so the spooled
+file must stay on disk.
 """
 
 from __future__ import annotations

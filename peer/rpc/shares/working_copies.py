@@ -1,8 +1,6 @@
 """Queries about this device's working copies, which the web UI uses for status badges and to plan downloads.
 
-A *working copy* holds the files of one share, a named file or folder in a group. `base` is its version, `top` its
-name on disk, and `is_source` is set if the user shared it from here. The answers come from the database, not from
-the disk, so they can lag behind local edits.
+The answers come from the database, not from the disk, so they can lag behind local edits.
 """
 
 from __future__ import annotations
