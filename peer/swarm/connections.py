@@ -43,6 +43,7 @@ from peer.swarm.messages import (
     HaveFrame,
     Hello,
     PexFrame,
+    PexPeer,
     TokenFrame,
     decode,
     encode,
@@ -341,11 +342,7 @@ class SwarmConnections:
                 if connection.have == swarm.all_pieces:
                     self._peer_exchange.introduce_second_seeder(swarm, connection)
         elif isinstance(frame, PexFrame):
-            for peer in frame.peers:
-                addresses, user = tuple(peer.addresses), connection.user
-                swarm.feed(
-                    ev.PeerJoined(peer.peer_id, addresses, peer.complete, unverified=True, named_by=user)
-                )
+            self._on_pex(swarm, connection, frame.peers)
         elif isinstance(frame, TokenFrame):
             connection.claims = self._authorizer.check(frame.token, connection.peer_id, swarm.group.name)
         elif isinstance(frame, GoneFrame):
@@ -353,6 +350,11 @@ class SwarmConnections:
             connection.close()
         else:
             raise FrameError("a second hello")
+
+    def _on_pex(self, swarm: Swarm, connection: SwarmConnection, peers: list[PexPeer]) -> None:
+        for peer in peers:
+            addresses, user = tuple(peer.addresses), connection.user
+            swarm.feed(ev.PeerJoined(peer.peer_id, addresses, peer.complete, unverified=True, named_by=user))
 
     # --- Sending ---
 

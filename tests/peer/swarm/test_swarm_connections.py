@@ -116,7 +116,7 @@ async def test_peer_exchange_introduces_connected_peers_and_newcomers(
 @pytest.mark.parametrize(
     ("bound", "connections"),
     [
-        ("peer.strategy.peer_list.LEECHER_CONNECTIONS_ACCEPTED_MAX", 1),
+        ("peer.swarm.swarm.LEECHER_CONNECTIONS_ACCEPTED_MAX", 1),
         ("peer.swarm.swarm.CONNECTIONS_PER_SWARM_MAX", 2),
     ],
 )
@@ -179,7 +179,7 @@ async def test_a_peer_that_floods_a_connection_with_pings_is_banned(devices: Dev
 @pytest.mark.parametrize(
     "limit",
     [
-        "peer.strategy.peer_list.LEECHER_CONNECTIONS_ACCEPTED_MAX",
+        "peer.swarm.swarm.LEECHER_CONNECTIONS_ACCEPTED_MAX",
         "peer.swarm.swarm.CONNECTIONS_PER_SWARM_MAX",
     ],
 )
