@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from typing import Final
 
-FIRST_CLUSTER_VERSION: Final = 1  # The cluster version of the first release.
+FIRST_CLUSTER_VERSION: Final = 1
 CLUSTER_VERSION_MAX: Final = 1  # The highest cluster version that this release supports.
 
 

@@ -1,10 +1,7 @@
 """Encodes and decodes Raft log entries: a command with its caller and request id, as MessagePack.
 
-The tracker service encodes the commands that it proposes, and `StateMachine` decodes the committed entries.
-
-An entry carries the cluster version that its command needs: the version of the log format, which is raised
-only after every node has been upgraded. `caller`, `request_id` and `request_hash` feed the idempotency cache,
-and an entry with an empty `request_id` bypasses that cache.
+An entry carries the cluster version that its command needs. An entry with an empty `request_id` bypasses the
+idempotency cache.
 """
 
 from __future__ import annotations

@@ -1,13 +1,10 @@
 """The outcomes of commands. `StateMachine.apply` returns one for each command.
 
 A rejection is a value rather than an exception, because the idempotency cache stores it for repeated
-requests.
+requests. Snapshots store outcomes as arrays, so new fields must be appended with a default.
 
-A *rule* is the function that applies one type of command, and the *revision* counts the changes to the state.
-Outcomes are stored in snapshots as arrays, so new fields must be appended with a default.
-
-The other types describe announcements, in which a peer lists the versions that it has. Each item is a "fact",
-and can be dropped without rejecting the command.
+The other types describe announcements. Each item of an announcement can be dropped without rejecting the
+command.
 """
 
 from __future__ import annotations

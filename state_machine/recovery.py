@@ -3,11 +3,6 @@
 The old cluster may have continued after the state was saved. The new cluster therefore skips ahead in
 revisions and version numbers, and revokes the old tokens. Node recovery calls these functions before the new
 cluster has a log, so they change the state directly rather than through commands.
-
-A *token* is a tracker's signed statement that a peer may download a group's files. It carries an *epoch*: the
-revision at which the membership began, or at which the user's tokens were last revoked. A revocation
-invalidates every token with a lower epoch. An *operator* is the holder of a certificate for administering the
-cluster.
 """
 
 from __future__ import annotations

@@ -1,11 +1,8 @@
 """Read-only reports on a group's redundancy: its replicas, its files at risk, and its removed files.
 
-The tracker's HTTP handlers build their responses from these reports. `CopyCounter` does the counting.
-
-A *replica* is a peer that stores the group's files for redundancy. A *holder* is any peer that has all of a
-version, unless it belongs to a reader or an access key. A file is *at risk* if at most one
-device that counts has its current version. A device *counts* if it could be a holder, and is neither locked
-out nor offline for long. A version is *weak* if online replicas store it on fewer than two devices.
+A *holder* is a trusted peer that has all of a version. A file is *at risk* if at most one device that counts
+has its current version (see `CopyCounter`). A version is *weak* if online replicas store it on fewer than two
+devices.
 """
 
 from __future__ import annotations

@@ -5,9 +5,7 @@ status of a few named files, the status of ranges of file ids, and a default for
 that was published after that revision counts as still to be downloaded, so a report stays correct however the
 group changes. A device that has a later version also counts as done.
 
-An *access key* lets a fleet of servers sync one group without accounts, and the parameter `key` is the name
-of such a key. A device is "offline" while it has no lease, and a file is "unwanted" if the device does not sync
-it.
+A device is "offline" while it has no lease, and a file is "unwanted" if the device does not sync it.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
 """The global options, which every command receives in its `common` parameter.
 
-They select a home (the directory with this device's keys, settings and state) and a tracker cluster. The
-dispatcher completes them from the environment and the settings files before a command runs, so `DEFAULTS` is
-only a placeholder in signatures.
+The dispatcher completes them from the environment and the settings files before a command runs, so `DEFAULTS`
+is only a placeholder in signatures.
 """
 
 from __future__ import annotations

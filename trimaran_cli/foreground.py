@@ -2,8 +2,7 @@
 
 Import it lazily, because it loads the engine.
 
-The daemon normally runs in the background, and the engine is its part that transfers files. `begin` is the
-blocking rest of the command, which calls this daemon like any other client.
+`begin` is the blocking rest of the command, which calls this daemon like any other client.
 """
 
 from __future__ import annotations

@@ -67,7 +67,6 @@ class Output:
         self.result(document, lambda: self.table(heads, rows, empty=empty))
 
     def lines(self, *lines: str) -> None:
-        """Print human-readable lines on stdout."""
         _write_lines(printable(line) for line in lines)
 
     def labelled(self, rows: Sequence[tuple[str, str]]) -> None:

@@ -1,8 +1,8 @@
 """Live progress of transfers and hashing, on stderr.
 
 A terminal gets a progress bar for each file, and the piece map and peers of the first running download.
-Otherwise a line is printed when a download starts or stops waiting.
-`--quiet` hides both, and `--json` hides the lines.
+Otherwise a line is printed when a download starts or stops waiting. `--quiet` hides both, and `--json` hides
+the lines.
 """
 
 from __future__ import annotations

@@ -13,15 +13,10 @@ The components are:
 * `SnapshotCreation`, `SnapshotSending` and `SnapshotInstallation`: log compaction.
 * `DivergenceCheck`, `RunningProcesses` and `WallClocks`: detection of failures outside Raft's fault model.
 
-Three conditions beyond standard Raft restrict a node:
-
-- The cluster version is the feature level of the replicated state. Nodes announce the highest version that
-  they support in an `Introduction`. A node below the active version gets no entries, and its other messages
-  are dropped. `is_connected` is therefore true only for compatible nodes.
-- A clone is a second process that runs from a copy of a node's data. Both could vote in one term, so vote
-  requests are ignored while a clone is known. `may_be_clone` is true until a startup check has passed.
-- A node has diverged if a bug has made its state machine differ from the majority's. It rejects proposals and
-  reads until it has loaded the leader's snapshot.
+A node that does not support the active cluster version gets no entries, and its other messages are dropped,
+so `is_connected` is true only for compatible nodes. Vote requests are ignored while a clone is known, because
+both processes could vote in one term. A diverged node rejects proposals and reads until it has loaded the
+leader's snapshot.
 """
 
 from __future__ import annotations
@@ -194,9 +189,7 @@ class RaftCore:
         self._on_fatal = callback
 
     def on_leadership(self, callback: Callable[[bool], None]) -> None:
-        """Call `callback` with True when this node becomes the acting leader, and with False when it stops
-        being so.
-        """
+        """Call `callback(is_acting_leader)` whenever this node becomes or stops being the acting leader."""
         self._on_leadership.append(callback)
 
     def fatal(self, reason: str) -> None:
@@ -239,21 +232,18 @@ class RaftCore:
     # -- requests from the service
 
     def submit(self, command: bytes, deadline: float, on_outcome: Callable[[ProposalOutcome], None]) -> None:
-        """Propose a command; see `Proposals.submit`."""
         if self.state.is_diverged:
             self.runtime.call_soon(lambda: on_outcome(DIVERGED))
         else:
             self.proposals.submit(command, deadline, on_outcome)
 
     def barrier(self, deadline: float, done: Callable[[bool], None]) -> None:
-        """Wait until it is safe to read on this node; see `ReadBarriers.barrier`."""
         if self.state.stopped or self.state.is_diverged:
             self.runtime.call_soon(lambda: done(False))
         else:
             self.reads.barrier(deadline, done)
 
     def control(self, action: str, argument: bytes, deadline: float, on_outcome: OnOutcome) -> None:
-        """Add or remove a node, or transfer leadership; see `OperatorRequests.submit`."""
         self.operator_requests.submit(action, argument, deadline, on_outcome)
 
     def status(self) -> ConsensusStatus:

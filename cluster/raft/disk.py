@@ -80,8 +80,6 @@ _NO_FILE = _FULL | {errno.EMFILE, errno.ENFILE}
 
 
 class FolderFile:
-    """A `File` backed by a file descriptor."""
-
     def __init__(self, name: str, descriptor: int) -> None:
         self._name = name
         self._descriptor = descriptor

@@ -9,8 +9,7 @@ Nodes exchange their records in `ErrorReport` messages, but send none until a co
 record is outvoted has diverged. It stops applying entries and serving requests, gives up leadership, and
 loads a snapshot from the leader. Its log is intact, so it continues to vote and to acknowledge entries.
 
-An error record is a pair: the number of failed commands, and a checksum of them. `RaftCore` calls
-`on_applied` after each entry with commands, and `tick` on its timer. `state.host` is the rest of the node.
+An error record is a pair: the number of failed commands, and a checksum of them.
 """
 
 from __future__ import annotations

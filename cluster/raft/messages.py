@@ -7,9 +7,7 @@ it. Give a new message type a new tag, and add it to `Message` and to the handle
 `sent_at` is the sender's monotonic clock in seconds, which the receiver echoes in its response. The leader
 thus knows when it sent the request, and relies on no clock but its own (Raft thesis, 6.2 and 6.4).
 
-A batch of commands is identified by `origin`, a random number for the proposing process, and `sequence`. The
-cluster version is the feature level of the replicated state. `internal_errors` is the count and checksum of
-the commands that hit a bug, which nodes compare to detect that their states have diverged.
+A batch of commands is identified by `origin`, a random number for the proposing process, and `sequence`.
 """
 
 from __future__ import annotations
@@ -86,8 +84,6 @@ class RequestPreVote(msgspec.Struct, frozen=True, array_like=True, gc=False, tag
 
 
 class PreVote(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=6):
-    """The response to `RequestPreVote`."""
-
     term: int  # The responder's current term.
     round: int
     granted: bool

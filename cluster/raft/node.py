@@ -3,9 +3,7 @@
 `RaftNode` implements `Consensus`. It starts and stops a `RaftCore`, and converts the core's callbacks into
 return values and exceptions. `open_node` creates a node with a real disk and TCP transport.
 
-A tracker is one server of the cluster. `_core` is None until `start`, and stays set after `stop`.
-`_environment` is set only while the node runs. The core reports a membership request as "done", "refused" (no
-effect), "busy" (no effect; retry soon) or "unknown" (may still take effect).
+`_core` is None until `start`, and stays set after `stop`. `_environment` is set only while the node runs.
 """
 
 from __future__ import annotations

@@ -8,8 +8,8 @@ index. Nothing is written to disk.
 One round serves all reads that were waiting when it started. Later reads must wait for the next round,
 because the leader may have been deposed since the earlier round started.
 
-`state.host` is the rest of the node, through which messages are sent. Rounds are numbered from `origin`,
-which is random for each process, so that a late response to an earlier process matches no round.
+Rounds are numbered from `origin`, which is random for each process, so that a late response to an earlier
+process matches no round.
 """
 
 from __future__ import annotations

@@ -17,8 +17,6 @@ from cluster.raft.disk import Syncer
 
 
 class Handle(Protocol):
-    """A scheduled call that can be cancelled."""
-
     def cancel(self) -> None: ...
 
 
@@ -40,8 +38,6 @@ class Runtime(Protocol):
 
 
 class AsyncioRuntime:
-    """A `Runtime` backed by an asyncio event loop."""
-
     def __init__(self, syncer: Syncer, loop: asyncio.AbstractEventLoop | None = None) -> None:
         self._loop = loop if loop is not None else asyncio.get_running_loop()
         self.syncer = syncer

@@ -7,9 +7,7 @@ within 1.5 seconds.
 The reference page for tracker settings is generated from the trailing comments, so keep each on its field's
 line.
 
-A `copy_check_seconds` of 0 disables the startup check for a clone, a second process that runs from a copy of
-this node's data. "Home folder" refers to a tracker that runs on a user's device, where such copies are
-likely.
+A `copy_check_seconds` of 0 disables the startup check for a clone.
 """
 
 from __future__ import annotations

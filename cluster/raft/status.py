@@ -1,8 +1,4 @@
-"""Builds the `ConsensusStatus` that `RaftCore` reports: the cluster as this node sees it.
-
-The cluster version is the feature level of the replicated state; 0 means unknown. `has_clone` means that
-another process runs from a copy of this node's data.
-"""
+"""Builds the `ConsensusStatus` that `RaftCore` reports: the cluster as this node sees it."""
 
 from __future__ import annotations
 

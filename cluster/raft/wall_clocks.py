@@ -1,8 +1,7 @@
 """Estimates the skew of this node's wall clock against the other nodes' clocks.
 
 Raft itself needs no wall clock, but users' credentials and certificates expire. The tracker service therefore
-stops serving clients while this node's clock is wrong. `RaftCore` exchanges timestamps in `Introduction`
-messages every few seconds, and passes them to `WallClocks`.
+stops serving clients while this node's clock is wrong.
 """
 
 from __future__ import annotations
@@ -40,7 +39,6 @@ class WallClocks:
             self._others_ms[node_id] = wall_ms - self._runtime.now() * 1000
 
     def forget(self, node_id: str) -> None:
-        """Stop comparing with a node that is no longer connected."""
         self._others_ms.pop(node_id, None)
 
     def ahead_ms(self) -> int:
@@ -51,9 +49,7 @@ class WallClocks:
         the farther value, and so distrusts its own clock until it has heard from the others.
         """
         own_ms = self._runtime.wall_ms() - self._runtime.now() * 1000
-        # How far this node is ahead of each node, including 0 for itself.
         ahead = sorted([0.0, *(own_ms - other_ms for other_ms in self._others_ms.values())])
-        # The two middle values, which are the same if the number of clocks is odd.
         low, high = ahead[(len(ahead) - 1) // 2], ahead[len(ahead) // 2]
         smaller, larger = sorted((low, high), key=abs)
         return round(larger if self._runtime.now() < self._connecting_until else smaller)

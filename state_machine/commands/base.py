@@ -1,8 +1,7 @@
 """The base class of all commands.
 
-A command is one change to the trackers' replicated state, as written to the Raft log. The cluster version is
-the version of the log format that all nodes support. A command that a later release adds must raise
-`min_cluster_version`, so that it is not proposed until every node has been upgraded.
+A command that a later release adds must raise `min_cluster_version`, so that it is not proposed until every
+node has been upgraded.
 """
 
 from __future__ import annotations

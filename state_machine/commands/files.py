@@ -1,12 +1,4 @@
-"""Commands for files and their versions.
-
-A "file" is a share: a named file or folder in a group, with numbered versions. Its owner is the member who
-first shared it. A replica is a device that stores the group's files for redundancy, and retains removed files
-for a while. `allows_keys` opens a route to access keys, which servers use instead of an account.
-
-The Raft log stores commands as arrays, so never change a tag or reorder fields. The tracker fills in `actor`,
-`at_ms` and `token_expiry_ms`. The docstrings of routed commands appear in the HTTP API reference.
-"""
+"""Commands for files and their versions."""
 
 from __future__ import annotations
 

@@ -1,12 +1,4 @@
-"""The settings of a group, and the command that changes them. CONTRIBUTING.md shows how to add one.
-
-A token is a tracker's signed statement that a peer may download the group's files, and other peers verify it
-offline. A public link is an HTTP URL for people without an account. A replica is a device that stores the
-group's files for redundancy.
-
-The Raft log stores the command as an array, so a new setting is appended with the default None. The tracker
-fills in `actor`, `at_ms` and `token_expiry_ms`. Both docstrings appear in the HTTP API reference.
-"""
+"""The settings of a group, and the command that changes them. CONTRIBUTING.md shows how to add one."""
 
 from __future__ import annotations
 

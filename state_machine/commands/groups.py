@@ -1,13 +1,6 @@
 """Commands for groups, join requests, members and roles.
 
-The roles in a group are, from highest to lowest: owner (exactly one), admin, member and reader, who may only
-download. An operator administers the whole cluster, and need not be a member. "Kick" is the code name for
-removing another member.
-
-Each class is both an HTTP request and a Raft log entry. The log stores it as an array, so never change a tag
-or reorder fields. The tracker fills in `actor` (the caller), `at_ms` (its clock) and `token_expiry_ms` (for
-how long revocations must be stored), and the command's rule checks the actor's role. The docstrings appear in
-the HTTP API reference.
+"Kick" is the code name for removing another member.
 """
 
 from __future__ import annotations

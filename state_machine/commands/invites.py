@@ -1,11 +1,8 @@
 """Commands that create, revoke and redeem invites, and that bind the peers of access keys.
 
-An invite is a bearer secret. Its *grant* says what it admits: a group member, a device, an account or a
-tracker node. An *access key* is a reusable invite with which servers use one group without an account. It
-acts under a generated user name. An *operator* administers the cluster with a client certificate.
+An invite's *grant* says what it admits: a group member, a device, an account or a tracker node.
 
-Only hashes of secrets and passwords may enter the Raft log. The log stores commands as arrays, so never
-change a tag or reorder fields. The package docstring explains `actor`, `at_ms` and `token_expiry_ms`.
+Only hashes of secrets and passwords may enter the Raft log.
 """
 
 from __future__ import annotations

@@ -4,8 +4,8 @@ An *operator* administers the cluster with a client certificate from the cluster
 A *tracker owner* is an ordinary user on whose device a node runs, and may invite new users. Nodes sign
 sessions, which authenticate to trackers, and tokens, which authenticate to other peers.
 
-The Raft log stores commands as arrays, so never change a tag or reorder fields. Except for `RevokeOperator`,
-these commands have no route and no actor: the proposing node has already authorized them.
+Except for `RevokeOperator`, these commands have no route and no actor: the proposing node has already
+authorized them.
 """
 
 from __future__ import annotations

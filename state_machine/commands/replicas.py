@@ -1,8 +1,5 @@
 """Commands for replicas, and for the sync status of devices.
 
-A *replica* is a peer that stores a group's files for redundancy. Replicas divide the work themselves: each
-*claims* the files that lack copies, and deletes a file only after the trackers have granted its *release*.
-
 The Raft log stores commands as arrays, so never change a tag or reorder fields. The tracker fills in `actor`,
 `at_ms` and `stale_after_ms`. `own_peer` requires the caller's session to belong to the peer in the path. The
 docstrings of routed commands appear in the HTTP API reference.

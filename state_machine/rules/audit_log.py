@@ -1,8 +1,6 @@
 """The audit log of a group, which its admins can read. An entry is an action code with parameters, not text.
 
-The log is replicated state. Rules append to it inside their own transaction, so a rejected command leaves no
-entry. An `actor` of "" means an operator or the cluster itself, and `draft` supplies the revision of the
-command that is being applied.
+A rejected command leaves no entry. An `actor` of "" means an operator or the cluster itself.
 """
 
 from __future__ import annotations

@@ -4,11 +4,7 @@ A group's admins manage its invites and access keys, a user manages their own de
 manage account and tracker invites. Invites are also revoked when their creator loses that permission (see
 `revoke_grants`).
 
-An invite is a bearer secret, of which the state has only the hash. Its *grant* says what it admits, and its
-*scope* is the grant's type and *subject*: a group, a user, or "" for the cluster. An *access key* is a
-reusable invite with which servers use a group without an account. An *operator* administers the cluster.
-
-A rule that raises `RuleError` is rolled back, so these rules may write before they check a limit.
+An invite's *scope* is the type of its grant and its *subject*: a group, a user, or "" for the cluster.
 """
 
 from __future__ import annotations

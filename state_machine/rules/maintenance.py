@@ -5,9 +5,6 @@ The nodes propose these commands themselves.
 Pruning is irreversible and trusts the leader's wall clock. `is_clock_new` means that this clock has recently
 jumped or the node has recently started, so only what is urgent is pruned. The tables are split into hash
 *partitions*, which bounds the work of one command.
-
-A *revocation* invalidates signed tokens, and is needed until they have expired. The CA is the cluster's
-certificate authority. The *cluster version* is the version of the log format that all nodes support.
 """
 
 from __future__ import annotations

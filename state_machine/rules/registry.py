@@ -1,9 +1,4 @@
-"""The registry of rules. Each type of command has exactly one rule.
-
-A *rule* is the function that applies a command to the replicated state. `StateMachine` looks it up in `RULES`
-and runs it in a transaction, so a rule that raises is rolled back. The `Draft` has the command's revision and
-collects its events. A module's rules exist only once the state machine has imported that module.
-"""
+"""The registry of rules. A module's rules exist only once the state machine has imported that module."""
 
 from __future__ import annotations
 

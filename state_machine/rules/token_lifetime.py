@@ -4,8 +4,7 @@ The tracker service uses the lifetime to issue tokens, and the rules use it to d
 revocations. A group without its own lifetime uses the maximum in a cluster with a founder, and otherwise the
 nodes' `token_seconds` setting.
 
-A *token* is a tracker's signed statement that a peer may download a group's files. Peers verify it offline,
-so a *revocation* must be stored until every token that it covers has expired. The times returned here may
+A revocation must be stored until every token that it covers has expired. The times returned here may
 therefore be too late, but never too early. A *founder* is the user who created a self-hosted cluster.
 """
 

@@ -1,7 +1,6 @@
 """Validators for single command fields. Each raises a `RuleError` that names the invalid field.
 
-Rules, the functions that apply commands, call these before they store a field. A `RuleError` rejects the
-command and rolls it back. `field` is the field's name in the HTTP request, and all bounds are inclusive.
+`field` is the field's name in the HTTP request, and all bounds are inclusive.
 """
 
 from __future__ import annotations

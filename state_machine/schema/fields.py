@@ -1,8 +1,8 @@
 """Field types that several operations share, with the constraints that the API enforces.
 
-An *operation* is a struct that declares one request of the tracker's HTTP API. msgspec enforces the `Meta`
-constraints when it decodes the request, and they appear in the OpenAPI document. `extra_json_schema` is only
-documentation: the state machine's rules check the characters in names and messages.
+msgspec enforces the `Meta` constraints when it decodes the request, and they appear in the OpenAPI document.
+`extra_json_schema` is only documentation: the state machine's rules check the characters in names and
+messages.
 """
 
 from __future__ import annotations

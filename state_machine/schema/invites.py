@@ -4,9 +4,7 @@ Every invite has a creator, an expiry and a typed grant, which defines what rede
 access key is a reusable invite. The trackers store only the SHA-256 of the secret. Log entries and snapshots
 contain these types, so new fields must be appended with a default.
 
-An access key lets servers use one group without an account. A device invite signs one more device in to an
-existing account. An *operator* administers the cluster with a certificate from its certificate authority
-(CA), and a CA's *pin* is a hash that identifies it.
+A CA's *pin* is a hash that identifies it.
 """
 
 from __future__ import annotations

@@ -2,8 +2,7 @@
 
 These functions do not read the state. The rules check whether a name is already taken.
 
-Rules are the functions that apply commands on every tracker node, so these checks must give the same result
-on every node and release. An *access key* lets servers use one group without an account.
+The checks must give the same result on every node and release.
 """
 
 from __future__ import annotations

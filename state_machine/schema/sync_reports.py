@@ -3,7 +3,7 @@
 Log entries and snapshots contain these types, so new fields must be appended with a default.
 
 The status of a file comes from the first of these that covers it: a note, a span, or `others`. A file id is
-the revision of the file's first version, and revisions count the changes to the trackers' state.
+the revision of the file's first version.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ SyncStatus = Literal["done", "fetching", "failed", "unwanted"]
 class SyncNote(Struct, frozen=True, array_like=True, gc=False):
     """The sync status of one file."""
 
-    name: str  # The file name.
+    name: str
     sync_status: SyncStatus
     reason: str  # A reason to show to users, such as an error message.
 

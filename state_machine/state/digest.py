@@ -4,8 +4,8 @@
 position. The digest reads a frozen snapshot, so commands continue meanwhile. It is a sum of row hashes, and
 therefore does not depend on the order of rows in memory.
 
-`Prune` is the leader's periodic command that removes expired rows. The digest is only reported, in the status
-and the metrics. It is local to the node, and never affects the replicated state.
+The digest is only reported, in the status and the metrics. It is local to the node, and never affects the
+replicated state.
 """
 
 from __future__ import annotations

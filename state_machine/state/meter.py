@@ -7,8 +7,8 @@ The count depends on caches, on the order of rows and on the build, so it differ
 affect the outcome of a command. A rule that bounds its own work uses sizes in the state instead, through a
 `WorkBudget`.
 
-The tracker service charges the count to the caller's rate limits. A *rule* is the function that applies a
-command to the replicated state. `METER` is shared by the whole process, and is not thread-safe.
+The tracker service charges the count to the caller's rate limits. `METER` is shared by the whole process, and
+is not thread-safe.
 """
 
 from __future__ import annotations

@@ -1,8 +1,4 @@
-"""Result types that many RPC methods share.
-
-Trackers are the servers that store accounts and groups, and a revision counts the changes to their state. A
-home is a state directory with its own key, from which its peer id is derived.
-"""
+"""Result types that many RPC methods share."""
 
 from __future__ import annotations
 

@@ -1,9 +1,4 @@
-"""Result types for public links, send links and torrents.
-
-A public link is an HTTP URL at which a browser can download a share (a named file or folder of a group). A
-send link is for `trimaran get`, and needs no group or account. `manifest_id` is the hash that identifies the
-content.
-"""
+"""Result types for public links, send links and torrents."""
 
 from __future__ import annotations
 
@@ -49,9 +44,7 @@ class SendResult(FrozenStruct):
     addresses: tuple[str, ...]
     # The number of files and folders that patterns exclude.
     left_out: int
-    inherited_options: tuple[
-        str, ...
-    ]  # The CLI options that were inherited from the previous `send` of this path.
+    inherited_options: tuple[str, ...]  # The CLI options taken from the previous `send` of this path.
 
 
 class TorrentResult(FrozenStruct):

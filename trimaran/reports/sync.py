@@ -1,10 +1,6 @@
 """Result types for synced folders, and for the progress of a rollout.
 
-A synced folder has one share (a named file or folder of a group) or all shares of a group. Depending on its
-mode, it downloads new versions, publishes local changes, or does both. The hook is the user's `--exec` command.
-A rollout sums up what the syncing devices have reported to the trackers. The status "unwanted" means that the
-device's options exclude the share. An access key is a credential that many devices share. A size limit of 0 is
-unlimited.
+The status "unwanted" means that the device's options exclude the share. A size limit of 0 is unlimited.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Preprocessing of the command line, for syntax that the cyclopts parser does not accept.
 
 The option and command names below repeat those of `CommonOptions` and `COMMANDS`, and must be kept in step
-with them. A home is the directory with a device's keys, settings and state.
+with them.
 """
 
 from __future__ import annotations

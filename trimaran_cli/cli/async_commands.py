@@ -13,7 +13,7 @@ from peer.daemon.log import log_to_home
 def run_async(command: Coroutine[Any, Any, object], home: Path) -> object:
     """Run a command until it ends. Ctrl-C cancels it, so that it can clean up.
 
-    Warnings and errors are logged in `home`, the directory with this device's settings and state.
+    Warnings and errors are logged in `home`.
     """
     log_to_home(home)
     return event_loop.run(command)

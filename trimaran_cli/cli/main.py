@@ -4,9 +4,7 @@
 that are slow to load are imported only when needed.
 
 A command is a function that returns None or an exit code, or a coroutine that does. Its parameter `common`
-receives the global options. Most commands call the daemon of a home, the directory with this device's keys,
-settings and state. An access key (`TRIMARAN_KEY`) is a secret that logs a home in to one group without an
-account.
+receives the global options.
 """
 
 from __future__ import annotations
@@ -111,9 +109,7 @@ def _run(arguments: list[str]) -> int:
         # `resolved` completes the flags from the environment and the settings files.
         common = bound.arguments["common"] = bound.arguments.get("common", DEFAULTS).resolved()
     for folder in filter(None, map(bound.arguments.get, _FOLDERS_WITH_KEYS)):
-        reject_foreign_owner(
-            Path(folder)
-        )  # This raises if another user has created it in a place such as /tmp.
+        reject_foreign_owner(Path(folder))  # Another user may have created it in a place such as /tmp.
     treat_signals_as_ctrl_c()
     if common is not None:
         if common.home_folder == NO_HOME and words[0] not in ("tracker", "cluster", "demo"):

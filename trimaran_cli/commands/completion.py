@@ -2,9 +2,8 @@
 
 Cyclopts generates the scripts for commands and options, and this module adds groups and shares.
 
-A share is a named file or folder in a group, written GROUP/NAME. On Tab, the scripts run the hidden command
-`trimaran --complete-names`, which calls `names`. That asks the daemon, Trimaran's background process, if it
-is running. `PLACES` in the scripts is replaced with `_NAME_POSITIONS`.
+On Tab, the scripts run the hidden command `trimaran --complete-names`, which calls `names`. `PLACES` in the
+scripts is replaced with `_NAME_POSITIONS`.
 """
 
 from __future__ import annotations

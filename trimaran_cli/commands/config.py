@@ -1,8 +1,4 @@
-"""The `config` command.
-
-The settings belong to a home, the directory with this device's keys and state. The home's daemon (its
-background process) validates and saves a change. The docstring of the command is its `--help` text.
-"""
+"""The `config` command."""
 
 from __future__ import annotations
 

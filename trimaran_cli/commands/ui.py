@@ -1,8 +1,4 @@
-"""The `ui` command, which opens the web UI in a browser.
-
-The daemon, the background process of this device's home (its state directory), serves the web UI. In a
-home that knows no tracker, it serves the welcome page instead.
-"""
+"""The `ui` command, which opens the web UI in a browser."""
 
 from __future__ import annotations
 

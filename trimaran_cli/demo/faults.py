@@ -1,7 +1,6 @@
 """Fault injection for the demo: kills the Raft leader and then a seeder as the download progresses.
 
-The leader is one of three trackers, the servers that hold only metadata. ana and ben are the demo's two
-seeders, so the download survives both kills.
+ana and ben are the demo's two seeders, so the download survives both kills.
 """
 
 from __future__ import annotations
@@ -37,7 +36,6 @@ class FaultInjector:
         self.report: dict[str, Any] = {}  # What was killed, for the `--json` output.
 
     def on_progress(self, progress: Progress) -> None:
-        """Start the kills that are due at this progress of the download."""
         if progress.size_bytes <= 0:  # The size is not known yet.
             return
         self._swarm = progress.swarm or self._swarm

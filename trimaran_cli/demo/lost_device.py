@@ -1,7 +1,6 @@
 """The demo's last step: a sharer's device is destroyed, and a member downloads the file from a replica.
 
-A replica is a device that stores a group's files for redundancy. ana shares, dan has the replica, and cho
-downloads. Each user's home (keys, settings and state) is a folder of that name.
+ana shares, dan has the replica, and cho downloads. Each user's home is a folder of that name.
 """
 
 from __future__ import annotations

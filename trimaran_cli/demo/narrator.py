@@ -44,7 +44,6 @@ class Narrator:
             self._console.print(Padding(swarm_view(swarm), (1, 0, 1, 9), expand=False))
 
     def finish(self, *, is_equal: bool) -> None:
-        """Print the result of the demo."""
         seconds = time.monotonic() - self._started_at
         result = "the copy equals the original." if is_equal else "the copy DIFFERS from the original."
         self._console.print(
@@ -52,5 +51,4 @@ class Narrator:
         )
 
     def save_picture(self, path: Path) -> None:
-        """Write everything that was printed to an SVG file."""
         self._console.save_svg(str(path), title="trimaran demo")

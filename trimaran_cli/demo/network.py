@@ -1,8 +1,4 @@
-"""The demo's trackers and peers, which are real local processes with all their files in one directory.
-
-The trackers are a three-node Raft cluster that stores accounts, groups and file lists. Each user has a home
-(a state directory, named after the user) with one daemon, the peer process. A call starts it on demand.
-"""
+"""The demo's trackers and peers, which are real local processes with all their files in one directory."""
 
 from __future__ import annotations
 
@@ -94,7 +90,6 @@ class Network:
         *,
         bytes_per_second: int,
     ) -> DownloadResult:
-        """Download a file with the user's peer."""
         to, report = self.folder / f"downloads-of-{user}", _on_this_loop(on_progress)
         return await self.call(
             user,

@@ -2,8 +2,8 @@
 
 dan has only a part of the file, so some pieces are rarer than others.
 
-Trackers are the Raft-replicated servers that store accounts, groups and file lists. Two more steps follow:
-cho is removed from the group during a download, and a file survives the loss of its sharer on a replica.
+Two more steps follow: cho is removed from the group during a download, and a file survives the loss of its
+sharer on a replica.
 """
 
 from __future__ import annotations

@@ -78,9 +78,7 @@ def _change_role(ask: Questions) -> list[str]:
     return ["member", "role", group, ask.choose_member(group), ask.choose_role()]
 
 
-MORE_CHOICE = Choice(
-    "More choices", lambda _: []
-)  # The menu loop recognizes this entry, and shows `SIGNED_IN_MENU`.
+MORE_CHOICE = Choice("More choices", lambda _: [])  # The menu loop shows `SIGNED_IN_MENU` for this entry.
 
 FIRST_RUN_MENU: tuple[Section, ...] = (
     Section(

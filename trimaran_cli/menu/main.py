@@ -2,9 +2,6 @@
 
 Each choice becomes a command line, which is printed before it runs. The menu thus has no features of its own, and
 teaches the commands.
-
-`MenuSession` reads the home, the directory with this device's settings and state, and keeps its daemon
-running. A home that knows no tracker cluster gets the setup choices first.
 """
 
 from __future__ import annotations

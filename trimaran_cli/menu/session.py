@@ -1,9 +1,6 @@
 """The menu's access to the home and its daemon.
 
 Chosen settings go into the environment, where commands read them.
-
-A home is the directory with this device's keys, settings and state. Its daemon, the background process that
-shares files, starts on demand and exits when it is idle. A `MenuSession` is one run of the menu, not a login.
 """
 
 from __future__ import annotations

@@ -1,8 +1,4 @@
-"""Discovery of this device's IPv4 addresses.
-
-An embedded tracker (one on a user's own device) uses them for its initial configuration and to detect
-address changes.
-"""
+"""Discovery of this device's IPv4 addresses."""
 
 from __future__ import annotations
 
@@ -15,9 +11,7 @@ import ifaddr
 
 LOOPBACK: Final = "127.0.0.1"
 HOSTS_MAX: Final = 4
-_DEFAULT_ROUTE_PROBE: Final = (
-    "192.0.2.1"  # A documentation address (RFC 5737), so only the default route matches it.
-)
+_DEFAULT_ROUTE_PROBE: Final = "192.0.2.1"  # Only the default route matches it (RFC 5737).
 # Name prefixes of bridges to local containers and virtual machines.
 _VIRTUAL_INTERFACES: Final = ("docker", "br-", "virbr", "veth", "lxcbr", "lxdbr", "podman", "cni", "vmnet")
 

@@ -1,7 +1,6 @@
 """Finds free TCP ports for a home's peer and embedded tracker, and for the demo.
 
-A home is a device's state directory, and an embedded tracker is one that its daemon runs. A port is only
-probed, not reserved, so another process may take it before the caller binds it.
+A port is only probed, not reserved, so another process may take it before the caller binds it.
 """
 
 from __future__ import annotations

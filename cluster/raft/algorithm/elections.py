@@ -4,9 +4,9 @@ When its election timeout expires, a node first asks the other voters whether th
 increments its term only if a majority would, so a node that rejoins after a partition cannot depose a healthy
 leader. `Raft` passes vote messages to `Elections`, and calls `tick` while this node is not the leader.
 
-`state.host` is the rest of the node, through which messages are sent. `state.when_durable` runs its action
-after the next fsync, and drops it if the term has changed by then. `state.count_vote` does not detect
-duplicates, so `_votes` must. A node with a full disk cannot persist a vote, and so neither votes nor stands.
+`state.when_durable` runs its action after the next fsync, and drops it if the term has changed by then.
+`state.count_vote` does not detect duplicates, so `_votes` must. A node with a full disk cannot persist a
+vote, and so neither votes nor stands.
 """
 
 from __future__ import annotations
@@ -19,8 +19,6 @@ from cluster.raft.messages import PreVote, RequestPreVote, RequestVote, TimeoutN
 
 
 class Elections:
-    """The election timer, the candidate's side of an election, and the voter's side."""
-
     def __init__(self, state: RaftState, replication: Replication) -> None:
         self._state = state
         self._replication = replication
@@ -37,7 +35,6 @@ class Elections:
     # -- timer
 
     def reset_timer(self) -> None:
-        """Restart the election timer with a randomized timeout."""
         seconds = self._runtime.random.uniform(
             self._settings.election_seconds_min, self._settings.election_seconds_max
         )
@@ -56,7 +53,6 @@ class Elections:
         self._deadline = min(self._deadline, soon)
 
     def tick(self, now: float) -> None:
-        """Start a pre-vote if the election timeout has expired."""
         if now < self._deadline:
             return
         self.reset_timer()
@@ -89,7 +85,6 @@ class Elections:
         state.host.send(node_id, PreVote(state.term, m.round, granted))
 
     def on_pre_vote(self, node_id: str, m: PreVote) -> None:
-        """Count a pre-vote, and start the election once a majority has granted one."""
         state = self._state
         if m.term > state.term:
             state.step_down(m.term)

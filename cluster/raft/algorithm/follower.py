@@ -1,11 +1,8 @@
 """The follower's side of log replication (Raft paper, 5.3): appending entries and acknowledging them.
 
-An entry is acknowledged only after it is on disk. `Raft` passes AppendEntries messages to `Follower`.
-`ReadBarriers` and `SnapshotInstallation` also use it to recognize the leader and to respond.
+An entry is acknowledged only after it is on disk.
 
-`state.host` is the rest of the node, and `state.journal` is the log, which is subscripted by list offset
-rather than by log index. The log is never empty, and its first entry is committed. A hash of 0 means unknown.
-Every response echoes the request's `sent_at`, a time on the leader's clock.
+A hash of 0 means unknown. Every response echoes the request's `sent_at`, a time on the leader's clock.
 """
 
 from __future__ import annotations

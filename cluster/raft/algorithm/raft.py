@@ -6,10 +6,6 @@ interface.
 
 Three actions must wait for an fsync: sending a vote, acknowledging entries, and counting the leader's own log
 towards a majority.
-
-`stopped` means that the node has halted. `is_diverged` means that a bug has made its state machine differ
-from the majority's, so it applies nothing until it has loaded the leader's snapshot. The journal is the log,
-and is subscripted by list offset rather than by log index.
 """
 
 from __future__ import annotations

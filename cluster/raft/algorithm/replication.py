@@ -1,13 +1,11 @@
 """The leader's side of log replication (Raft paper, 5.3): sending entries and advancing the commit index.
 
 AppendEntries messages are pipelined, and the leader writes to its own disk in parallel with the followers
-(Raft thesis, 10.2). `Elections` calls `start_leading`, `Proposals` and `MembershipChanges` call `append`, and
-`Raft` passes in acknowledgements and ticks.
+(Raft thesis, 10.2).
 
-`state.host` is the rest of the node, and `state.journal` is the log, which is subscripted by list offset
-rather than by log index. `state.others` includes learners, but only `state.other_voters` count towards a
-majority, and the leader itself counts only while it is a voter. A follower acknowledges only what it has
-synced, so `match_index` is durable. A `match_index` of 0 means unknown.
+`state.others` includes learners, but only `state.other_voters` count towards a majority, and the leader
+itself counts only while it is a voter. A follower acknowledges only what it has synced, so `match_index` is
+durable. A `match_index` of 0 means unknown.
 """
 
 from __future__ import annotations
@@ -29,7 +27,7 @@ class Replication:
         self._state = state
         self._settings = state.settings
         self._runtime = state.runtime
-        self._heartbeat_at = -math.inf  # When the last heartbeat was sent.
+        self._heartbeat_at = -math.inf
         self._is_commit_notice_scheduled = False  # Whether a call to `_notify_followers` is scheduled.
 
     def start_leading(self) -> None:

@@ -2,11 +2,9 @@
 
 `RaftState` extends `SyncObjAdapter` with the membership, the followers' progress and the disk-full flag. It
 also provides the two operations that every component needs: waiting for durability and stepping down.
-`RaftHost` is the algorithm's interface to the rest of the node, which `RaftCore` implements.
 
-The journal is the write-ahead log with the entries, the term and the vote. Its changes are buffered, so any
-message that depends on one must be sent through `when_durable`. `noop_index` is the entry that began this
-node's term as leader. Code that may have changed the role, term or leader must call `notify_if_changed`.
+The journal's changes are buffered, so any message that depends on one must be sent through `when_durable`.
+Code that may have changed the role, term or leader must call `notify_if_changed`.
 """
 
 from __future__ import annotations

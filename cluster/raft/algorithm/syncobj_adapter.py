@@ -9,10 +9,9 @@ timers, sockets, files and replication are not used, because they can lose ackno
 To apply a rule, a method builds the message that PySyncObj would have received from the network, and reads the
 response from a fake transport. `_SyncObj__x` is Python's mangled name for the private attribute `SyncObj.__x`.
 
-The journal is the log. `journal[n]` is its nth stored entry, a (command, index, term) tuple. It is never empty:
-its first entry is committed, and serves as the previous entry for the rest. The journal buffers changes, so
-nothing is durable when a method returns: callers must wait for the fsync before they send a vote or an
-acknowledgement.
+`journal[n]` is its nth stored entry, a (command, index, term) tuple. It is never empty: its first entry is
+committed, and serves as the previous entry for the rest. The journal buffers changes, so nothing is durable
+when a method returns: callers must wait for the fsync before they send a vote or an acknowledgement.
 """
 
 from __future__ import annotations

@@ -4,10 +4,9 @@ A new node joins as a learner, which does not count towards majorities. The lead
 once it has caught up, even if an earlier leader added it. `OperatorRequests` starts a change, and
 `MembershipChanges` reports the outcome when the new configuration is committed.
 
-`on_outcome` gets a message and one of "done", "refused" (no effect), "busy" (no effect; retry soon) and
-"unknown" (may still take effect). A configuration is active as soon as it is appended, so
-`membership.current` may be uncommitted. Safety depends on `_reason_to_reject`: a change may be appended only
-after the previous one, and an entry of the leader's own term, have been committed.
+A configuration is active as soon as it is appended, so `membership.current` may be uncommitted. Safety
+depends on `_reason_to_reject`: a change may be appended only after the previous one, and an entry of the
+leader's own term, have been committed.
 """
 
 from __future__ import annotations

@@ -2,11 +2,10 @@
 
 The leader briefly pauses proposals so that the successor can catch up, and then sends it TimeoutNow to start
 an election. The election needs two fsyncs, which may be slow, so the caller keeps waiting for the outcome
-after the pause has ended. `OperatorRequests` and `DivergenceCheck` start transfers.
+after the pause has ended.
 
-`state.host` is the rest of the node, through which messages are sent. Deadlines are monotonic seconds. Each
-started transfer reports exactly one outcome, through `_end`. If a node other than the successor wins, the
-outcome is still `done`.
+Deadlines are monotonic seconds. Each started transfer reports exactly one outcome, through `_end`. If a node
+other than the successor wins, the outcome is still `done`.
 """
 
 from __future__ import annotations
@@ -106,7 +105,6 @@ class LeadershipTransfer:
         if not state.is_leader:
             self._end("done", state.leader_id)
         elif state.term > transfer.term:
-            # An election took place, and this node won it.
             self._end("refused", f"Node {transfer.successor} lost the election, so the leader is unchanged.")
 
     def tick(self, now: float) -> None:

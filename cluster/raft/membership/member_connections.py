@@ -1,8 +1,4 @@
-"""Keeps the transport's connections in line with the active configuration.
-
-This node dials every other voter and learner. `Membership` calls `update` whenever the members or their
-addresses change.
-"""
+"""Keeps the transport's connections in line with the active configuration."""
 
 from __future__ import annotations
 

@@ -1,8 +1,7 @@
 """Tracks the cluster configuration that this node's log defines.
 
 A configuration takes effect as soon as it is appended, whether or not it is committed (Raft thesis, 4.1). It
-is rolled back if its entry is overwritten, and is read from the log again after a restart. `RaftCore` reports
-every log change to `Membership`.
+is rolled back if its entry is overwritten, and is read from the log again after a restart.
 
 `Membership` also decides which nodes may connect, and notifies removed nodes. `MembershipChanges` creates new
 configurations.
@@ -150,7 +149,6 @@ class Membership:
         return self._introduced.configuration.members
 
     def may_connect(self, node_id: str) -> bool:
-        """Whether the node may connect."""
         return any(node.node_id == node_id for node in self._may_connect())
 
     def find_by_fingerprint(self, fingerprint: str) -> str | None:

@@ -3,10 +3,8 @@
 `RaftCore` accepts these requests on any node, but only the leader can execute them. Every other node forwards
 the request in a `ControlRequest` and relays the outcome to the caller.
 
-An operator is an administrator of the cluster, whom the HTTP layer has already authorized. `on_outcome` gets
-a message and one of "done", "refused" (no effect), "busy" (no effect; retry soon) and "unknown" (may still
-take effect). Request numbers start at `origin`, which is random for each process, so that a late response to
-an earlier process matches no request.
+Request numbers start at `origin`, which is random for each process, so that a late response to an earlier
+process matches no request.
 """
 
 from __future__ import annotations
@@ -63,7 +61,6 @@ class OperatorRequests:
             on_outcome("refused", f"Unknown request {action!r}: the nodes run different versions.")
 
     def on_request(self, node_id: str, m: ControlRequest) -> None:
-        """Execute a request that another node has forwarded."""
         state = self._state
 
         def response(outcome: str, message: str) -> None:
@@ -78,7 +75,6 @@ class OperatorRequests:
             response("refused", "The request is malformed. Nothing was changed.")
 
     def on_response(self, _node_id: str, m: ControlResponse) -> None:
-        """Relay the leader's response to the caller of a forwarded request."""
         self._end(m.request, m.outcome, m.message)
 
     def tick(self, now: float) -> None:

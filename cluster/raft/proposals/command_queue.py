@@ -1,7 +1,4 @@
-"""A FIFO queue, with deadlines, of submitted commands that have not been batched yet.
-
-`Proposals` adds commands one at a time, and takes many at once to build a batch.
-"""
+"""A FIFO queue, with deadlines, of submitted commands that have not been batched yet."""
 
 from __future__ import annotations
 
@@ -35,7 +32,6 @@ class CommandQueue:
         self._count(item)
 
     def put_back(self, items: Sequence[QueuedCommand]) -> None:
-        """Return previously taken commands to the head of the queue, in order."""
         self._commands.extendleft(reversed(items))
         for item in items:
             self._count(item)
@@ -60,7 +56,6 @@ class CommandQueue:
         return taken
 
     def take_expired(self, now: float) -> list[QueuedCommand]:
-        """Take the commands whose deadline has passed."""
         if now < self._next_deadline:
             return []
         items = self.take_all()

@@ -1,7 +1,7 @@
 """The leader's queue of batches that followers have forwarded, with deduplication.
 
-`Proposals` adds batches as they arrive, and takes them when it appends an entry. A follower resends its
-batches after reconnecting, so a batch can arrive twice. The leader appends it only once.
+A follower resends its batches after reconnecting, so a batch can arrive twice. The leader appends it only
+once.
 
 A batch is (origin, sequence, commands). `origin` identifies the proposing process, which numbers its batches
 upwards from 1 and sends them in that order. A `ForwardRejected` promises that the batch was never appended

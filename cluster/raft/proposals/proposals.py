@@ -13,8 +13,7 @@ A batch that never appears in the log is resolved as follows:
   `Rejected`.
 
 A batch is identified by `origin`, a random number for this process, and its sequence number. The leader drops
-a resent batch by that pair. A journal position numbers the records of the write-ahead log, and is not a log
-index. `state.host` is the rest of the node.
+a resent batch by that pair.
 """
 
 from __future__ import annotations
@@ -268,7 +267,6 @@ class Proposals:
         self._applied_term = max(self._applied_term, term)
 
     def report_results(self) -> None:
-        """Deliver the stored results to their callers."""
         results, self._results = self._results, []
         for on_outcome, outcome in results:
             with suppress(Exception):  # An exception in one callback must not interrupt applying the log.
@@ -277,7 +275,6 @@ class Proposals:
             self.propose_soon()
 
     def tick(self, now: float) -> None:
-        """Time out the proposals whose deadline has passed."""
         for batch in list(self._in_flight.values()):
             if batch.deadline <= now:
                 self._end_expired(batch, now)
@@ -302,7 +299,6 @@ class Proposals:
             self._end(item, rejection)
 
     def reject_new(self, rejection: Rejected) -> None:
-        """Reject all future proposals."""
         self._rejection = rejection
 
     @property

@@ -1,11 +1,7 @@
 """Crash recovery at startup: opens the journal, loads the latest snapshot, and reconciles the two.
 
-`RaftCore` calls `recover` once, before the node joins the cluster. `Journal` and `SnapshotStore` validate
-their own files.
-
-The journal is the write-ahead log with the entries, the term and the vote. `settings.may_create` is true only
-on a node's first start. Later, a missing journal is an error, because the node would forget how it voted.
-`settings.founders` are the cluster's initial members.
+`settings.may_create` is true only on a node's first start. Later, a missing journal is an error, because the
+node would forget how it voted. `settings.founders` are the cluster's initial members.
 """
 
 from __future__ import annotations

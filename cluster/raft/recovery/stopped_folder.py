@@ -3,8 +3,7 @@
 `read_folder` replays the folder of a stopped node without modifying it. `write_folder` creates the folder of
 a new single-node cluster from the recovered state. The tracker's recovery commands use both.
 
-The folder holds snapshots and the journal, which is the write-ahead log. `read_folder` takes no lock, so the
-caller must ensure that the node is not running.
+`read_folder` takes no lock, so the caller must ensure that the node is not running.
 """
 
 from __future__ import annotations

@@ -1,12 +1,11 @@
 """Takes a snapshot of the state machine when the log has grown, and then compacts the log (Raft paper, 7).
 
-`RaftCore` calls `tick`, which starts a snapshot when one is due. The state is serialized in time slices of a
-few milliseconds, so the event loop stays responsive. The log is compacted only after the snapshot is durable.
-Compaction keeps the most recent entries, so a slightly lagging follower does not need a snapshot.
+The state is serialized in time slices of a few milliseconds, so the event loop stays responsive. The log is
+compacted only after the snapshot is durable. Compaction keeps the most recent entries, so a slightly lagging
+follower does not need a snapshot.
 
 `freeze` returns an immutable view of the state, so entries can be applied while it is serialized. A diverged
-node, whose state a bug has made differ from the majority's, must not save that state. `state.host.fail` stops
-the node.
+node must not save its state.
 """
 
 from __future__ import annotations
@@ -27,8 +26,6 @@ _LOADED_BYTES_PER_SECOND = 4 << 20  # An estimate of how fast a node loads a sna
 
 
 class _Writing(NamedTuple):
-    """A snapshot that is being written."""
-
     last_index: int  # The last index that the snapshot includes.
     slices: Iterator[bytes]
     writer: SnapshotWriter

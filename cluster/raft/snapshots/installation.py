@@ -5,9 +5,8 @@ diverged. `RaftCore` passes in the chunks, which are written to a temporary file
 complete and durable, it is loaded in time slices of a few milliseconds. Only then do the log and the commit
 index advance.
 
-A node has diverged if a bug has made its state machine differ from the majority's. It then needs a snapshot
-that covers everything it has applied, although its log is complete. The loader leaves the current state
-untouched until `finish`. `state.host` is the rest of the node, and its `fail` stops the node.
+A diverged node needs a snapshot that covers everything it has applied, although its log is complete. The
+loader leaves the current state untouched until `finish`.
 """
 
 from __future__ import annotations

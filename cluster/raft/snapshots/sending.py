@@ -4,10 +4,8 @@
 `DivergenceCheck` requests one to repair a diverged follower. The latest snapshot is sent in chunks with a
 sliding window. The follower responds to each chunk with the offset that it needs next.
 
-A follower has diverged if a bug has made its state machine differ from the majority's. A normal transfer ends
-when the follower's match index reaches the start of the leader's log (`on_log_acknowledged`), and a repair
-ends when `repair` no longer names the follower. `state.host` is the rest of the node, and its `fail` stops
-the node.
+A normal transfer ends when the follower's match index reaches the start of the leader's log
+(`on_log_acknowledged`), and a repair ends when `repair` no longer names the follower.
 """
 
 from __future__ import annotations
@@ -25,10 +23,8 @@ _STALLED_SECONDS = 15.0
 
 @dataclass(slots=True, kw_only=True)
 class _Transfer:
-    """The transfer of one snapshot to one follower."""
-
     meta: SnapshotMeta
-    next_offset: int = 0  # The offset of the next chunk to send.
+    next_offset: int = 0
     # The follower has all bytes before this offset. Decreases if the follower starts over.
     acknowledged: int = 0
     acknowledged_at: float  # When `acknowledged` last changed.

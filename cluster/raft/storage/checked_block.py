@@ -4,9 +4,6 @@ A block shows whether a file is of the wrong type, from a newer version, or corr
 is:
 
     8 bytes magic | u16 format version | u32 body length | u32 CRC-32 of everything else | msgpack body
-
-The journal and snapshot formats define the bodies. This module also builds the startup errors that they
-share.
 """
 
 from __future__ import annotations

@@ -22,7 +22,6 @@ bytes from the segment header, which a command can contain only by chance. A mar
 chain, and its CRC is seeded with 0.
 
 The commit hint is a lower bound on the commit index, up to which a restarted node may apply entries at once.
-A checked block is a body with magic bytes, a format version and a CRC.
 """
 
 from __future__ import annotations
@@ -61,8 +60,6 @@ _MARK_PAYLOAD = struct.Struct("<8sQQ")
 
 
 class Identity(msgspec.Struct, frozen=True):
-    """The node that a journal belongs to."""
-
     node_id: str
     cluster_id: str
 

@@ -3,14 +3,6 @@
 Recovery discards two things that cannot contain acknowledged data: a torn write in the last batch, and a
 segment whose creation was interrupted. It raises `ConsensusStartError` for any other corruption, a missing
 segment, another node's journal, or an unknown or newer format.
-
-`Journal` calls `create` and `recover`. `JournalWriter` calls `create_segment` to roll over to a new segment.
-
-The journal is Raft's write-ahead log: numbered segment files, and a head file that names the last segment. A
-position numbers a record over the journal's whole life. Each batch starts with a mark that holds its first
-position, and is written only after the previous batch was synced. A later mark therefore proves that an
-invalid record was once durable, which makes it corruption rather than a torn write. The segment's random salt
-lets marks be found in damaged data.
 """
 
 from __future__ import annotations

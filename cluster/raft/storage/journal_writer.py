@@ -9,9 +9,8 @@ If the disk is full, `disk_full` is set, and the batch stays in memory and is re
 fsync is fatal, because the contents of the disk are unknown afterwards: `on_fatal` is called once, and
 `synced_position` never advances again.
 
-A position numbers a record over the journal's whole life, and is not a Raft log index. Each batch starts with
-a mark, a record that recovery takes as proof that everything before it was durable. A batch must therefore
-never be written before the previous one is synced. The commit hint is a lower bound on the commit index.
+Each batch starts with a mark, which recovery takes as proof that everything before it was durable. A batch
+must therefore never be written before the previous one is synced.
 """
 
 from __future__ import annotations
@@ -168,9 +167,7 @@ class JournalWriter:
         self.next_index = index
 
     def record_reset(self, index: int, term: int) -> None:
-        """Record that the log is now the single entry (index, term), and delete older segments once that is
-        durable.
-        """
+        """Record a reset to the single entry (index, term). Older segments are deleted once it is durable."""
         self._record(encode_reset(index, term, self._checksum))
         self._remove_entries(0)  # Index 0 removes all entries.
         self.next_index = index + 1
@@ -255,7 +252,6 @@ class JournalWriter:
         self._syncer.submit(finish, lambda _outcome: None)
 
     def _state(self) -> _LogState:
-        """Return the state after the last record."""
         return _LogState(self.last_position, self._checksum, self.next_index, self.term, self.voted_for)
 
     def _next_batch(self) -> _Batch:

@@ -10,8 +10,7 @@
 The digest is a SHA-256 of the index, term, configuration and payload. Snapshots with the same digest are
 identical, so a follower can resume a transfer from a new leader.
 
-A checked block is a body with magic bytes, a format version and a CRC. File names are zero-padded, because
-their readers find the newest snapshot by sorting the names.
+File names are zero-padded, because their readers find the newest snapshot by sorting the names.
 """
 
 from __future__ import annotations

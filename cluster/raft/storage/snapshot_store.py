@@ -5,11 +5,9 @@ the leader. Once complete, verified and synced, the file is renamed and older sn
 files left by a shutdown or crash are deleted at the next start.
 
 The sync thread writes and syncs a snapshot in pieces, by default of 256 KiB. Each file submits one piece at a
-time, so a large snapshot does not delay the journal's writes for long. `SnapshotCreation`, `SnapshotSending`
-and `SnapshotInstallation` decide when snapshots are written and read.
+time, so a large snapshot does not delay the journal's writes for long.
 
-The sync thread (`syncer`) is the node's single disk worker. It runs operations in submission order, and calls
-each one's `done` on the event loop. This order lets a file be closed or removed without a lock.
+The sync thread runs operations in submission order, which lets a file be closed or removed without a lock.
 """
 
 from __future__ import annotations

@@ -4,8 +4,8 @@ After the TLS handshake, the dialling node sends `Hello`, and the other node acc
 then flow in both directions. Outgoing messages are queued, and are written together once per event loop
 iteration. `Transport` creates and owns the connections.
 
-The greeting is that exchange of `Hello` and `Welcome` or `Reject`. TLS proves only that the cluster's CA
-certified the remote key, so no message is delivered until the greeting has tied that key to a node id.
+TLS proves only that the cluster's CA certified the remote key, so no message is delivered until the greeting
+has tied that key to a node id.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ class TransportLimits:
     queue_bytes_max: int = 64 * 1024 * 1024  # A connection is closed if its send queue exceeds this size.
     # The maximum number of incoming connections that have not completed the greeting.
     pending_max: int = 64
-    handshake_seconds: float = 3.0  # The timeout for the TLS handshake.
+    handshake_seconds: float = 3.0
     greeting_seconds: float = 2.0  # The timeout for the greeting, which follows that handshake.
     connect_seconds: float = 0.7  # The timeout for name resolution and the TCP connection.
     # The pause between attempts to dial a node doubles from the minimum to the maximum.

@@ -1,8 +1,4 @@
-"""The interfaces between the Raft core and its network transport.
-
-`Transport` implements `Connections` with sockets, and the simulation implements it in memory. `RaftCore`
-implements `ConnectionEvents`.
-"""
+"""The interfaces between the Raft core and its network transport."""
 
 from __future__ import annotations
 
@@ -13,8 +9,6 @@ from cluster.raft.messages import Message
 
 
 class Connections(Protocol):
-    """The connections to the other nodes."""
-
     def send(self, node_id: str, message: Message) -> bool:
         """Queue a message; return False if there is no connection. Messages arrive in order, at most once."""
 

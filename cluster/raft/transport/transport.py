@@ -1,7 +1,5 @@
 """The TCP and mutual TLS implementation of `Connections`: listening, dialling and authentication.
 
-`RaftNode` opens and closes the transport, and `RaftCore` sends messages through it.
-
 * Connecting: a node redials every node passed to `dial` whenever it has no connection to that node, with
   exponential backoff and jitter. A connection carries messages in both directions. If two nodes dial each
   other simultaneously, both connections stay open, and each node sends on its first.
@@ -65,9 +63,7 @@ class Transport:
         client_tls: ssl.SSLContext | None,
         limits: TransportLimits | None = None,
     ) -> None:
-        """With `listen_port` 0, `open` picks a free port and stores it in `port`. Pass both TLS contexts or
-        neither.
-        """
+        """Pass both TLS contexts or neither. With `listen_port` 0, `open` stores a free port in `port`."""
         assert (server_tls is None) == (client_tls is None)
         self.node_id = node_id
         self.cluster_id = cluster_id
@@ -129,7 +125,6 @@ class Transport:
             self._listener = None
 
     def send(self, node_id: str, message: Message) -> bool:
-        """Queue a message; return False if there is no connection."""
         remote = self._remote_nodes.get(node_id)
         if remote is None or not remote.connections:
             return False

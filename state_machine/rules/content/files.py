@@ -2,10 +2,6 @@
 
 Removing a file removes the swarms of all its versions. It also revokes the tokens for their manifests, unless
 another file in the group has the same content. The file can be restored later.
-
-A file's *owner* is the member who first shared it. A *manifest id* identifies the content of a version, and a
-*token* is what a member shows to other peers to download. A *trusted* member is neither a reader nor an
-access key. A rule that raises `RuleError` is rolled back, together with the events that it added to `draft`.
 """
 
 from __future__ import annotations
@@ -156,10 +152,7 @@ def find_file(state: State, group: str, name: str) -> File:
 
 
 def find_version(state: State, group: str, name: str, number: int | None) -> File:
-    """Return a version of a file, or the current version if `number` is None.
-
-    Raises `RuleError` if it is missing.
-    """
+    """Return a version of a file, or the head if `number` is None. Raises `RuleError` if it is missing."""
     current = find_file(state, group, name)
     if number is None:
         return current
@@ -169,7 +162,6 @@ def find_version(state: State, group: str, name: str, number: int | None) -> Fil
 
 
 def is_owner_or_admin(file: File, user: str, member: Member) -> bool:
-    """Return whether the user is the file's owner or an admin."""
     return user == file.owner or member.is_admin
 
 

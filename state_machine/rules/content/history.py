@@ -13,7 +13,6 @@ history. Otherwise a member can evict only the member's own expired versions. Th
 also evict the expired versions of others. If none has expired, a version from a file watcher still gets in, at
 the cost of another version from a file watcher.
 
-These helpers run inside a rule's transaction, so raising `RuleError` rolls back all changes of the command.
 Times come from the clocks of the nodes that proposed the versions, and may be out of order.
 """
 
@@ -223,10 +222,7 @@ def intermediate_versions(listed: list[File]) -> list[int]:
 
 
 def remove_from_history(state: State, group: str, name: str, versions: list[File]) -> list[str]:
-    """Remove earlier versions from the history.
-
-    Return the manifest ids that the file lost, and remove their swarms.
-    """
+    """Remove earlier versions. Return the manifest ids that the file lost, and remove their swarms."""
     if not versions:
         return []
     for version in versions:

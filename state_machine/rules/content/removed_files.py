@@ -2,11 +2,7 @@
 
 Members can restore the files that a two-way folder has removed.
 
-`remove_file` creates the record of a removed file, and `prune` drops the record after 30 days.
-
-A *replica* is a peer that stores the group's files for redundancy. The trackers store only the record, whose
-key is the revision of the removal. A member's `epoch` is the revision at which the member joined, so the two
-can be compared. A rule that raises `RuleError` is rolled back.
+The record's key is the revision of the removal, so it can be compared with a member's epoch.
 """
 
 from __future__ import annotations

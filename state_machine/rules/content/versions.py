@@ -1,8 +1,6 @@
 """Rules that publish, revert to and remove a version, rename a file with its history, and set its editors.
 
-A file's *owner* is the member who first shared it. An *access key* lets a server publish without an account.
-`require_writer` accepts keys with write access, whereas `require_trusted_member` accepts only people. A rule
-that raises `RuleError` is rolled back, together with the events that it added to `draft`.
+`require_writer` accepts access keys with write access, whereas `require_trusted_member` accepts only people.
 """
 
 from __future__ import annotations
@@ -244,10 +242,7 @@ def remove_version(state: State, command: RemoveVersion, draft: Draft) -> None:
 
 @rule
 def rename_file(state: State, command: RenameFile, draft: Draft) -> Any:
-    """Rename a file and return its view.
-
-    Versions are renumbered only to avoid numbers that the new name has had.
-    """
+    """Rename a file and return its view. Versions are renumbered only if the new name had their numbers."""
     group, name, new_name = command.group, command.name, command.new_name
     actor = require_trusted_member(state, group, command.actor)
     files.check_file_name(new_name, "new_name")
@@ -277,7 +272,6 @@ def rename_file(state: State, command: RenameFile, draft: Draft) -> Any:
 
 @rule
 def set_file_editors(state: State, command: SetFileEditors, draft: Draft) -> Any:
-    """Set who may publish versions of a file, and return its view."""
     group, name, editors = command.group, command.name, command.editors
     actor = require_trusted_member(state, group, command.actor)
     current = files.find_file(state, group, name)

@@ -4,15 +4,9 @@
 changes. A node also calls `plan_announcement` before it proposes a command, because an announcement without
 changes needs no log entry. Most of the logic enforces the quotas on swarm entries.
 
-The terms are:
-
-- Each `SwarmUpdate` of an announcement adds, changes or removes a *swarm entry*: one peer in the swarm of one
-  version. A full announcement is a complete list rather than a delta.
-- A peer counts as online while it has a *lease*. `Peer.has_full_announcement` is reset with each new lease.
-- A *tombstoned* entry is logically deleted, and waits for a background sweep. A *hidden* entry belongs to a
-  peer that members have reported unreachable.
-- A *trusted* member is neither a reader nor an access key. A *replica* stores the group's files for
-  redundancy.
+Each `SwarmUpdate` of an announcement adds, changes or removes a swarm entry. A full announcement is a
+complete list rather than a delta, and `Peer.has_full_announcement` is reset with each new lease. A *hidden*
+entry belongs to a peer that members have reported unreachable.
 """
 
 from __future__ import annotations
@@ -52,7 +46,7 @@ class AnnouncementPlan(Struct):
     ends_lease: bool = False  # If set, the plan has no other changes.
     addresses: tuple[str, ...] | None = None
     whole: bool | None = None  # The new value of `Peer.has_full_announcement`.
-    machine: str | None = None  # The peer's new machine id.
+    machine: str | None = None
     # New and changed entries, by swarm key.
     swarm_entries: dict[str, SwarmEntry] = field(default_factory=dict)
     left_swarms: list[str] = field(default_factory=list)  # Swarm keys.

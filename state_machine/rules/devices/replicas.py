@@ -3,10 +3,6 @@
 There is no central scheduler. Each replica claims the under-replicated files that it finds (see
 `CopyCounter`), and these rules grant only as many claims as are needed. The log also serializes releases,
 so two replicas can never both delete a file in reliance on the other's copy.
-
-A *replica* is a peer that stores a group's files for redundancy, and is *pending* until an admin accepts it.
-A *claim* commits it to store a file from one version on. A granted *release* lets it delete the file. A
-*trusted* member is neither a reader nor an access key. A rule that raises `RuleError` is rolled back.
 """
 
 from __future__ import annotations

@@ -1,10 +1,6 @@
 """The rule that stores the sync status of a device. Rollout reports are computed from these rows.
 
 The rule emits no event, because other peers do not need the status.
-
-A device that syncs a group into a folder reports which files it has, is fetching or failed to get. A
-*rollout* is the resulting progress of one version across all such devices. Revisions count the changes to the
-replicated state, so they order reports without a clock.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Annotated parameter types and validators that several commands share.
 
 Cyclopts builds the options and their help from these annotations, and reports a validator's ValueError as a
-usage error. A node is one server of the tracker cluster, and an operator is an administrator of that cluster.
+usage error.
 """
 
 from __future__ import annotations

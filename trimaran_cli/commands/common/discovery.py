@@ -1,8 +1,4 @@
-"""The peer discovery options for send links, which `send`, `get` and `cat` share.
-
-A send link lets anyone download a file without an account or a tracker. It contains the sender's addresses,
-and these options enable further ways to find peers.
-"""
+"""The peer discovery options for send links, which `send`, `get` and `cat` share."""
 
 from __future__ import annotations
 
@@ -19,8 +15,6 @@ _GROUP = Group("Peer discovery for send links", sort_key=70)
 @Parameter(name="*")
 @dataclass(frozen=True, kw_only=True)
 class DiscoveryOptions:
-    """The command-line form of `Discovery`."""
-
     lan: Annotated[bool, Parameter(group=_GROUP, help="Also discover peers on the local network.")] = False
     dht: Annotated[
         bool, Parameter(group=_GROUP, help="Also discover peers through the public BitTorrent DHT.")
@@ -36,7 +30,6 @@ class DiscoveryOptions:
 
     @property
     def to_discovery(self) -> Discovery:
-        """The options as the library's `Discovery`."""
         return Discovery(
             lan=self.lan, dht=self.dht, dht_nodes=[node for node in self.dht_nodes.split(",") if node]
         )

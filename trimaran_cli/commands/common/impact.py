@@ -1,9 +1,7 @@
 """Warnings for commands that revoke access: a dry run and a confirmation before the change, and a summary after it.
 
 A command calls `dry_run` to learn the `Impact` of its change, and makes the change inside `revoking_keys`.
-The dry run is advisory: the trackers check the change itself. An access key is a secret with which servers
-use a group without an account, and `key.running` counts its online devices. Peers check permissions offline,
-so a peer that has not confirmed a removal may still serve the removed user.
+The dry run is advisory: the trackers check the change itself.
 """
 
 from __future__ import annotations

@@ -1,9 +1,4 @@
-"""The `cat` command, which streams shared files to stdout. `get -o -` uses it too.
-
-A share is a named, versioned file or folder in a group, and a send link names a file that needs no account.
-The daemon (Trimaran's background process) fetches and verifies the bytes, and passes them to `on_data` in
-order. An `Entry` is one file, pinned to a version. The docstring of `cat` is its `--help` text.
-"""
+"""The `cat` command, which streams shared files to stdout. `get -o -` uses it too."""
 
 from __future__ import annotations
 

@@ -1,10 +1,4 @@
-"""The `get` command, which downloads shares, send links and torrents.
-
-A share is a named, versioned file or folder in a group (GROUP/NAME). A send link comes from `trimaran send`,
-and needs no account. The daemon, Trimaran's background process, downloads and verifies; this module checks
-the options and prints the results. Unsafe paths, such as `.git`, are those that can make other programs run
-code. A rate of 0 is unlimited. The docstring of `get` is its `--help` text.
-"""
+"""The `get` command, which downloads shares, send links and torrents."""
 
 from __future__ import annotations
 

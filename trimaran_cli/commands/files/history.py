@@ -1,11 +1,6 @@
 """The commands for the history of a share: `log`, `diff`, `mv`, `rm` and `restore`.
 
-A share is a named file or folder in a group, with numbered versions (GROUP/NAME@N). The trackers store the
-history and check permissions, and devices store the content: members as working copies, and replicas with the
-history. A name can be reused, so `file_id` tells deleted shares apart. Orphaned versions are those that a
-replica has but the trackers lost in a restore from a backup.
-
-`confirm` asks only on a terminal. The docstrings of the commands are their `--help` text.
+A name can be reused, so `file_id` tells deleted shares apart.
 """
 
 from __future__ import annotations

@@ -1,9 +1,7 @@
 """The `ls` command: the shares of a group, the files in a share, deleted shares, and the peers of a share.
 
-A share is a named, versioned file or folder in a group. Peers are the online devices in its swarm, whereas
-holders are all devices with a complete copy, including offline ones. `is_in_replica` marks copies on replicas, the
-devices that store a group's files for redundancy. `as_of` is set only if no tracker was reachable and the
-data comes from the daemon's cache. The docstring of `ls` is its `--help` text.
+Peers are the online devices in a swarm, whereas holders are all devices with a complete copy, including
+offline ones. `as_of` is set only if no tracker was reachable and the data comes from the daemon's cache.
 """
 
 from __future__ import annotations

@@ -1,10 +1,4 @@
-"""The `rollout` command, which shows the progress of a version across the syncing devices.
-
-Each device that syncs a group reports its status to the trackers, which count the reports.
-`Rollout.devices` lists those devices, and `unwanted` counts those whose options exclude the share. An access
-key is a secret that a fleet of servers uses instead of accounts. The docstring of `rollout`
-is its `--help` text.
-"""
+"""The `rollout` command, which shows the progress of a version across the syncing devices."""
 
 from __future__ import annotations
 

@@ -1,9 +1,7 @@
 """The `trash` commands: files on this device that an update has replaced or deleted.
 
-An update is the download of a newer version over an existing copy. The daemon, this device's background
-process, manages the trash. An item's `reason` is "replaced" or "dropped" if the newer version changed or
-deleted the file, "changed" if the file had local edits, and "shared" if it was shared from this device. The
-docstrings of the commands are their `--help` text.
+An item's `reason` is "replaced" or "dropped" if the newer version changed or deleted the file, "changed" if
+the file had local edits, and "shared" if it was shared from this device.
 """
 
 from __future__ import annotations
