@@ -149,7 +149,7 @@ class Elections:
             # before.
             return
         # `grant_vote` adopts a newer term, and applies the paper's rules: one vote per term, and only for an
-        # up-to-date log. A refusal gets no response, so every `Vote` message is a granted vote.
+        # up-to-date log. A denial gets no response, so every `Vote` message is a granted vote.
         if state.grant_vote(node_id, m.term, m.last_log_index, m.last_log_term):
             self.reset_timer()
             state.when_durable(lambda: state.host.send(node_id, Vote(m.term)))
