@@ -32,7 +32,7 @@ lint: setup ## Run ruff, mypy --strict and import-linter.
 lint-web: $(VENV)/biome/.installed ## Check the web UI's JavaScript and CSS with Biome (needs npm). FIX=1 applies fixes.
 	$(VENV)/biome/node_modules/.bin/biome check --error-on-warnings $(if $(FIX),--write)
 
-docs: $(VENV)/.docs ## Build the manual into build/manual. A broken link or anchor is an error.
+docs: $(VENV)/.docs ## Build the manual, build/manual/index.html. A broken link or anchor is an error.
 	$(BIN)/mkdocs build
 
 test: setup ## Run the quick tests, including a real failover and a real transfer (about 3 minutes).

@@ -16,17 +16,48 @@ validation:
   unrecognized_links: warn
   anchors: warn
 
+# The manual loads nothing from other sites, and works without a web server.
 theme:
-  name: readthedocs
-  highlightjs: false # It would be loaded from another site.
-extra_css: [manual.css]
+  name: material
+  font: false
+  features: [content.code.copy, navigation.footer, navigation.sections, search.highlight, toc.follow]
+  palette:
+    - media: "(prefers-color-scheme: light)"
+      scheme: default
+      toggle: {icon: material/weather-night, name: Switch to dark mode}
+    - media: "(prefers-color-scheme: dark)"
+      scheme: slate
+      toggle: {icon: material/weather-sunny, name: Switch to light mode}
+extra:
+  polyfills: [assets/iframe-worker.js] # The offline plugin would otherwise load it from a CDN.
+
+plugins:
+  - search
+  - offline
+  - mkdocstrings:
+      handlers:
+        python:
+          paths: [.]
+          options:
+            docstring_style: null # Docstrings are plain Markdown.
+            extensions: [docs/field_tables.py]
+            filters: ["!^_"]
+            heading_level: 3
+            members_order: source
+            separate_signature: true
+            line_length: 80
+            show_root_heading: true
+            show_root_full_path: false
+            show_signature_annotations: true
+            show_source: false
+            signature_crossrefs: true
 
 markdown_extensions:
+  - md_in_html
+  - pymdownx.highlight
   - pymdownx.superfences # Allows code blocks in lists, if they are indented by four spaces.
-  - pymdownx.highlight:
-      use_pygments: false
   - toc:
-      permalink: "#"
+      permalink: true
 
 nav:
   - Overview: index.md
@@ -66,6 +97,8 @@ nav:
       - reference/ignore.md
       - reference/exit-codes.md
       - reference/python.md
+      - reference/python-api.md
+      - reference/python-results.md
       - reference/fsspec.md
       - reference/tracker-settings.md
       - reference/http.md

@@ -8,20 +8,28 @@ from pathlib import Path
 
 import pytest
 
+from trimaran.client import Client
 from trimaran.errors import Exit
+from trimaran.rpc.method import RpcNamespace
 
 ROOT = Path(__file__).parents[2]
 
 
-@pytest.mark.parametrize("generator", ["generate_cli", "generate_python"])
-def test_reference_is_generated_from_the_code(generator: str) -> None:
-    path = ROOT / "docs" / "reference" / f"{generator}.py"
-    spec = importlib.util.spec_from_file_location(generator, path)
+def test_cli_reference_is_generated_from_the_code() -> None:
+    path = ROOT / "docs" / "reference" / "generate_cli.py"
+    spec = importlib.util.spec_from_file_location(path.stem, path)
     assert spec is not None
     assert spec.loader is not None
     module = importlib.util.module_from_spec(spec)
     spec.loader.exec_module(module)
     assert module.PAGE.read_text(encoding="utf-8") == module.made(), f"run: python {path.relative_to(ROOT)}"
+
+
+def test_python_reference_lists_every_rpc_namespace() -> None:
+    page = (ROOT / "docs" / "reference" / "python-api.md").read_text(encoding="utf-8")
+    namespaces = {Client, *RpcNamespace.__subclasses__()}
+    declared = {f"{namespace.__module__}.{namespace.__name__}" for namespace in namespaces}
+    assert declared <= set(re.findall(r"^::: (\S+)", page, re.MULTILINE))
 
 
 def test_every_exit_code_is_documented() -> None:
