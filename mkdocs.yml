@@ -93,7 +93,12 @@ nav:
       - reference/cli.md
       - reference/settings.md
       - reference/json.md
+      - reference/shares.md
       - reference/sync.md
+      - reference/replicas.md
+      - reference/links.md
+      - reference/web-ui.md
+      - reference/network.md
       - reference/ignore.md
       - reference/exit-codes.md
       - reference/python.md
