@@ -136,7 +136,15 @@ def _moved_files(
         if row.ctime_ns > 0 and row.scope is ContentScope.GROUP
     }
     return {
-        path: (seen, replace(row, status=FileStatus.UNCHANGED, is_dereferenced=seen.is_dereferenced))
+        path: (
+            seen,
+            replace(
+                row,
+                status=FileStatus.UNCHANGED,
+                executable=seen.executable,
+                is_dereferenced=seen.is_dereferenced,
+            ),
+        )
         for path, seen in files.items()
         if (row := known.get((seen.signature, seen.ctime_ns)))
     }

@@ -261,6 +261,19 @@ async def test_the_files_of_a_renamed_directory_are_not_hashed_again(
     assert {call.args[1] for call in hashing.call_args_list} == {len("new")}
 
 
+async def test_an_unpublished_change_of_mode_survives_a_move_of_its_directory(team: Team) -> None:
+    write(team.anas, {"bin/run": "true"})
+    await arrives(team.bens / "bin/run", "true")
+    await team.ana.restart(timings=fast(settle_seconds=600))
+    (team.anas / "bin/run").chmod(0o755)
+    await team.ana.until_sync(lambda report: report.unpublished)
+    await team.ana.restart()  # This scan records the file's new change time.
+    await team.ana.stop()
+    (team.anas / "bin").rename(team.anas / "tools")
+    await team.ana.start(timings=fast())
+    await until(lambda: os.access(team.bens / "tools/run", os.X_OK))
+
+
 @pytest.mark.parametrize(("old", "new", "path"), [("shoot", "2026", "2026/raw"), ("shoot/raw", "cut", "cut")])
 async def test_a_file_that_moves_during_its_update_stays_available(
     team: Team, old: str, new: str, path: str
