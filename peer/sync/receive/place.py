@@ -138,7 +138,11 @@ class Placer:
                 work.has_unlisted_issues = True
             work.issues = issues
             job.advance_base(work)
-            self._store.index.apply_row_changes(copy, outcome.rows, saves_copy=True)
+            try:
+                self._store.index.apply_row_changes(copy, outcome.rows, saves_copy=True)
+            except OSError:
+                copy.is_complete = False  # The paths of this batch are still outstanding.
+                raise
             return outcome
 
         async with live.lock:

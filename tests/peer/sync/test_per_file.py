@@ -15,6 +15,7 @@ import pytest
 from peer.chunks import chunk_file
 from peer.storage import update
 from peer.storage.atomic import DirEntryRef, rename_new
+from peer.storage.index import Index
 from testkit.files import arrives, write
 from testkit.peers.devices import Device, Devices, fails, fast
 from testkit.waiting import until
@@ -272,6 +273,30 @@ async def test_an_unpublished_change_of_mode_survives_a_move_of_its_directory(te
     (team.anas / "bin").rename(team.anas / "tools")
     await team.ana.start(timings=fast())
     await until(lambda: os.access(team.bens / "tools/run", os.X_OK))
+
+
+async def test_the_paths_of_a_batch_that_cannot_be_saved_stay_outstanding(
+    team: Team, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await team.ben.stop()
+    write(team.bens, doc1=None)
+    write(team.anas, doc1=None, photo=(photo := os.urandom(3 * MIB)))
+    await team.ana.until_transfers(lambda rows: rows[0].size_bytes > 3 * MIB)
+    await team.ana.limit(upload=SLOW_BYTES_PER_SECOND)
+    save, failures = Index.apply_row_changes, []
+
+    def fail_once(index: Index, copy: Any, rows: Any, **options: Any) -> None:
+        if "work/doc1" in rows and copy.path == str(team.bens) and not failures:
+            failures.append(rows)
+            raise OSError(errno.ENOSPC, "No space left on device")
+        save(index, copy, rows, **options)
+
+    monkeypatch.setattr(Index, "apply_row_changes", fail_once)
+    await team.ben.start(timings=fast(rescan_seconds=1.0))
+    await until(lambda: bool(failures))
+    await team.ana.limit(upload=0)
+    await arrives(team.bens / "photo", photo)
+    await team.ben.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
 
 
 @pytest.mark.parametrize(("old", "new", "path"), [("shoot", "2026", "2026/raw"), ("shoot/raw", "cut", "cut")])
