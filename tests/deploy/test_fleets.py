@@ -61,7 +61,7 @@ class FleetHost:
 
     def configure_from_unit(self, key: str) -> list[str]:
         """Set the variables of the unit with its drop-in as systemd does, and return its command."""
-        files = (ROOT / "deploy/systemd" / name for name in ("trimaran-peer.service", "follow.conf"))
+        files = (ROOT / "deploy/systemd" / name for name in ("trimaran-peer.service", "mirror.conf"))
         text = (
             self.localize("".join(file.read_text() for file in files)).replace("\\\n", "").replace("$$", "$")
         )
@@ -126,8 +126,8 @@ def test_version_published_from_ci_reaches_every_kind_of_deployment(tmp_path: Pa
     cluster = {"TRIMARAN_TRACKERS": trackers.urls[0], "TRIMARAN_CA": str(trackers.ca)}
     ana = Person(tmp_path / "ana", variables=cluster | {"TRIMARAN_PASSWORD": "a long password"})
     node, server, pod = (FleetHost(tmp_path / name) for name in ("node", "server", "pod"))
-    (follower,) = pod_spec("follower.yaml")["containers"]
-    ready, alive = (follower[probe]["exec"]["command"] for probe in ("readinessProbe", "livenessProbe"))
+    (mirror,) = pod_spec("mirror.yaml")["containers"]
+    ready, alive = (mirror[probe]["exec"]["command"] for probe in ("readinessProbe", "livenessProbe"))
 
     def run_job(name: str, runner: FleetHost) -> None:
         secret, script = ci_guide_jobs()[0][name]
@@ -154,7 +154,7 @@ def test_version_published_from_ci_reaches_every_kind_of_deployment(tmp_path: Pa
         key = ana.answer(*create)["key"]
         daemons = []
         for host, command in (
-            (node, node.configure_from_container(follower, key)),
+            (node, node.configure_from_container(mirror, key)),
             (server, server.configure_from_unit(key)),
         ):
             daemons.append(host.start([*command, "--json"]))

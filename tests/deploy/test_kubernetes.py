@@ -136,18 +136,18 @@ def test_all_manifests_are_accepted_and_their_pods_are_admitted(kubernetes: Kube
     def all_pods_exist() -> bool:
         """Tracker pods stay unscheduled, because nothing provisions their volumes."""
         pods = [(pod["metadata"]["labels"]["app"], pod["spec"].get("nodeName")) for pod in kubernetes.pods()]
-        followers = sorted(node or "" for app, node in pods if app == "trimaran-follower")
+        mirrors = sorted(node or "" for app, node in pods if app == "trimaran-mirror")
         servers = [node for app, node in pods if app == "model-server" and node]
-        return followers == list(NODES) and len(servers) == 2 and pods.count(("trimaran", None)) == 3
+        return mirrors == list(NODES) and len(servers) == 2 and pods.count(("trimaran", None)) == 3
 
     wait_until(all_pods_exist, 180, "all pods", kubernetes.processes)
 
     # Verify that validation is active. A mistyped field is rejected, and the DaemonSet violates the restricted
     # policy only through its init container, host port and host path.
-    follower = (MANIFESTS / "follower.yaml").read_text().partition("---\n")[2]
-    mistyped = kubernetes.run(*apply, "-", stdin=follower.replace("periodSeconds", "period"))
+    mirror = (MANIFESTS / "mirror.yaml").read_text().partition("---\n")[2]
+    mistyped = kubernetes.run(*apply, "-", stdin=mirror.replace("periodSeconds", "period"))
     assert "unknown field" in mistyped.stderr
-    daemon_set = yaml.safe_load(follower.replace("namespace: trimaran-follower", "namespace: default"))
+    daemon_set = yaml.safe_load(mirror.replace("namespace: trimaran-mirror", "namespace: default"))
     assert "violate PodSecurity" in kubernetes.run(*apply, "-", stdin=json.dumps(daemon_set)).stderr
     pod = daemon_set["spec"]["template"]["spec"]
     del pod["initContainers"], pod["containers"][0]["ports"][0]["hostPort"]

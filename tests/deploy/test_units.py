@@ -24,7 +24,7 @@ def read(unit: Path) -> configparser.ConfigParser:
 
 
 @pytest.mark.parametrize(
-    ("name", "drop_in"), [*((unit.name, "") for unit in SERVICES), ("trimaran-peer.service", "follow.conf")]
+    ("name", "drop_in"), [*((unit.name, "") for unit in SERVICES), ("trimaran-peer.service", "mirror.conf")]
 )
 def test_systemd_accepts_the_unit(name: str, drop_in: str, tmp_path: Path) -> None:
     if shutil.which("systemd-analyze") is None:

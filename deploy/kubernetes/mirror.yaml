@@ -1,25 +1,25 @@
-# Mirrors the group `crew` to /var/lib/trimaran-follower/crew on every Kubernetes node.
+# Mirrors the group `crew` to /var/lib/trimaran-mirror/crew on every Kubernetes node.
 # See docs/guides/fleets.md for the steps.
 apiVersion: v1
 kind: Namespace
 metadata:
-  name: trimaran-follower
+  name: trimaran-mirror
   labels:
     pod-security.kubernetes.io/enforce: privileged # Stricter levels forbid hostPath and hostPort.
 ---
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
-  name: follower
-  namespace: trimaran-follower
+  name: mirror
+  namespace: trimaran-mirror
 spec:
   selector:
-    matchLabels: {app: trimaran-follower}
+    matchLabels: {app: trimaran-mirror}
   updateStrategy:
     rollingUpdate: {maxUnavailable: 10%}
   template:
     metadata:
-      labels: {app: trimaran-follower}
+      labels: {app: trimaran-mirror}
     spec:
       enableServiceLinks: false
       automountServiceAccountToken: false
@@ -42,7 +42,7 @@ spec:
           volumeMounts: &mounts
             - {name: data, mountPath: /data}
       containers:
-        - name: follower
+        - name: mirror
           image: *image
           args:
             - sync
@@ -73,7 +73,7 @@ spec:
           # The pod is ready when it has the current version of every file and no command has failed.
           # Otherwise `kubectl describe pod` shows the reason.
           readinessProbe:
-            exec: {command: [follower-ready]}
+            exec: {command: [mirror-ready]}
             periodSeconds: 30
             timeoutSeconds: 30
           # This probe only queries the local daemon, so a tracker outage does not restart the pods.
@@ -86,4 +86,4 @@ spec:
           volumeMounts: *mounts
       volumes:
         - name: data
-          hostPath: {path: /var/lib/trimaran-follower, type: DirectoryOrCreate}
+          hostPath: {path: /var/lib/trimaran-mirror, type: DirectoryOrCreate}
