@@ -164,9 +164,12 @@ def _type(shape: type[Struct]) -> str:
         lines.append(inspect.cleandoc(text) + "\n")
     envelope = set(t.ApiResponse.__struct_fields__) if issubclass(shape, t.ApiResponse) else set()
     rows = [field for field in msgspec.structs.fields(shape) if field.name not in envelope]
-    if not rows:
+    tag = shape.__struct_config__.tag
+    if not rows and tag is None:
         return lines[0] + "\nOnly the common response fields.\n"
     lines.append("| field | type | default |\n|---|---|---|")
+    if tag is not None:
+        lines.append(f"| `{shape.__struct_config__.tag_field}` | `{_literal(tag)}` |  |")
     for field in rows:
         default = "" if field.default is msgspec.NODEFAULT else f"`{_literal(field.default)}`"
         lines.append(f"| `{field.encode_name}` | {_spell(field.type)} | {default} |")
