@@ -80,6 +80,7 @@ nav:
       - guides/fleets.md
       - guides/ci.md
       - guides/cluster.md
+      - guides/containers.md
       - guides/monitoring.md
       - guides/backup.md
       - guides/certificates.md

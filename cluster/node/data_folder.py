@@ -130,7 +130,9 @@ class ClusterIdentity(FrozenStruct):
             advice = (
                 "restore that file from a backup, or replace the node"
                 if is_lost
-                else f"create one with `{command_line('tracker init', data_dir=folder.path)}`"
+                else f"to add this node to a cluster, run `{command_line('tracker init', join='INVITE', data_dir=folder.path)}`. "
+                f"If it has lost its data, first run `{command_line('cluster remove', 'NODE')}` on another node. "
+                "Omit --join only to create a new, empty cluster"
             )
             raise ConfigError(
                 f"{folder.path} is not a node's data folder ({folder.cluster.name}: {error.strerror}); {advice}",

@@ -33,5 +33,9 @@ class NodeConflictError(NodeError):
         self.hint = hint
 
 
+class StorageError(NodeError):
+    """The node cannot start, because its Raft log or its disk is damaged. A restart does not help."""
+
+
 class SnapshotError(NodeError):
     """A saved snapshot is missing, damaged or unreadable."""

@@ -37,6 +37,7 @@ from cluster.service.authority import AuthorityError, Operator
 from cluster.service.problems import ProblemError
 from state_machine.commands import RevokeInvite
 from state_machine.schema.invites import TrackerGrant
+from trimaran.hints import command_line
 
 if TYPE_CHECKING:
     from cluster.service.service import Service
@@ -160,7 +161,11 @@ class NodeAuthority:
         except ConfigError as error:
             raise AuthorityError(str(error), field=error.field) from error
         if any(node.node_id == body.id and node.key_fingerprint != fingerprint for node in members):
-            raise AuthorityError(f"the cluster already has a node {body.id} with another key", field="id")
+            raise AuthorityError(
+                f"the cluster already has a node {body.id} with another key",
+                field="id",
+                hint=f"If that node has lost its data, remove it first: {command_line('cluster remove', body.id)}",
+            )
         try:
             return t.JoinNodeResponse(
                 cluster_id=self._cluster_id,

@@ -43,7 +43,7 @@ from cluster.node.certificates import authority as tls
 from cluster.node.certificates.renewal import CertificateRenewal, renew_if_due
 from cluster.node.config import HostPort, NodeConfig, load_config, raft_settings, service_settings
 from cluster.node.data_folder import ClusterIdentity, DataFolder, load_tracker_owner
-from cluster.node.errors import ConfigError, NodeConflictError, NodeError
+from cluster.node.errors import ConfigError, NodeConflictError, NodeError, StorageError
 from cluster.node.join import NodeAdmission, NodeAuthority
 from cluster.node.metrics import FolderMetrics
 from cluster.node.operators import OperatorsCheck
@@ -166,11 +166,12 @@ async def open_node(config: NodeConfig, on_fatal: Callable[[str], None]) -> Asyn
     except AddressTakenError as error:
         listener.close()
         raise NodeConflictError(
-            str(error), hint="Free the port, or choose another with --raft-listen."
+            str(error),
+            hint="Check that this host has the address and that the port is free, or use --raft-listen.",
         ) from error
     except ConsensusStartError as error:
         listener.close()
-        raise NodeError(str(error)) from error
+        raise StorageError(str(error)) from error
     # While this node leads, `admission_task` adds invited nodes to the membership. Only `member_urls_task`
     # keeps running during the leadership transfer at shutdown. Put new tasks into `background_tasks`.
     admission_task = asyncio.create_task(NodeAdmission(folder, service).run_admission_loop())
@@ -287,7 +288,7 @@ def _listen(address: HostPort) -> socket.socket:
     except OSError as error:
         raise NodeConflictError(
             f"cannot listen for users on {address}: {error.strerror or error}",
-            hint="Free the port, or choose another with --http-listen.",
+            hint="Check that this host has the address and that the port is free, or use --http-listen.",
         ) from error
 
 

@@ -1,43 +1,36 @@
-# Three trackers on one Linux host: TRACKER_HOST=its.name docker compose up -d
-# They use host networking, because a tracker must see the real addresses of peers.
+# Three trackers on one Linux host. See docs/guides/containers.md for the steps.
+# A node with an empty volume fails to start, until `tracker init` has created or joined a cluster in that volume.
 name: trimaran
 
 x-node: &node
   image: trimaran
-  entrypoint: [init-node, trimaran, tracker, run]
-  network_mode: host
+  network_mode: host # A tracker must see the real addresses of peers.
   read_only: true
   cap_drop: [ALL]
-  restart: unless-stopped
+  restart: always # Podman starts no other containers at boot.
 
 services:
   n1:
     <<: *node
     environment:
-      FIRST_NODE: n1
-      JOIN_WITH: /second/node # If n1 loses its volume, it must rejoin instead of creating a second cluster.
       TRIMARAN_NODE_ID: n1
-      TRIMARAN_HTTP: ${TRACKER_HOST:-localhost}:7000
+      TRIMARAN_HTTP: ${TRACKER_HOST:?set it in .env to the name of this host}:7000
       TRIMARAN_RAFT: localhost:7100
-    volumes: [n1:/data, n2:/second:ro]
+    volumes: [n1:/data]
   n2:
     <<: *node
-    depends_on: [n1]
     environment:
-      JOIN_WITH: /first/node
       TRIMARAN_NODE_ID: n2
-      TRIMARAN_HTTP: ${TRACKER_HOST:-localhost}:7001
+      TRIMARAN_HTTP: ${TRACKER_HOST:?set it in .env to the name of this host}:7001
       TRIMARAN_RAFT: localhost:7101
-    volumes: [n2:/data, n1:/first:ro]
+    volumes: [n2:/data]
   n3:
     <<: *node
-    depends_on: [n1]
     environment:
-      JOIN_WITH: /first/node
       TRIMARAN_NODE_ID: n3
-      TRIMARAN_HTTP: ${TRACKER_HOST:-localhost}:7002
+      TRIMARAN_HTTP: ${TRACKER_HOST:?set it in .env to the name of this host}:7002
       TRIMARAN_RAFT: localhost:7102
-    volumes: [n3:/data, n1:/first:ro]
+    volumes: [n3:/data]
 
 volumes:
   n1:

@@ -1,4 +1,4 @@
-# A three-node tracker cluster with stable DNS names. See docs/guides/install.md for the steps.
+# A three-node tracker cluster with stable DNS names. See docs/guides/containers.md for the steps.
 apiVersion: v1
 kind: Service
 metadata:
@@ -47,28 +47,29 @@ spec:
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
             matchLabels: {app: trimaran}
-      initContainers:
-        - name: init
-          image: &image trimaran:0.2.0
-          command: [init-node]
+      containers:
+        - name: tracker
+          image: trimaran:0.2.0
+          # A pod with an empty volume waits instead of exiting, because `kubectl exec` needs a running container.
+          command:
+            - sh
+            - -c
+            - |
+              trap 'exit 1' TERM
+              if [ ! -e /data/node/cluster.json ]; then
+                echo "Error: this volume has no node. Waiting for 'trimaran tracker init'; see docs/guides/containers.md." >&2
+              fi
+              until [ -e /data/node/cluster.json ]; do sleep 1; done
+              exec trimaran tracker run
           env:
             - {name: TRIMARAN_NODE_ID, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
             - {name: TRIMARAN_HTTP, value: "$(TRIMARAN_NODE_ID).trimaran.$(NAMESPACE).svc:7000"}
             - {name: TRIMARAN_RAFT, value: "$(TRIMARAN_NODE_ID).trimaran.$(NAMESPACE).svc:7100"}
-            - {name: FIRST_NODE, value: trimaran-0}
-            - {name: JOIN_WITH, value: /operator}
-          securityContext: &restricted
+          securityContext:
             readOnlyRootFilesystem: true
             allowPrivilegeEscalation: false
             capabilities: {drop: [ALL]}
-          volumeMounts:
-            - {name: data, mountPath: /data}
-            - {name: operator, mountPath: /operator, readOnly: true}
-      containers:
-        - name: tracker
-          image: *image
-          securityContext: *restricted
           readinessProbe:
             httpGet: {path: /readyz, port: 7000, scheme: HTTPS}
           resources:
@@ -76,9 +77,6 @@ spec:
             limits: {memory: 4Gi}  # The connection limit and the space quota follow from this.
           volumeMounts:
             - {name: data, mountPath: /data}
-      volumes:
-        - name: operator
-          secret: {secretName: trimaran-operator, optional: true}
   volumeClaimTemplates:
     - metadata:
         name: data

@@ -17,19 +17,26 @@ from pathlib import Path
 from cluster.api.certificates import CertificateError
 from cluster.api.safe_logs import redact_secrets
 from cluster.client.errors import TrackerError
-from cluster.node.errors import ConfigError, DataFormatError, NodeConflictError, NodeError, SnapshotError
+from cluster.node.errors import (
+    ConfigError,
+    DataFormatError,
+    NodeConflictError,
+    NodeError,
+    SnapshotError,
+    StorageError,
+)
 from cluster.service.authority import AuthorityError
 from peer.errors import as_sentence, translate_system_error, translate_tracker_error
 from trimaran.errors import (
     ConflictError,
     DeniedError,
+    IntegrityError,
     TrimaranError,
     UsageError,
     interrupted_error,
     not_utf8_error,
     usage_error,
 )
-from trimaran.hints import command_line
 
 
 def user_error(error: BaseException, home: Path) -> TrimaranError:
@@ -68,11 +75,7 @@ def _tracker_node_error(error: BaseException) -> TrimaranError | None:
             hint="Use the version that wrote it, or create a new cluster in another directory.",
         )
     if isinstance(error, ConfigError):
-        hint = ""
-        if error.field == "node_id":
-            creating = command_line("tracker init", data_dir="DIR", node_id="ID")
-            hint = f"Pass an existing node's data folder with --data-dir, or create a node: {creating}"
-        return usage_error(message, hint)
+        return usage_error(message)
     if isinstance(error, AuthorityError):
         if error.denied:
             return DeniedError(message, code="denied", hint=error.hint)
@@ -81,6 +84,8 @@ def _tracker_node_error(error: BaseException) -> TrimaranError | None:
         return ConflictError(message, code="conflict", hint=error.hint)
     if isinstance(error, SnapshotError):
         return usage_error(message, "Nothing was changed. Use a different snapshot file.")
+    if isinstance(error, StorageError):
+        return IntegrityError(message, code="node-storage")
     if isinstance(error, NodeError):
         return TrimaranError(
             message,

@@ -62,7 +62,6 @@ def test_tracker_data_directory(tmp_path: Path, data_format: int | None) -> None
     for argv in (
         ("doctor", str(data)),
         ("restore", str(data), "--yes"),
-        ("init", "--if-needed", "--data-dir", str(data)),
         ("run", "--data-dir", str(data)),
         ("local", "--nodes", "1", "--base-port", str(port), "--data-dir", str(data.parent)),
     ):

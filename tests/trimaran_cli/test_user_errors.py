@@ -7,6 +7,7 @@ from pathlib import Path
 import orjson
 import pytest
 
+from cluster.node.errors import StorageError
 from peer.errors import as_sentence
 from trimaran.errors import Exit, TrimaranError
 from trimaran_cli.cli import main as front
@@ -55,6 +56,7 @@ def test_unexpected_error_writes_a_crash_log_instead_of_a_traceback(
         (FileNotFoundError(2, "No such file", "x"), Exit.NOT_FOUND, "no-such-path"),
         (PermissionError(13, "Permission denied", "x"), Exit.DENIED, "no-permission"),
         (OSError(98, "Address already in use"), Exit.CONFLICT, "address-in-use"),
+        (StorageError("the log is damaged"), Exit.INTEGRITY, "node-storage"),
         (UnicodeEncodeError("utf-8", "x\udcff", 1, 2, "surrogates not allowed"), Exit.USAGE, "not-utf8"),
         (
             ExceptionGroup(

@@ -20,7 +20,7 @@ def test_client_command_asks_for_a_home() -> None:
     assert (done.returncode, "TRIMARAN_HOME" in done.stderr) == (2, True), done.stderr
 
 
-def test_an_init_container_succeeds_each_time(tmp_path: Path) -> None:
+def test_a_cluster_is_created_only_by_the_first_init(tmp_path: Path) -> None:
     init = (
         "tracker",
         "init",
@@ -33,8 +33,11 @@ def test_an_init_container_succeeds_each_time(tmp_path: Path) -> None:
         "--data-dir",
         str(tmp_path),
     )
-    assert run(*init, "--if-needed").returncode == 0
+    empty = run("tracker", "run", "--data-dir", str(tmp_path))
+    assert (empty.returncode, list(tmp_path.iterdir())) == (2, [])
+    assert "cluster remove" in empty.stderr
+    assert "--join" in empty.stderr
+    assert run(*init).returncode == 0
     ca = (tmp_path / "ca.pem").read_text()
-    assert run(*init, "--if-needed").returncode == 0
     assert run(*init).returncode == 2
     assert (tmp_path / "ca.pem").read_text() == ca

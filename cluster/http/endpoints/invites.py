@@ -44,6 +44,7 @@ from state_machine.schema.invites import (
     invite_subject,
 )
 from state_machine.schema.timestamps import rfc3339
+from trimaran.hints import command_line
 
 
 @handler
@@ -99,7 +100,12 @@ async def create_cluster_invite(
     if isinstance(args.grant, t.TrackerGrantBody):
         only_for = args.grant.only_for
         if only_for is not None and only_for[0] in service.members():
-            raise ProblemError(kinds.CONFLICT, f"The cluster already has a node {only_for[0]}.", field="id")
+            raise ProblemError(
+                kinds.CONFLICT,
+                f"The cluster already has a node {only_for[0]}.",
+                field="id",
+                hint=f"If that node has lost its data, remove it first: {command_line('cluster remove', only_for[0])}",
+            )
         authority = cluster_authority(service)
         # The pin ties the invite to this node's CA, so that it cannot release the key of a later CA.
         grant = TrackerGrant(await authority.signing_pin(), only_for, peer_id=args.grant.peer_id or "")

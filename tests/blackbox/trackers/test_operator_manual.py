@@ -1,6 +1,7 @@
 """Runs the commands of the operator's manual verbatim, through the whole lifecycle of a cluster.
 
 Each host is simulated by a directory and two ports, and `systemctl` by starting a process.
+`make test-deploy` runs some of the same commands under real systemd.
 """
 
 from __future__ import annotations
@@ -49,6 +50,8 @@ class Operator:
         return done.json
 
     def _type(self, line: str) -> None:
+        line = re.sub(r"^sudo .*? (?=trimaran (cluster|invite|tracker) )", "", line)
+        line = re.sub(r"--join -(.*) < (\S+)", r"--join \2\1", line)
         if line.startswith("systemctl"):
             self.stop(self.host)
             line = "trimaran tracker run --data-dir /var/lib/trimaran"

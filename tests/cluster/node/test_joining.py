@@ -168,6 +168,9 @@ async def test_invalid_join_is_rejected_without_using_the_invite(inviter: Invite
     ]:
         with pytest.raises(ApiProblem, match=words):
             await inviter.client.join_node(join_body(invite, **changes))
+    with pytest.raises(ApiProblem) as taken:
+        await inviter.client.join_node(join_body(invite, id="n1"))
+    assert "cluster remove n1" in taken.value.hint
     await inviter.client.join_node(join_body(invite))
 
 

@@ -136,9 +136,6 @@ async def init(
     http_listen: HttpListen = "",
     raft_listen: RaftListen = "",
     name: ExtraNames = "",
-    if_needed: Annotated[
-        bool, Parameter(help="Succeed, and change nothing, if the folder has a node already.")
-    ] = False,
     common: CommonOptions = DEFAULTS,
 ) -> None:
     """Create a node's data directory, for the first node of a new cluster or, with --join, for an additional node.
@@ -159,10 +156,7 @@ async def init(
         insecure=common.insecure,
     )
     folder = expand_path(data_dir)
-    exists = if_needed and DataFolder(folder).cluster.exists()
-    if exists:
-        config = load_config(folder)
-    elif join:
+    if join:
         config = await init_join(_read_invite(join), folder, flags, os.environ)
     else:
         config = init_first(folder, flags, os.environ)
@@ -173,8 +167,8 @@ async def init(
     cluster_id = ClusterIdentity.load(config.folder).cluster_id
     out = common.output
     out.result(
-        _node_document(config) | {"cluster_id": cluster_id, "ca": ca, "created": not exists},
-        f"The node {config.node_id} {'exists' if exists else 'was created'} in {config.data_dir}.",
+        _node_document(config) | {"cluster_id": cluster_id, "ca": ca},
+        f"The node {config.node_id} was created in {config.data_dir}.",
     )
     if ca and not join:
         out.note(f"Users need the certificate of the cluster's CA: {ca}")
@@ -184,7 +178,7 @@ async def init(
 @app.command
 def run(
     *,
-    data_dir: DataDir = "",
+    data_dir: DataDir,
     http: NodeHttp = "",
     raft: NodeRaft = "",
     http_listen: HttpListen = "",
@@ -202,7 +196,8 @@ def run(
 ) -> None:
     """Run a node until Ctrl-C or SIGTERM. It prints one line when it is ready.
 
-    A leader transfers its leadership before it stops.
+    A leader transfers its leadership before it stops. This command never creates a cluster: it fails if the data
+    directory is empty.
 
     For example:
 
@@ -217,7 +212,9 @@ def run(
         peers=peers,
         log_level=log_level,
     )
-    config = load_config(Path(data_dir) if data_dir else None, flags=flags, environment=os.environ)
+    folder = expand_path(data_dir)
+    ClusterIdentity.load(DataFolder(folder))  # Report an empty directory, instead of its missing settings.
+    config = load_config(folder, flags=flags, environment=os.environ)
 
     def report_ready(_node: RunningNode) -> None:
         common.output.result(

@@ -183,7 +183,7 @@ def _embedded_tracker_flags(home: Path, flags: Mapping[str, Any]) -> dict[str, s
     if last_signed_in_user(home) is None:
         raise usage_error(
             "This home has never logged in, so its daemon cannot run the tracker. Nothing was done.",
-            f"Choose a --data-dir outside the home, and start it with `{command_line('tracker run')}`.",
+            f"Choose a --data-dir outside the home, and start it with `{command_line('tracker run', data_dir='DIR')}`.",
         )
     config = parse_config(tracker_folder(home), flags={**flags, "node_id": "n1"}, environment=os.environ)
     return {"http_listen": f"0.0.0.0:{config.http_listen.port}", "raft_listen": f"0.0.0.0:{config.raft.port}"}
