@@ -11,11 +11,11 @@ PYTEST := $(BIN)/python -m pytest -n $(JOBS)
 # Tests start thousands of Python processes. With this variable set, each would recompile the product.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help setup demo lint lint-web docs test test-slow test-wheel test-all chaos campaign bench clean
+.PHONY: help setup demo lint lint-web docs test test-slow test-wheel test-deploy test-all chaos campaign bench clean
 .NOTPARALLEL:
 
 help: ## List the targets.
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-10s %s\n", $$1, $$2 }' Makefile
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-11s %s\n", $$1, $$2 }' Makefile
 
 setup: $(VENV)/.installed ## Create .venv from the locked dependencies. The other targets do this when needed.
 
@@ -43,6 +43,9 @@ test-slow: $(VENV)/.test-tools $(VENV)/axe/.installed ## Run the remaining tests
 
 test-wheel: setup ## Install the wheel in a new environment and run it. PYTHONS="python3.12 python3.14" tests others.
 	$(BIN)/python -m testkit.wheel_smoke_test $(PYTHONS)
+
+test-deploy: $(VENV)/hosts/.root $(VENV)/hosts/.wheels ## Run the deployment guides under real systemd, Docker and Podman (needs root).
+	testkit/hosts/sandbox $(BIN)/python -m pytest tests/deploy/hosts $(ARGS)
 
 chaos: setup ## Inject faults into a real cluster and check its history (2 minutes). SEED=n repeats a run.
 	$(BIN)/python -m chaos_tests.run smoke $(if $(SEED),--seed $(SEED))
@@ -99,6 +102,15 @@ $(VENV)/.test-tools: requirements-test-tools.lock $(VENV)/.installed
 
 $(VENV)/.docs: requirements-docs.lock $(VENV)/.installed
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check -r $<
+	@touch $@
+
+# The system that the hosts of `make test-deploy` boot, and the wheels that they install. The hosts have no Internet.
+$(VENV)/hosts/.root: testkit/hosts/build-root | $(VENV)/.installed
+	$< $(@D)/root
+	@touch $@
+
+$(VENV)/hosts/.wheels: testkit/hosts/download-wheels $(VENV)/.installed
+	$< $(BIN)/python $(@D)/wheels
 	@touch $@
 
 # axe-core checks the accessibility of the web UI. The lock file has its hash.

@@ -53,6 +53,9 @@ QUICK_DIRECTORIES = {
     "trimaran_cli",
 }
 
+# Only `make test-deploy` runs these tests. It names the directory, which overrides this list.
+collect_ignore = ["deploy/hosts"]
+
 # A file whose path starts with one of these runs on one worker, because its tests share processes. Otherwise every
 # worker would start its own.
 ONE_WORKER = (
