@@ -137,7 +137,9 @@ def _run_wrk(cluster: Cluster, script: str, clients: int, seconds: int) -> tuple
     """Return the results of `wrk`, and the CPU seconds that all nodes used during the run."""
     leader = cluster.wait_for_leader()
     before = cluster.cpu_seconds()
-    result = load_generator.run(cluster.urls[leader], script, cluster.folder, clients, seconds, cluster.name)
+    result = load_generator.run(
+        cluster.urls[leader], script, cluster.folder, clients, seconds, cluster.name, cluster.certificate
+    )
     return result, cluster.cpu_seconds() - before
 
 

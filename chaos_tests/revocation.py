@@ -36,8 +36,10 @@ from chaos_tests import shutdown
 from chaos_tests.history import Recorder
 from chaos_tests.trackers import operator
 from chaos_tests.trackers.tracker_cluster import TrackerCluster
+from cluster.api.logins import Login
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
+from testkit.logins import log_in, make_login
 from testkit.peers.piece_requester import Member, PieceRequester
 from testkit.peers.processes import PASSWORD, Peer
 
@@ -76,6 +78,7 @@ class Setup:
         self.ca = cluster.ca
         self._count = 0
         self._clients: list[TrackerClient] = []
+        self.owner_login: Login | None = None
         self._members: list[Member] = []
 
     async def member(self, group: str) -> Member:
@@ -93,7 +96,10 @@ class Setup:
         """Return a client for the group's owner. It bypasses the proxies, and avoids the nodes in `without`."""
         client = TrackerClient(self.cluster.direct_urls(*without), ca=self.ca)
         self._clients.append(client)
-        return client.with_session((await client.login(self.seeder.name, PASSWORD)).session)
+        if self.owner_login is None:
+            self.owner_login = make_login()
+            await log_in(client, self.seeder.name, PASSWORD, self.owner_login)
+        return client.with_login(self.owner_login)
 
     async def share(self, group: str) -> tuple[str, int]:
         """Share the source file in a group, and return its manifest id and number of pieces."""
@@ -227,9 +233,7 @@ async def trial(setup: Setup, number: int, method: str, fault: str) -> Trial:
     if method == "leave" and faulty_node:
         leaving_client = TrackerClient(setup.cluster.direct_urls(faulty_node), ca=setup.ca)
         setup._clients.append(leaving_client)
-        leaving_client = leaving_client.with_session(
-            (await leaving_client.login(target.user, PASSWORD)).session
-        )
+        leaving_client = await log_in(leaving_client, target.user, PASSWORD)
     requester = setup.request_pieces(target, manifest_id, pieces, connections=3)
     bystander = setup.request_pieces(other, manifest_id, pieces) if other else None
     try:

@@ -59,7 +59,6 @@ class Timings(FrozenStruct):
     status_report_seconds: float = 10.0  # The longest delay of a status report to the trackers.
     peer_lookup_seconds: float = 1.0  # Between two requests for the peers of one download.
     shutdown_report_seconds: float = 2.0  # How long a stopping daemon waits to report faulty peers.
-    sign_in_retry_seconds: float = 60.0  # Between two automatic logins.
     tracker_check_seconds: float = 1.0  # Between checks of expiring tokens and of the trackers' health.
     tracker_probe_seconds: float = 3.0  # A command then works offline. It must outlast an election.
 

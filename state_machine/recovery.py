@@ -19,9 +19,6 @@ REVISIONS_AHEAD: Final = 1_000_000_000
 """More revisions than the old cluster can have committed after the recovered state, so that no revision is reused.
 """
 
-INHERITED_SUFFIX: Final = "/inherited"
-"""Ends the `node_id` of the old cluster's signing keys, so that no node of the new cluster owns them."""
-
 NUMBERS_AHEAD_MIN: Final = 1_000_000
 """More version numbers than the old cluster can have assigned to one file name after the recovered state."""
 _NUMBERS_SINCE_MS: Final = 1_767_225_600_000  # 2026-01-01T00:00:00Z
@@ -39,11 +36,10 @@ def replace_operators_of_nodes(state: State, new_key: str, new: Operator) -> Non
 
 
 def begin_new_cluster(state: State, node_id: str, tokens_end_ms: int) -> None:
-    """Advance the revision, revoke all tokens, and mark the signing keys as inherited. `node_id` is the first node.
+    """Advance the revision, revoke all tokens, and drop the signing keys. `node_id` is the first node.
 
     The old cluster may have revoked permissions after the state was saved, and its tokens are valid until
-    `tokens_end_ms`. Members get new tokens. Sessions stay valid: the leader keeps the inherited keys
-    until the last session has expired, or the CA is rotated.
+    `tokens_end_ms`. Members get new tokens. Logins stay valid.
     """
     # The era also advances with the clock, so that two recoveries of the same state use different revisions. A peer
     # could otherwise resume its watch in the second cluster without noticing the recovery.
@@ -79,10 +75,8 @@ def begin_new_cluster(state: State, node_id: str, tokens_end_ms: int) -> None:
     # CA of the old cluster.
     state.new_cas.drop_where(lambda _key, _noted_ms: True)
     state.tracker_devices.discard(node_id)  # The first node may have moved to another device.
-    for key_id, key in list(state.signing_keys.items()):
-        state.signing_keys.put(
-            key_id, replace(key, node_id=key.node_id.removesuffix(INHERITED_SUFFIX) + INHERITED_SUFFIX)
-        )
+    # A lost disk may have been stolen, and no valid token was signed with these keys.
+    state.signing_keys.drop_where(lambda _key_id, _key: True)
 
 
 def _skip_version_numbers(state: State, at_ms: int) -> None:

@@ -10,11 +10,8 @@ from collections.abc import Callable, Collection, Iterator
 from functools import partial
 from typing import NamedTuple
 
-from msgspec.structs import replace
-
 from . import commands as c
 from .draft import Draft
-from .recovery import INHERITED_SUFFIX, REVISIONS_AHEAD
 from .rules.invites import remove_lost_peer
 from .rules.registry import RULES
 from .schema.invites import KeyGrant
@@ -68,25 +65,11 @@ def _entries(state: State, now_ms: int) -> Iterator[_Entry]:
         if not (operator.node_id or operator.revoked_ms):  # The operators of nodes are always revoked.
             name = f"operator:{operator.name}/{fingerprint[:16]}"
             yield _Entry(name, rule_for(c.RevokeOperator(fingerprint, now_ms)))
-    for node_id in {key.node_id.removesuffix(INHERITED_SUFFIX) for key in state.signing_keys.values()}:
-        yield _Entry(f"tracker:{node_id}", partial(_revoke_tracker, state, node_id))
 
 
 def _revoke_user(state: State, user: str, peer_id: str, now_ms: int, draft: Draft) -> None:
     """Remove one device as `device lost` does or, without `peer_id`, disable the account."""
     if peer_id:
-        remove_lost_peer(state, draft, c.RecoverUser(user, "", now_ms, now_ms, now_ms, peer_id, now_ms))
+        remove_lost_peer(state, draft, c.RecoverUser(user, "", now_ms, now_ms, now_ms, peer_id))
     else:
         RULES[c.DisableUser](state, c.DisableUser(user, now_ms, now_ms), draft)
-    for node_id, device in state.tracker_devices.items():
-        # Removing a device also removes its clones, which may have run trackers of their own.
-        if device.user == user and not (peer_id and device.peer_id in state.peers):
-            _revoke_tracker(state, node_id, draft)
-    # This also ends the sessions that the old cluster issued after the state was saved.
-    account = state.users[user]
-    state.users.put(user, replace(account, session_epoch=account.session_epoch + REVISIONS_AHEAD))
-
-
-def _revoke_tracker(state: State, node_id: str, _draft: Draft) -> None:
-    """Drop a node's signing keys, with which its disk can forge any user's session."""
-    state.signing_keys.drop_where(lambda _, key: key.node_id.removesuffix(INHERITED_SUFFIX) == node_id)

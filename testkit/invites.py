@@ -8,7 +8,7 @@ from cluster.api.invite_links import hash_secret
 from cluster.api.types import TrackerGrantBody
 from cluster.client.client import TrackerClient
 from cluster.client.link_addresses import new_invite_link
-from state_machine.commands import CreateInvite
+from state_machine.commands import CreateInvite, NewDevice
 from state_machine.schema.invites import (
     NEVER_MS,
     AccountGrant,
@@ -21,6 +21,11 @@ from state_machine.schema.invites import (
     TrackerGrant,
 )
 from state_machine.state.state import State
+from testkit.logins import peer_id
+
+
+def new_device(name: str) -> NewDevice:
+    return NewDevice(peer_id(name), login_key=name, name="")
 
 
 def group_invite(
@@ -48,12 +53,11 @@ def device_invite(
     secret_hash: str,
     expires_ms: int,
     is_for_copy: bool,
-    stores_account_password: bool,
     actor: str,
     at_ms: int,
 ) -> CreateInvite:
     grant = DeviceGrant(actor, added_by=peer_id, copy_of=peer_id if is_for_copy else "")
-    return CreateInvite(grant, secret_hash, expires_ms, actor, at_ms, None, stores_account_password)
+    return CreateInvite(grant, secret_hash, expires_ms, actor, at_ms)
 
 
 def account_invite(secret_hash: str, expires_ms: int) -> CreateInvite:

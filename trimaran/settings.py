@@ -198,8 +198,8 @@ def load_home_options(home: Path) -> HomeOptions:
 def uses_cluster_of_home(options: HomeOptions) -> bool:
     """Return whether the options match the home's own cluster settings exactly, and name no other settings file.
 
-    This tells whether the user has overridden the cluster settings. To decide whether the home's saved
-    credentials may be sent to the cluster, use `is_cluster_of_home`.
+    This tells whether the user has overridden the cluster settings. To decide whether the home's login
+    belongs to the cluster, use `is_cluster_of_home`.
     """
     own = load_home_options(options.home_folder)
     return (

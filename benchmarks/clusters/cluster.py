@@ -8,16 +8,24 @@ import time
 import urllib.error
 import urllib.request
 from abc import ABC, abstractmethod
+from functools import cache
 from pathlib import Path
 
 from testkit.processes import Process
 
 VALUE_BYTES = 64
 KEYS = 1000
-# Like wrk, the helper client does not verify the certificates, which each cluster creates for itself.
-_TLS = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-_TLS.check_hostname = False
-_TLS.verify_mode = ssl.CERT_NONE
+
+
+@cache
+def _tls(certificate: Path | None) -> ssl.SSLContext:
+    """Like wrk, the helper client does not verify the certificates, which each cluster creates for itself."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
+    if certificate is not None:
+        context.load_cert_chain(certificate)
+    return context
 
 
 def ask(
@@ -26,6 +34,7 @@ def ask(
     body: object = None,
     headers: dict[str, str] | None = None,
     seconds: float = 5.0,
+    certificate: Path | None = None,
 ) -> tuple[int, dict[str, object]]:
     """Send one JSON request. Return the status and the parsed body, with status 0 if there was no response."""
     data = json.dumps(body).encode() if body is not None else None
@@ -33,7 +42,7 @@ def ask(
         url, data, {"Content-Type": "application/json", **(headers or {})}, method=method
     )
     try:
-        with urllib.request.urlopen(request, timeout=seconds, context=_TLS) as response:
+        with urllib.request.urlopen(request, timeout=seconds, context=_tls(certificate)) as response:
             return response.status, json.loads(response.read() or b"{}")
     except urllib.error.HTTPError as error:
         raw = error.read()
@@ -49,6 +58,7 @@ class Cluster(ABC):
     """A three-node cluster under test. Nodes are numbered from 0."""
 
     name: str
+    certificate: Path | None = None  # A PEM file with the certificate and key that clients must present.
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder

@@ -2,22 +2,48 @@
 
 from __future__ import annotations
 
+import os
 import re
 import subprocess
 import sys
 from pathlib import Path
 
 UNITS = {"us": 1e-3, "ms": 1.0, "s": 1e3}
+# wrk has no option for a client certificate, so a preloaded library adds one to each TLS context.
+_ADD_CERTIFICATE = """
+#define _GNU_SOURCE
+#include <dlfcn.h>
+#include <stdlib.h>
+void *SSL_CTX_new(void *method) {
+    void *context = ((void *(*)(void *))dlsym(RTLD_NEXT, "SSL_CTX_new"))(method);
+    int (*certificate)(void *, const char *) = dlsym(RTLD_NEXT, "SSL_CTX_use_certificate_chain_file");
+    int (*key)(void *, const char *, int) = dlsym(RTLD_NEXT, "SSL_CTX_use_PrivateKey_file");
+    if (certificate(context, getenv("CERTIFICATE")) != 1 || key(context, getenv("CERTIFICATE"), 1) != 1) abort();
+    return context;
+}
+"""
 
 
-def run(url: str, script: str, folder: Path, clients: int, seconds: int, name: str) -> dict[str, float]:
+def _environment(folder: Path, certificate: Path | None) -> dict[str, str] | None:
+    if certificate is None:
+        return None
+    library = folder / "add_certificate.so"
+    if not library.exists():
+        command = ["cc", "-shared", "-fPIC", "-o", str(library), "-x", "c", "-", "-ldl"]
+        subprocess.run(command, input=_ADD_CERTIFICATE, text=True, check=True)
+    return os.environ | {"LD_PRELOAD": str(library), "CERTIFICATE": str(certificate)}
+
+
+def run(
+    url: str, script: str, folder: Path, clients: int, seconds: int, name: str, certificate: Path | None
+) -> dict[str, float]:
     """Run `wrk`. Return the count and rate of successful responses, and the latency percentiles of all responses."""
     path = folder / "load.lua"
     path.write_text(script)
     output = subprocess.run(
         ["wrk", "-t", str(min(2, clients)), "-c", str(clients), "-d", f"{seconds}s", "--latency",
          "--timeout", "10s", "-s", str(path), url],
-        capture_output=True, text=True, check=True,
+        capture_output=True, text=True, check=True, env=_environment(folder, certificate),
     ).stdout  # fmt: skip
     errors = re.search(r"Non-2xx or 3xx responses: (\d+)", output)
     total = int(_find(r"(\d+) requests in", output))

@@ -53,7 +53,7 @@ def measure(cluster: Trimaran) -> dict[str, float]:
 
 async def _measure(cluster: Trimaran) -> dict[str, float]:
     async with TrackerClient(cluster.urls, ca=cluster.ca) as client:
-        user = client.with_session(cluster.session)
+        user = client.with_login(cluster.login)
         writers = [_Writer(user, number) for number in range(WRITERS)]
         tasks = [asyncio.create_task(writer.run()) for writer in writers]
         try:

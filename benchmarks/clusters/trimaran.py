@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import os
+import shutil
 
 from benchmarks.clusters.cluster import KEYS, Cluster, ask
 from cluster.client.idempotency import new_idempotency_key
+from testkit.logins import make_login
 from testkit.trackers.processes import Trackers
 
 
@@ -15,7 +17,7 @@ class Trimaran(Cluster):
 
     @staticmethod
     def missing() -> str | None:
-        return None
+        return None if shutil.which("cc") else "a C compiler is needed to give wrk a client certificate"
 
     def start(self) -> None:
         # Lift the per-user rate limit, because one user makes all the writes. The trackers inherit the variable.
@@ -24,27 +26,19 @@ class Trimaran(Cluster):
         self.urls, self.ca = self._trackers.urls, self._trackers.ca
         asyncio.run(self._trackers.start())
         self._adopt_processes()
-        self.session = self._sign_in()
-        self._create_group("bench")
+        self.login = make_login()
+        self.certificate = self.login.file
+        self._post("/v1/users", {"user": "bench"})
+        self._post("/v1/groups", {"name": "bench"})
         self._runs = 0
 
     def _adopt_processes(self) -> None:
         self.nodes = [node.process for node in self._trackers.nodes.values() if node.process is not None]
 
-    def _sign_in(self) -> str:
-        user = {"user": "bench", "password": "a long enough password"}
-        status, body = ask(
-            f"{self.urls[0]}/v1/users", "POST", user, {"Idempotency-Key": new_idempotency_key()}, 20
-        )
-        assert status == 200, (status, body)
-        status, body = ask(f"{self.urls[0]}/v1/sessions", "POST", user, seconds=20)
-        assert status == 200, (status, body)
-        return str(body["session"])
-
-    def _create_group(self, name: str) -> None:
-        headers = {"Idempotency-Key": new_idempotency_key(), "Authorization": f"Bearer {self.session}"}
-        status, body = ask(f"{self.urls[0]}/v1/groups", "POST", {"name": name}, headers, 20)
-        assert status == 200, (status, body)
+    def _post(self, path: str, body: object) -> None:
+        headers = {"Idempotency-Key": new_idempotency_key()}
+        status, response = ask(self.urls[0] + path, "POST", body, headers, 20, self.certificate)
+        assert status == 200, (status, response)
 
     def restart(self, number: int) -> None:
         self._trackers.nodes[f"n{number + 1}"].start()
@@ -67,7 +61,7 @@ class Trimaran(Cluster):
         # then reject further versions.
         self._runs += 1
         group = f"load-{self._runs}"
-        self._create_group(group)
+        self._post("/v1/groups", {"name": group})
         return f"""
 local n = 0
 local threads = 0
@@ -82,16 +76,23 @@ request = function()
   local manifest = string.format("%08x%056x", n % 4294967296, id)
   local name = string.format("bench-%04d", math.random(0, {KEYS - 1}))
   return wrk.format("PUT", "/v1/groups/{group}/files/" .. name,
-    {{["Content-Type"]="application/json", ["Authorization"]="Bearer {self.session}", ["Idempotency-Key"]=key}},
+    {{["Content-Type"]="application/json", ["Idempotency-Key"]=key}},
     '{{"kind":"file","size_bytes":1048576,"pieces":4,"piece_bytes":262144,"manifest_id":"' .. manifest .. '","replace":true}}')
 end
 """
 
     def write_once(self, number: int, sequence: int, seconds: float) -> bool:
-        headers = {"Idempotency-Key": new_idempotency_key(), "Authorization": f"Bearer {self.session}"}
+        headers = {"Idempotency-Key": new_idempotency_key()}
         body = {
             "kind": "file", "size_bytes": 1, "pieces": 1, "piece_bytes": 262144,
             "manifest_id": f"{sequence:064x}", "replace": True,
         }  # fmt: skip
-        status, _ = ask(f"{self.urls[number]}/v1/groups/bench/files/probe", "PUT", body, headers, seconds)
+        status, _ = ask(
+            f"{self.urls[number]}/v1/groups/bench/files/probe",
+            "PUT",
+            body,
+            headers,
+            seconds,
+            self.certificate,
+        )
         return status == 200

@@ -28,11 +28,13 @@ from typing import Any, NamedTuple
 from benchmarks import results
 from benchmarks.fleet.peer_pool import PeerPool, PeerWorker
 from benchmarks.fleet.simulated_peer import GROUP, retry_until_available
-from cluster.api.invite_links import InviteLink, ca_pin_from_pem, hash_secret, new_secret
+from cluster.api.invite_links import InviteLink, ca_pin_from_pem, new_secret
+from cluster.api.logins import hash_access_key
 from cluster.client.client import TrackerClient
 from peer.home.records import ShareKey
 from state_machine.commands import PublishVersion
 from state_machine.schema.invites import KeyGrant
+from testkit.logins import log_in
 from testkit.trackers.processes import Trackers
 
 PASSWORD = "a long enough password"
@@ -84,7 +86,7 @@ class Fleet:
         key = InviteLink(
             "key", GROUP, first, new_secret(), ca_pin_from_pem(await self.owner.show_ca()), tuple(others)
         )
-        await self.owner.create_invite(KeyGrant(GROUP, "fleet"), hash_secret(key.secret))
+        await self.owner.create_invite(KeyGrant(GROUP, "fleet"), hash_access_key(key.secret))
         self._access_key = str(key)
 
     async def start(self, crowd: PeerPool, download_seconds_max: float | None = None) -> None:
@@ -104,7 +106,7 @@ class Fleet:
 
     async def add_member(self, user: str) -> None:
         await self.owner.register(user, PASSWORD)
-        await self.owner.with_session((await self.owner.login(user, PASSWORD)).session).request_join(GROUP)
+        await (await log_in(self.owner, user, PASSWORD)).request_join(GROUP)
         await self.owner.accept_request(GROUP, user)
 
     async def publish(self, key: ShareKey) -> None:
@@ -183,7 +185,7 @@ async def new_fleet(size: int) -> AsyncIterator[Fleet]:
             await trackers.start()
             client = trackers.client()
             await client.register("owner", PASSWORD)
-            owner = client.with_session((await client.login("owner", PASSWORD)).session)
+            owner = await log_in(client, "owner", PASSWORD)
             await owner.create_group(GROUP)
             fleet = Fleet(trackers, owner, sharer, crowd)
             await fleet.create_key()

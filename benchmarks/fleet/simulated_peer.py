@@ -118,7 +118,7 @@ class SimulatedPeer:
         self._reporter: Reporter | None = None  # None until the peer syncs the group.
         self._download_seconds_max = 0.0
         self.counts: Counter[str] = Counter()  # Received traffic and lost leases.
-        self.failure: BaseException | None = None  # The first error of a background task or the session.
+        self.failure: BaseException | None = None  # The first error of a background task or the login.
         self.acknowledged: set[str] = set()  # Manifest ids whose announcement the trackers acknowledged.
         self.revoked_at = math.inf  # The monotonic time at which the peer first saw a revocation.
 
@@ -138,8 +138,7 @@ class SimulatedPeer:
         """Start the tracker agent, and return once the peer has a token and has announced its address."""
         _counts.set(self.counts)
         identity, clock = self._account.identity, ClusterClock()
-        assert identity.sign_in is not None
-        self._client = self._account.tracker_client().with_session(identity.sign_in.session)
+        self._client = self._account.logged_in_client()
         self._authorizer = Authorizer(wall_ms=clock.now_ms)
         self._agent = agent = TrackerAgent(
             client=self._client,
@@ -244,8 +243,8 @@ class SimulatedPeer:
         if self.revoked_at == math.inf and len(self._authorizer.revocations):
             self.revoked_at = time.monotonic()
 
-    def session_ended(self) -> None:
-        self.failure = self._agent.credentials.session_error
+    def login_ended(self) -> None:
+        self.failure = self._agent.credentials.login_error
 
     def __getattr__(self, name: str) -> Callable[..., None]:
         """Ignore all other tracker events, which concern only the disk and pieces."""

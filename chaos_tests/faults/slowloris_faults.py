@@ -36,7 +36,7 @@ async def slowloris(cluster: TrackerCluster, rng: random.Random, effect: FaultEf
     await cluster.kill(node)
     await cluster.start(node, SMALL_MACHINE)
     await cluster.until_all_vote()
-    admin, member = (Api({node: cluster.direct_url(node)}, cluster.tls()) for _ in range(2))
+    admin, member = (Api({node: cluster.direct_url(node)}, cluster.new_tls()) for _ in range(2))
     listen = cluster.nodes[node].config.http_listen
     attacker: Process | None = None
     try:

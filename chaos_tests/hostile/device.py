@@ -14,10 +14,13 @@ import aiohttp
 
 from cluster.api import certificates
 from cluster.api import types as t
+from cluster.api.logins import Login
 from cluster.client.client import TrackerClient
 from peer.swarm.messages import swarm_path
 from state_machine.commands import PublishVersion
+from testkit.logins import log_in, make_login
 from testkit.peers.piece_requester import WHOLE_PIECE
+from testkit.peers.processes import PASSWORD
 
 
 @dataclass(frozen=True)
@@ -31,10 +34,10 @@ class Seeder:
 
 
 class Device:
-    """A fake device. After `register` or `sign_in_with_key`, `client` has a session that acts for the device."""
+    """A fake device. After `register` or `sign_in_with_key`, `client` acts for the device."""
 
     client: TrackerClient
-    session: str  # Set only by `sign_in_with_key`.
+    login: Login
     _certificate_pem: str
 
     def __init__(self) -> None:
@@ -42,16 +45,17 @@ class Device:
         self.peer_id = certificates.peer_id_from_key(self._key.public_key())
         self.csr_pem = certificates.make_peer_csr(self._key)
 
-    async def register(self, user: TrackerClient) -> Self:
-        self.client = user
-        self._certificate_pem = (await user.put_peer(self.peer_id, self.csr_pem)).certificate_pem
-        return self
+    async def register(self, client: TrackerClient, user: str) -> Self:
+        self.login = make_login(self._key)
+        return await self._certify(await log_in(client, user, PASSWORD, self.login))
 
     async def sign_in_with_key(self, client: TrackerClient, group: str, secret: str) -> Self:
-        body = t.KeySessionBody(secret=secret, peer_id=self.peer_id, csr_pem=self.csr_pem, name="server")
-        response = await client.login_with_key(group, body)
-        self.session, self._certificate_pem = response.session, response.certificate_pem
-        self.client = client.with_session(self.session)
+        self.login = make_login(self._key, name="server", access_key=(group, secret))
+        return await self._certify(client.with_login(self.login))
+
+    async def _certify(self, client: TrackerClient) -> Self:
+        self.client = client
+        self._certificate_pem = (await client.put_peer(self.peer_id, self.csr_pem)).certificate_pem
         return self
 
     def tls(

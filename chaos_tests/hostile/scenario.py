@@ -91,19 +91,18 @@ class Scenario:
         """Create the hostile member and the leaked key. Keep a token of each, to check later that revocation works."""
         client = self._trackers.client()
         await client.register("mal", PASSWORD)
-        session = (await client.login("mal", PASSWORD)).session
-        await client.with_session(session).request_join(GROUP)
+        device = await Device().register(client, "mal")
+        await device.client.request_join(GROUP)
         self._users.ana.members.accept(GROUP, "mal", "member")
         secret, key_credentials = await self._users.create_key("leaked", write=True)
-        member_credentials = await self._users.authorize(
-            await Device().register(client.with_session(session))
-        )
+        member_credentials = await self._users.authorize(device)
         self._stolen: tuple[Credentials, Credentials] = (key_credentials, member_credentials)
         self._target = Target(
             trackers=self._trackers.urls,
             ca=str(self._trackers.ca),
             group=GROUP,
-            member_session=session,
+            member="mal",
+            member_login=str(device.login.file),
             key_secret=secret,
             seeder=self._users.seeder,
             flood_files=self._size.flood_files,

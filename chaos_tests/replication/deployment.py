@@ -22,6 +22,7 @@ from cluster.node.init import create_cluster, init_join
 from cluster.node.recovery.new_cluster import restore
 from cluster.node.recovery.saved_snapshots import save_snapshot
 from testkit.invites import new_tracker_invite
+from testkit.logins import log_in
 from testkit.network.ports import free_ports
 from testkit.peers.processes import PASSWORD, PROGRAM, Peer
 from testkit.trackers.processes import Tracker
@@ -64,7 +65,7 @@ class Device:
         await self.peer.start(environment={VARIABLE: self.name})
 
     async def sign_in_if_needed(self) -> None:
-        """Sign in again if a restore has invalidated the session, because the snapshot lacks its signing key."""
+        """Sign in again if the trackers were restored from a snapshot that predates this device's login."""
         try:
             await asyncio.to_thread(self.client.ls, GROUP)
         except TrimaranError:
@@ -122,10 +123,10 @@ class Deployment:
         client = self._client = TrackerClient(self.urls, ca=self.ca)
         for user in (ADMIN, SHARER, READER):
             await client.register(user, PASSWORD)
-        self.admin = client.with_session((await client.login(ADMIN, PASSWORD)).session)
+        self.admin = await log_in(client, ADMIN, PASSWORD)
         await self.admin.create_group(GROUP)
         for user in (SHARER, READER):
-            await client.with_session((await client.login(user, PASSWORD)).session).request_join(GROUP)
+            await (await log_in(client, user, PASSWORD)).request_join(GROUP)
             await self.admin.accept_request(GROUP, user)
         self.sharer, self.reader = self.device(SHARER), self.device(READER)
         async with asyncio.TaskGroup() as tasks:

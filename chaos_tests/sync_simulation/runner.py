@@ -20,7 +20,6 @@ from typing import Any, Final
 
 import msgspec
 
-from peer.home.saved_credentials import SavedCredentials, save_credentials
 from state_machine.machine import StateMachine
 
 from . import disk, network, product
@@ -49,8 +48,6 @@ async def create_group(devices: list[Device]) -> None:
     for device in devices:
         device.boot()
         await device.call("account.register", user=device.name, password=_PASSWORD)
-        await device.call("account.login", user=device.name, password=_PASSWORD)
-        save_credentials(device.home, SavedCredentials(device.name, _PASSWORD))  # As `join` does.
         if device is owner:
             await owner.call("groups.create", group=GROUP)
         else:

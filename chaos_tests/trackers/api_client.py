@@ -16,7 +16,10 @@ import orjson
 from msgspec import Struct
 
 from chaos_tests.history import End
+from cluster.api.logins import Login
 from cluster.client.http_exchange import exact_timeout
+from cluster.client.idempotency import new_idempotency_key
+from testkit.logins import make_login
 
 # These error codes reveal something about the state. All other definite errors are transient failures.
 OBSERVATIONS = frozenset({"conflict", "not_found", "denied", "over_limit", "invalid"})
@@ -31,19 +34,24 @@ class Reply(Struct, kw_only=True):
 
 
 class Api:
-    """One user's session. `urls` maps node ids to the addresses at which the user reaches them."""
+    """One user's device. `urls` maps node ids to the addresses at which the user reaches them."""
 
     def __init__(self, urls: dict[str, str], tls: ssl.SSLContext | None) -> None:
         self.urls = urls
-        self.session = ""
-        self.user = ""
-        self._http = aiohttp.ClientSession(
-            connector=aiohttp.TCPConnector(ssl=tls if tls is not None else False, limit=0),
+        self.user = ""  # Set once the device is logged in.
+        self._tls = tls
+        self._login: Login | None = None
+        self._http = self._new_http()
+
+    def _new_http(self) -> aiohttp.ClientSession:
+        http = aiohttp.ClientSession(
+            connector=aiohttp.TCPConnector(ssl=self._tls or False, limit=0),
             auto_decompress=False,
         )
         # aiohttp silently retries PUT and DELETE when a keep-alive connection breaks. The first attempt may have
         # taken effect, yet a connection failure of the retry would be classified as `fail`.
-        self._http._retry_connection = False
+        http._retry_connection = False
+        return http
 
     async def close(self) -> None:
         await self._http.close()
@@ -61,8 +69,6 @@ class Api:
     ) -> Reply:
         """Send one request. A read is never `unknown`, because it has no effect."""
         headers = {"Content-Type": "application/json"}
-        if self.session:
-            headers["Authorization"] = f"Bearer {self.session}"
         if request_id:
             headers["Idempotency-Key"] = request_id
         url = f"{self.urls[node]}{path}{'?' + query if query else ''}"
@@ -92,9 +98,17 @@ class Api:
         return Reply(end=end, body=document, code=code, revision=document.get("revision"), status=status)
 
     async def login(self, node: str, user: str, password: str) -> Reply:
-        reply = await self.call(node, "POST", "/v1/sessions", body={"user": user, "password": password})
+        """Log in. This adds a certificate to the TLS context, which therefore must not be shared."""
+        if self._login is None and self._tls is not None:
+            self._login = make_login()
+            self._tls.load_cert_chain(self._login.file)
+            # The open connections have presented no certificate.
+            await self._http.close()
+            self._http = self._new_http()
+        body = {"user": user, "password": password}
+        reply = await self.call(node, "POST", "/v1/logins", body=body, request_id=new_idempotency_key())
         if reply.end == "ok":
-            self.session, self.user = reply.body["session"], user
+            self.user = user
         return reply
 
     async def text(self, node: str, path: str) -> tuple[str, str]:
@@ -110,6 +124,5 @@ class Api:
         """Open a watch stream of the events under `prefix` after revision `since`."""
         return self._http.get(
             f"{self.urls[node]}/v1/watch?prefix={quote(prefix, safe='')}&since={since}",
-            headers={"Authorization": f"Bearer {self.session}"},
             timeout=aiohttp.ClientTimeout(total=None, sock_read=3.0),
         )

@@ -274,11 +274,15 @@ class TrackerCluster:
 
     def tls(self) -> ssl.SSLContext:
         if self._tls is None:
-            self._tls = ssl.create_default_context(cafile=str(self.ca))
+            self._tls = self.new_tls()
         return self._tls
 
+    def new_tls(self) -> ssl.SSLContext:
+        """Return a context for one client, which may add its certificate."""
+        return ssl.create_default_context(cafile=str(self.ca))
+
     def api(self) -> Api:
-        return Api(self.urls, self.tls())
+        return Api(self.urls, self.new_tls())
 
     async def leader(self) -> str | None:
         return await status_recorder.leader(self.recorder)

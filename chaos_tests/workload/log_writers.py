@@ -37,7 +37,7 @@ async def _write(cluster: TrackerCluster, nodes: Sequence[str], number: int) -> 
     api = cluster.api()
     try:
         for node in itertools.cycle(nodes):
-            if not api.session:
+            if not api.user:
                 account = {"user": name, "password": PASSWORD}
                 await api.call(
                     node, "POST", "/v1/users", body=account, request_id=new_idempotency_key(), seconds=2

@@ -33,6 +33,7 @@ CA_NAME = "Trimaran cluster "  # The prefix of a cluster CA's common name. The c
 NODE_URI = "trimaran:node:"
 OPERATOR_URI = "trimaran:operator:"
 PEER_URI = "trimaran:peer:"
+_P256_ORDER = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2FC632551
 DATE_ERRORS = (9, 10)  # OpenSSL verify codes for "not yet valid" and "expired".
 
 
@@ -52,6 +53,11 @@ class SSLInfo(Protocol):
 def new_key() -> ec.EllipticCurvePrivateKey:
     """Create an EC key on the curve P-256."""
     return ec.generate_private_key(ec.SECP256R1())
+
+
+def derive_key(seed: bytes) -> ec.EllipticCurvePrivateKey:
+    """Derive a P-256 key from 48 random bytes, which make the modulo bias negligible (FIPS 186-5, A.2.1)."""
+    return ec.derive_private_key(int.from_bytes(seed) % (_P256_ORDER - 1) + 1, ec.SECP256R1())
 
 
 def key_pem(key: ec.EllipticCurvePrivateKey) -> bytes:
@@ -180,19 +186,25 @@ def identity_in_certificate(certificate: x509.Certificate, prefix: str) -> str |
     return found[0] if len(found) == 1 else None
 
 
-def remote_certificate(connection: SSLInfo | None) -> x509.Certificate | None:
-    """Return the verified certificate of the remote side of a TLS connection.
+def remote_certificate_der(connection: SSLInfo | None) -> bytes:
+    """Return the verified certificate of the remote side of a TLS connection, in DER.
 
-    Return None if there is no connection, no certificate, or the connection is broken. With asyncio, pass
+    Return b"" if there is no connection, no certificate, or the connection is broken. With asyncio, pass
     `transport.get_extra_info("ssl_object")`.
     """
-    if connection is None:
-        return None
     try:
-        der = connection.getpeercert(True)
+        der = connection and connection.getpeercert(True)
     except ValueError:  # OpenSSL resets the handshake state if the remote side sends non-TLS data.
+        return b""
+    return der if isinstance(der, bytes) else b""
+
+
+def remote_certificate(connection: SSLInfo | None) -> x509.Certificate | None:
+    """Return the parsed result of `remote_certificate_der`, or None if it is empty or malformed."""
+    try:
+        return x509.load_der_x509_certificate(remote_certificate_der(connection))
+    except (ValueError, x509.InvalidVersion):
         return None
-    return x509.load_der_x509_certificate(der) if isinstance(der, bytes) and der else None
 
 
 def remote_peer_id(connection: SSLInfo | None) -> str | None:
@@ -214,7 +226,7 @@ def tracker_context(ca: Path | None, client_certificate: tuple[Path, Path] | Non
     """Return a client TLS context for connections to trackers. Raises `CertificateError`.
 
     The tracker's certificate must match the host name and be issued by `ca`, or by a system CA if `ca` is
-    None. `client_certificate` is an operator's (certificate, key). `TrustedCa` builds on this context, and
+    None. `client_certificate` is a (certificate, key) pair. `TrustedCa` builds on this context, and
     replaces the host name check with a role check.
     """
     try:

@@ -1,6 +1,6 @@
 """Generates the tracker's OpenAPI 3.1 document from the route table. Trackers serve it at `/openapi.json`.
 
-A `Route` declares one operation. `Access` says who may call it: anyone, a user with a session (a bearer token), an operator (a cluster
+A `Route` declares one operation. `Access` says who may call it: anyone, a device that is logged in, an operator (a cluster
 administrator with a client certificate), or the holder of an invite, whose secret is in the body.
 `route.writes` means that the request needs an idempotency key.
 """
@@ -30,7 +30,7 @@ _PATH_TYPES: dict[str, Any] = {
 
 _SECURITY: dict[Access, list[dict[str, list[str]]]] = {
     Access.OPEN: [],
-    Access.SESSION: [{"session": []}],
+    Access.LOGIN: [{"login": []}],
     Access.OPERATOR: [{"operator": []}],
     Access.INVITE: [],  # The secret is in the body, for which OpenAPI has no security scheme.
 }
@@ -58,7 +58,7 @@ def openapi_document(version: str) -> dict[str, Any]:
         "components": {
             "schemas": components,
             "securitySchemes": {
-                "session": {"type": "http", "scheme": "bearer"},
+                "login": {"type": "mutualTLS"},
                 "operator": {"type": "mutualTLS"},
             },
         },

@@ -3,8 +3,7 @@
 Handlers raise `ProblemError` with one of these kinds and the details of the case. Clients branch on `code`.
 The error reference in the manual is generated from this module.
 
-The API is that of the trackers, the Raft-replicated servers that store accounts, groups and file lists. A
-session is a user's bearer token, an operator is a cluster administrator, and a revision counts the changes to
+The API is that of the trackers, the Raft-replicated servers that store accounts, groups and file lists. An operator is a cluster administrator, and a revision counts the changes to
 the state. A new constant of type `ProblemType` is added to `KINDS` automatically. Mark a kind as "definite" only if
 the request cannot have taken effect, because clients report that to the user as a fact.
 """
@@ -52,7 +51,7 @@ UNAUTHENTICATED = ProblemType(
     "unauthenticated",
     401,
     "Not signed in",
-    "The session is missing, malformed or expired, or was revoked by a sign-out or a password change.",
+    "The request has no login certificate, or the device is not logged in with that certificate's key.",
     f"Sign in again: `{command_line('login', 'USER')}`.",
 )
 BAD_CREDENTIALS = ProblemType(

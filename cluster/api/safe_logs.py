@@ -12,7 +12,7 @@ from typing import Final
 
 _SECRET: Final = re.compile(
     r"""
-      \beyJ[\w.-]{16,}                                      # a session or a token
+      \beyJ[\w.-]{16,}                                      # a token
     | -----BEGIN[A-Z ]*PRIVATE[ ]KEY-----[^-]*
     | (?P<before>
           /s/                                               # a public link

@@ -1,17 +1,15 @@
-"""Signing, verification and revocation of access tokens and sessions.
+"""Signing, verification and revocation of access tokens.
 
-Both are JWTs (RFC 7519) that a tracker signs with Ed25519 (RFC 8037):
-* A session authenticates a user to the trackers.
-* A token authorizes a peer to download a group's pieces from other peers, which verify the token offline. It
-  states that `user` is a member of `group`, and is valid for `peer_id` until it expires.
+A token is a JWT (RFC 7519) that a tracker signs with Ed25519 (RFC 8037). It authorizes a peer to download a group's
+pieces from other peers, which verify the token offline. It states that `user` is a member of `group`, and is valid
+for `peer_id` until it expires.
 
 A revocation invalidates the tokens whose epoch is lower than its own. Trackers read the verifying keys and
 revocations from the replicated state; peers receive them through the event stream.
 
 A token's epoch is a revision, the number of changes to the trackers' state, which only increases. A removal
 revokes with an epoch above that of the member's tokens, and a user who joins again gets a later epoch, so new
-tokens are valid while old ones stay revoked. A session's epoch is unrelated: it is a per-user value, which
-must equal the user's current one. A manifest id identifies one version of a file.
+tokens are valid while old ones stay revoked. A manifest id identifies one version of a file.
 """
 
 from __future__ import annotations
@@ -19,7 +17,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from enum import StrEnum
 from functools import lru_cache
-from typing import Any, Literal, TypeVar
+from typing import Any, Literal
 
 import jwt
 import msgspec
@@ -33,24 +31,21 @@ ALGORITHM = "EdDSA"
 TOKEN_CHARS_MAX = 2_048
 SKEW_MS = 60_000  # The tolerated clock skew between trackers and peers.
 
-_P = TypeVar("_P")
-
 
 class TokenFault(StrEnum):
-    """The reason why a token or session was rejected."""
+    """The reason why a token was rejected."""
 
     MALFORMED = "malformed"
     ALGORITHM = "algorithm"  # Not EdDSA, for example "none" or HMAC keyed with the public key.
     KEY_UNKNOWN = "key_unknown"  # The key may be new, so the verifier should fetch the keys again.
     KEY_RETIRED = "key_retired"
     SIGNATURE = "signature"
-    PURPOSE = "purpose"  # A session was presented as a token, or the reverse.
     EXPIRED = "expired"
     NOT_YET = "not_yet"  # Issued in the future by more than the tolerated skew.
 
 
 class TokenError(Exception):
-    """A token or session is invalid. The message never contains any part of the token."""
+    """A token is invalid. The message never contains any part of the token."""
 
     def __init__(self, fault: TokenFault, message: str) -> None:
         super().__init__(message)
@@ -97,18 +92,7 @@ class Claims(FrozenStruct):
     group_id: int = 0
 
 
-class SessionClaims(FrozenStruct):
-    """The claims of a session. A password change increases the user's `epoch`, which revokes older sessions."""
-
-    user: str
-    session_id: str
-    epoch: int
-    issued_at_ms: int
-    expires_at_ms: int
-    key_id: str = ""
-
-
-# The wire formats, with times in Unix epoch seconds. `sign_token` and `sign_session` must write the same
+# The wire format, with times in Unix epoch seconds. `sign_token` must write the same
 # fields. A new field needs a default, or tokens that were issued before an upgrade become invalid.
 class _TokenPayload(Struct, frozen=True):
     aud: Literal["pieces"]
@@ -119,15 +103,6 @@ class _TokenPayload(Struct, frozen=True):
     iat: int
     exp: int
     gid: int
-
-
-class _SessionPayload(Struct, frozen=True):
-    aud: Literal["session"]
-    sub: str
-    sid: str
-    epoch: int
-    iat: int
-    exp: int
 
 
 def sign_token(claims: Claims, key: Ed25519PrivateKey, key_id: str) -> str:
@@ -145,27 +120,18 @@ def sign_token(claims: Claims, key: Ed25519PrivateKey, key_id: str) -> str:
     return jwt.encode(payload, key, algorithm=ALGORITHM, headers={"kid": key_id})
 
 
-def sign_session(claims: SessionClaims, key: Ed25519PrivateKey, key_id: str) -> str:
-    """Return a signed session. Times are rounded down to whole seconds."""
-    payload = {
-        "aud": "session",
-        "sub": claims.user,
-        "sid": claims.session_id,
-        "epoch": claims.epoch,
-        "iat": claims.issued_at_ms // 1000,
-        "exp": claims.expires_at_ms // 1000,
-    }
-    return jwt.encode(payload, key, algorithm=ALGORITHM, headers={"kid": key_id})
-
-
 def verify_token(token: str, keys: Mapping[str, VerifyingKey], now_ms: int) -> Claims:
     """Verify a token's signature and lifetime, and return its claims. Raises `TokenError`.
 
     The caller must still check the peer id, the group and `Revocations.is_revoked`.
     """
-    key_id, decoded = _verify(token, keys, now_ms)
-    payload = _convert(decoded, _TokenPayload, "pieces")
-    _check_times(payload.iat, payload.exp, now_ms, SKEW_MS)
+    key_id, payload = _verify(token, keys, now_ms)
+    # Skew is tolerated only for the issue time. Expiry is exact, because revocations are kept only until the
+    # affected tokens expire.
+    if now_ms >= payload.exp * 1000:
+        raise TokenError(TokenFault.EXPIRED, "the token has expired")
+    if payload.iat * 1000 > now_ms + SKEW_MS:
+        raise TokenError(TokenFault.NOT_YET, "the token was issued in the future")
     return Claims(
         user=payload.sub,
         peer_id=payload.peer,
@@ -178,34 +144,7 @@ def verify_token(token: str, keys: Mapping[str, VerifyingKey], now_ms: int) -> C
     )
 
 
-def verify_session(
-    token: str,
-    keys: Mapping[str, VerifyingKey],
-    now_ms: int,
-    *,
-    skew_ms: int = SKEW_MS,
-    check_times: bool = True,
-) -> SessionClaims:
-    """Verify a session and return its claims. Raises `TokenError`. The caller must check for revocation.
-
-    `check_times=False` also accepts a session that is expired or dated in the future. It is meant for signing
-    out, which must work even if the verifier's clock is wrong. A retired key is still rejected.
-    """
-    key_id, decoded = _verify(token, keys, now_ms)
-    payload = _convert(decoded, _SessionPayload, "session")
-    if check_times:
-        _check_times(payload.iat, payload.exp, now_ms, skew_ms)
-    return SessionClaims(
-        user=payload.sub,
-        session_id=payload.sid,
-        epoch=payload.epoch,
-        issued_at_ms=payload.iat * 1000,
-        expires_at_ms=payload.exp * 1000,
-        key_id=key_id,
-    )
-
-
-def _verify(token: str, keys: Mapping[str, VerifyingKey], now_ms: int) -> tuple[str, dict[str, Any]]:
+def _verify(token: str, keys: Mapping[str, VerifyingKey], now_ms: int) -> tuple[str, _TokenPayload]:
     if len(token) > TOKEN_CHARS_MAX or not token.isascii():
         raise TokenError(TokenFault.MALFORMED, "not a token")
     try:
@@ -225,18 +164,17 @@ def _verify(token: str, keys: Mapping[str, VerifyingKey], now_ms: int) -> tuple[
 
 
 @lru_cache(maxsize=4096)
-def _signed_payload(token: str, public_key: bytes) -> dict[str, Any]:
+def _signed_payload(token: str, public_key: bytes) -> _TokenPayload:
     """Verify a token's signature and return its payload. Raises `TokenError`.
 
-    The result is cached, because every request carries a session, and verification costs as much as the rest
-    of a write. Callers must not modify the returned dict.
+    The result is cached, because every request for a piece carries a token.
     """
     try:
-        decoded: dict[str, Any] = jwt.decode(
+        decoded = jwt.decode(
             token,
             Ed25519PublicKey.from_public_bytes(public_key),
             algorithms=[ALGORITHM],
-            # `_check_times` and `_convert` check the payload, with the caller's clock and more precise errors.
+            # `verify_token` checks the times, with the caller's clock and more precise errors.
             options={
                 "verify_exp": False,
                 "verify_nbf": False,
@@ -247,11 +185,11 @@ def _signed_payload(token: str, public_key: bytes) -> dict[str, Any]:
                 "verify_jti": False,
             },
         )
+        return msgspec.convert(decoded, _TokenPayload, strict=True)
     except jwt.InvalidSignatureError as error:
         raise TokenError(TokenFault.SIGNATURE, "the token's signature is wrong") from error
-    except (jwt.PyJWTError, ValueError, TypeError) as error:
+    except (jwt.PyJWTError, msgspec.ValidationError, ValueError, TypeError) as error:
         raise TokenError(TokenFault.MALFORMED, "not a token") from error
-    return decoded
 
 
 @lru_cache(maxsize=256)
@@ -259,23 +197,6 @@ def _header(segment: str) -> dict[str, Any]:
     """Decode the header of a token. It is cached, because all tokens signed with the same key have the same header."""
     # PyJWT parses only whole tokens, so an empty payload ("e30" is `{}`) and an empty signature are appended.
     return jwt.get_unverified_header(f"{segment}.e30.")
-
-
-def _convert(decoded: dict[str, Any], payload: type[_P], audience: str) -> _P:
-    try:
-        return msgspec.convert(decoded, payload, strict=True)
-    except msgspec.ValidationError as error:
-        fault = TokenFault.MALFORMED if decoded.get("aud") in (audience, None) else TokenFault.PURPOSE
-        raise TokenError(fault, "the token is for another purpose") from error
-
-
-def _check_times(issued_at: int, expires_at: int, now_ms: int, skew_ms: int) -> None:
-    # Skew is tolerated only for the issue time. Expiry is exact, because revocations are kept only until the
-    # affected tokens expire.
-    if now_ms >= expires_at * 1000:
-        raise TokenError(TokenFault.EXPIRED, "the token has expired")
-    if issued_at * 1000 > now_ms + skew_ms:
-        raise TokenError(TokenFault.NOT_YET, "the token was issued in the future")
 
 
 class Revocations:

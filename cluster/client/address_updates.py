@@ -93,7 +93,7 @@ async def fetch_node_status(
     tls = await asyncio.to_thread(TrustedCa, ca, None, node_keys)
     async with peer_session(tls) as http:
         attempts = [
-            Exchange(http).send(
+            Exchange(http, tls).send(
                 url,
                 encode_request(Status()),
                 connect_seconds=CONNECT_SECONDS,

@@ -17,11 +17,12 @@ from trimaran.hints import command_line
 from trimaran.reports import OnNote
 
 
-async def rotate_ca(client: TrackerClient, on_note: OnNote) -> tuple[str, list[str]]:
+async def rotate_ca(client: TrackerClient, on_note: OnNote, *, is_planned: bool) -> tuple[str, list[str]]:
     """Replace the CA on every node, and return the new CA's pin and the ids of the nodes.
 
     `client` must have an operator's certificate. Every member node receives the new key, so remove an untrusted
-    node first. Raises `TrackerError` and `TrimaranError`, after which the call can be repeated.
+    node first. Unless the rotation `is_planned`, all access keys are revoked, because a thief may have created
+    some. Raises `TrackerError` and `TrimaranError`, after which the call can be repeated.
     """
     nodes = sorted((await client.list_nodes()).nodes, key=lambda node: node.id)
     try:
@@ -36,20 +37,20 @@ async def rotate_ca(client: TrackerClient, on_note: OnNote) -> tuple[str, list[s
         new_ca = await client.next_ca(nodes[0].address)
         key_pem = new_ca.key_pem
         # First every node reissues its certificates from the new CA. Only then do the nodes publish it,
-        # which makes clients trust only the new CA, and revokes all invites and access keys.
+        # which makes clients trust only the new CA, and revokes all invites.
         for node in nodes:
             await client.use_ca(node.address, key_pem, publish=False)
             on_note(f"{node.id} has certificates from the new CA.")
-        # Until a removed node's signing keys have expired, its thief could create new invites.
+        # The rotation is not complete until a removed node's signing keys have expired.
         await asyncio.sleep(new_ca.wait_seconds)
         for node in nodes:
-            await client.use_ca(node.address, key_pem, publish=True)
+            await client.use_ca(node.address, key_pem, publish=True, planned=is_planned)
     except (Unavailable, UnknownOutcome) as error:
         raise UnfinishedError(
             f"The rotation is incomplete, and the cluster serves as before: {error.message.rstrip('.')}.",
             code="rotation-unfinished",
             hint="Start that node. If it is lost or missed an earlier rotation, remove it with "
-            f"`{command_line('cluster remove', 'NODE')}`. Then run: {command_line('cluster rotate-ca')}",
+            f"`{command_line('cluster remove', 'NODE')}`. Then run: {command_line('cluster rotate-ca', stolen=not is_planned)}",
         ) from error
     await client.status()  # This updates the operator's copy of the CA certificate.
     return ca_pin_from_pem(key_pem), [node.id for node in nodes]

@@ -8,7 +8,7 @@
 
 `outcome` is "definite" if the request certainly had no effect, and "indefinite" otherwise. Once an attempt
 has an unknown outcome, the client raises a definite error only if the state machine rejected the request.
-Other rejections, such as an expired session, say nothing about the earlier attempt.
+Other rejections, such as a revoked login, say nothing about the earlier attempt.
 """
 
 from __future__ import annotations

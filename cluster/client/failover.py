@@ -6,7 +6,7 @@ leader), the next tracker is tried immediately. If a tracker is slow, the next i
 first response wins (a hedged request). Routes with `retry == "never"` are not hedged, and are not retried
 after an unknown outcome.
 
-A rejection that depends on one node's clock or local state, such as an expired session, is final only when a
+A rejection that depends on one node's clock or local state, such as an expired access key, is final only when a
 second node confirms it. Until then it counts as a failure of the first node.
 
 All attempts of a write carry the same idempotency key, so the cluster executes the write at most once. A node

@@ -6,7 +6,7 @@
 
 `Failover` makes one exchange for each attempt.
 
-Trackers are the servers of a Raft cluster, and a session is a user's bearer token for them. A failure must be
+Trackers are the servers of a Raft cluster. A failure must be
 marked `is_indefinite` unless the request certainly had no effect, because callers report the other case to
 the user as "nothing was done".
 """
@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import math
 import os
+from base64 import b64encode
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
 from typing import Any, BinaryIO
@@ -25,9 +26,11 @@ import msgspec
 import orjson
 from yarl import URL
 
-from cluster.api.certificates import DATE_ERRORS
+from cluster.api.certificates import DATE_ERRORS, CertificateError
+from cluster.api.logins import CERTIFICATE_HEADER, Login
 from cluster.api.types import Problem
 from cluster.client.idempotency import update_clock_offset
+from cluster.client.trusted_ca import TrustedCa
 from state_machine.schema.operations import Access, Operation, Route
 
 RESPONSE_BYTES_MAX = 64 << 20  # Far larger than any valid response, because lists are paginated.
@@ -44,7 +47,7 @@ class Request:
     route: Route
     path: str  # Percent-encoded, including the query string.
     body: bytes | None = None
-    session: str | None = None
+    login: Login | None = None
     idempotency_key: str = ""
 
     @property
@@ -52,12 +55,10 @@ class Request:
         """Whether the request changes nothing, so that its outcome is never in doubt."""
         return self.route.method == "GET" or self.route.changes_nothing
 
-    def headers(self) -> dict[str, str]:
-        headers = {"Accept": "application/json, application/problem+json"}
+    def headers(self, accept: str) -> dict[str, str]:
+        headers = {"Accept": f"{accept}, application/problem+json"}
         if self.body is not None:
             headers["Content-Type"] = "application/json"
-        if self.session:
-            headers["Authorization"] = f"Bearer {self.session}"
         if self.idempotency_key:
             headers["Idempotency-Key"] = self.idempotency_key
         return headers
@@ -66,7 +67,7 @@ class Request:
 def is_node_local_rejection(problem: Problem) -> bool:
     """Return whether a rejection may be caused by one node's clock or local state.
 
-    A node with a wrong clock sees valid sessions as expired, and new idempotency keys as dated in the future.
+    A node with a wrong clock sees valid access keys as expired, and new idempotency keys as dated in the future.
     """
     return problem.code == "unauthenticated" or (
         problem.code == "invalid" and problem.field == "Idempotency-Key"
@@ -108,8 +109,18 @@ class Failed:
 
 AttemptResult = Succeeded | Rejected | Failed
 
+
+class _UnusableLoginError(aiohttp.ClientError):
+    """The file with the login's key cannot be loaded."""
+
+
 # Errors that occur before the request is sent.
-_NOT_SENT = (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError, aiohttp.InvalidURL)
+_NOT_SENT = (
+    aiohttp.ClientConnectorError,
+    aiohttp.ConnectionTimeoutError,
+    aiohttp.InvalidURL,
+    _UnusableLoginError,
+)
 
 
 def exact_timeout(total_seconds: float, connect_seconds: float | None = None) -> aiohttp.ClientTimeout:
@@ -120,18 +131,28 @@ def exact_timeout(total_seconds: float, connect_seconds: float | None = None) ->
 class Exchange:
     """Sends requests over a shared aiohttp session, without retries."""
 
-    def __init__(self, http: aiohttp.ClientSession) -> None:
-        self.http = http
+    def __init__(self, http: aiohttp.ClientSession, trusted_ca: TrustedCa | None) -> None:
+        self._http = http
+        self._trusted_ca = trusted_ca
 
     def open(
-        self, url: str, request: Request, timeout: aiohttp.ClientTimeout
+        self, url: str, request: Request, timeout: aiohttp.ClientTimeout, accept: str = "application/json"
     ) -> AbstractAsyncContextManager[aiohttp.ClientResponse]:
         """Send `request` to the tracker at `url`, and provide its response. Redirects are never followed."""
-        return self.http.request(
+        headers, tls = request.headers(accept), self._trusted_ca
+        if request.login is not None and tls is not None and url.startswith("https:"):
+            try:
+                tls = tls.presenting(request.login)
+            except CertificateError as error:
+                raise _UnusableLoginError(str(error)) from error
+        elif request.login is not None:
+            headers[CERTIFICATE_HEADER] = f":{b64encode(request.login.der).decode()}:"
+        return self._http.request(
             request.route.method,
             URL(url + request.path, encoded=True),
             data=request.body,
-            headers=request.headers(),
+            headers=headers,
+            ssl=tls or True,
             timeout=timeout,
             allow_redirects=False,
         )
@@ -144,11 +165,11 @@ class Exchange:
             async with self.open(url, request, exact_timeout(total_seconds, connect_seconds)) as response:
                 body = await read_body(response)
                 # `update_clock_offset` sets the offset by which new idempotency keys are dated, so the date must
-                # come from a node with a correct clock. A node with a wrong clock rejects all sessions, but
+                # come from a node with a correct clock. A node with a wrong clock rejects all logins, but
                 # may still serve open routes. A 400 counts too, because it may reject a key for being dated
                 # in the future, and the next key must then be corrected.
-                is_session_accepted = response.status == 200 and request.route.access is Access.SESSION
-                if response.status == 400 or is_session_accepted:
+                is_login_accepted = response.status == 200 and request.route.access is Access.LOGIN
+                if response.status == 400 or is_login_accepted:
                     update_clock_offset(response.headers.get("Date"))
                 return _classify_response(request, response.status, response.content_type, body)
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
@@ -257,7 +278,7 @@ def parse_problem(status: int, content_type: str, body: bytes) -> Problem | None
 
 
 def encode_request(
-    operation: Operation[Any], *, session: str | None = None, key: str = "", cursor: str = ""
+    operation: Operation[Any], *, login: Login | None = None, key: str = "", cursor: str = ""
 ) -> Request:
     """Return the HTTP request for an operation. `key` is the Idempotency-Key, and `cursor` selects a page."""
     route = operation.route
@@ -281,4 +302,4 @@ def encode_request(
         content = values["body"] if route.has_body_field else select(route.body)
         body = orjson.dumps(msgspec.to_builtins(content))
     idempotency_key = key if route.writes else ""  # `writes` is true for the routes that need a key.
-    return Request(route, path, body, session, idempotency_key)
+    return Request(route, path, body, login, idempotency_key)

@@ -4,7 +4,7 @@ A pool starts with the configured trackers, and discovers the cluster's other no
 client and all clients derived from it share one pool. `Failover` decides which tracker gets a request.
 
 Trackers and nodes are the same servers, the members of a Raft cluster. A node-local rejection is one that a
-single node's wrong clock could cause, such as an expired session, so it needs a second node's confirmation.
+single node's wrong clock could cause, such as an expired access key, so it needs a second node's confirmation.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from urllib.parse import urlsplit
 
 import aiohttp
 
+from cluster.api.logins import Login
 from cluster.api.tasks import cancel_and_wait
 from cluster.api.types import Status, StatusResponse, WatchMessage
 from cluster.client.candidates import Candidates
@@ -120,7 +121,6 @@ class TrackerPool:
         self._trusted_ca = TrustedCa(ca, client_certificate) if is_encrypted else None
         self._http = aiohttp.ClientSession(
             connector=LifoConnector(
-                ssl=self._trusted_ca or True,
                 limit=0,
                 keepalive_timeout=30.0,
             ),
@@ -132,7 +132,7 @@ class TrackerPool:
         # By default, aiohttp retries GET, PUT and DELETE when a connection breaks. That would hide whether
         # the first attempt may have taken effect, so only `Failover` retries.
         self._http._retry_connection = False
-        self._exchange = Exchange(self._http)
+        self._exchange = Exchange(self._http, self._trusted_ca)
         self._failover = Failover(self._exchange, self._candidates, clock)
         # A discovery is a call of `status`, which passes its response to `update_from_status`. `_discover` awaits one and
         # ignores its errors, and `_start_discovery` runs that in the background.
@@ -171,12 +171,12 @@ class TrackerPool:
                 raise
             if self._candidates.node_count is not None:
                 raise  # `Failover` knew the cluster size, so it has asked a second node if there is one.
-            await self._discover()
+            await self._discover(request.login)
             if (self._candidates.node_count or 1) == 1:
                 raise  # There is no second node to ask, or the discovery failed.
             response = await self._failover.call(request, deadline_seconds)
         if self._clock() >= self._next_discovery_at:
-            self._start_discovery()
+            self._start_discovery(request.login)
         return response
 
     async def call_one(self, tracker: str, request: Request, deadline_seconds: float) -> object:
@@ -232,9 +232,12 @@ class TrackerPool:
             failures.append(f"{url}: {result.message}")
         raise Unavailable(f"no tracker is available: {'; '.join(failures)}")
 
-    async def status(self, deadline_seconds: float) -> StatusResponse:
-        """Fetch the cluster status, and update the known nodes and the CA from it. Raises `TrackerError`."""
-        response = await self._failover.call(encode_request(Status()), deadline_seconds)
+    async def status(self, deadline_seconds: float, login: Login | None) -> StatusResponse:
+        """Fetch the cluster status, and update the known nodes and the CA from it. Raises `TrackerError`.
+
+        The route is open. `login` only selects the connections that are already established.
+        """
+        response = await self._failover.call(encode_request(Status(), login=login), deadline_seconds)
         assert isinstance(response, StatusResponse)
         await self.update_from_status(response)
         return response
@@ -267,14 +270,14 @@ class TrackerPool:
                 if isinstance(item, WatchMessage) and any(
                     event.type in ("key.added", "key.retired") for event in item.events
                 ):
-                    self._start_discovery()
+                    self._start_discovery(request(since).login)
                 yield item
 
-    def _start_discovery(self) -> None:
+    def _start_discovery(self, login: Login | None) -> None:
         if self._discovery_task is not None:
             self._discovery_task.cancel()  # The response in flight may already be stale.
         self._next_discovery_at = self._clock() + LEARN_SECONDS
-        self._discovery_task = asyncio.create_task(self._discover())
+        self._discovery_task = asyncio.create_task(self._discover(login))
 
     def _set_discovered(self, addresses: Iterable[str]) -> None:
         urls = []
@@ -283,6 +286,6 @@ class TrackerPool:
                 urls.append(tracker_url(address, insecure=self._insecure))
         self._candidates.set_discovered(urls)
 
-    async def _discover(self) -> None:
+    async def _discover(self, login: Login | None) -> None:
         with suppress(TrackerError):
-            await self.status(LEARN_DEADLINE_SECONDS)
+            await self.status(LEARN_DEADLINE_SECONDS, login)

@@ -23,6 +23,7 @@ from cryptography import x509
 
 from cluster.api import certificates
 from cluster.api.durable_files import write_durably
+from cluster.api.logins import Login
 
 log = logging.getLogger("trimaran.client")
 
@@ -92,6 +93,16 @@ class TrustedCa(ssl.SSLContext):
             inner.check_hostname = False
             inner.sslobject_class = _NodeConnection
         self._inner = inner
+        self._by_login: dict[Login, TrustedCa] = {}
+
+    def presenting(self, login: Login) -> TrustedCa:
+        """Return a context with the same trust that presents a login certificate. Raises `CertificateError`.
+
+        aiohttp pools connections by context, so a connection is never reused for another login.
+        """
+        if (context := self._by_login.get(login)) is None:
+            context = self._by_login[login] = TrustedCa(self._ca, (login.file, login.file), self._node_keys)
+        return context
 
     def wrap_bio(self, *args: Any, **kwargs: Any) -> ssl.SSLObject:
         """Create a connection from the inner context. asyncio calls this; `wrap_socket` is not delegated."""

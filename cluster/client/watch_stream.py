@@ -26,7 +26,6 @@ from dataclasses import dataclass
 import aiohttp
 import msgspec
 import orjson
-from yarl import URL
 
 from cluster.api.problems import HISTORY_GONE
 from cluster.api.types import Problem, WatchMessage
@@ -145,11 +144,11 @@ class WatchStream:
         """Yield messages after revision `since`, and heartbeats. `request` builds the request for a revision.
 
         Raises `HistoryGone` if the stream cannot be resumed, and `ApiProblem` for other rejections, such as
-        an expired session.
+        a revoked login.
         """
         self._revision = since
         failed_rounds = 0
-        rejected_by: set[str] = set()  # Nodes that rejected the session since the last heartbeat.
+        rejected_by: set[str] = set()  # Nodes that rejected the login since the last heartbeat.
         # A round tries each tracker once, best first. The backoff and the connect timeout grow with each round
         # in which no tracker worked.
         while True:
@@ -182,7 +181,7 @@ class WatchStream:
 
     def _is_final(self, problem: Problem, rejected_by: set[str]) -> bool:
         """Return whether a rejection ends the watch. `rejected_by` includes the node that sent it."""
-        # One node's wrong clock can make the user's session look expired. Other rejections are the same on
+        # One node's wrong clock can make an access key look expired. Other rejections are the same on
         # every node.
         if not is_node_local_rejection(problem):
             return True
@@ -195,15 +194,10 @@ class WatchStream:
         self, url: str, request: Request, connect_seconds: float
     ) -> AsyncIterator[WatchMessage | Heartbeat]:
         """Yield the items of one connection. Always ends by raising `_StreamEndedError` or `ApiProblem`."""
-        headers = request.headers() | {"Accept": "text/event-stream, application/problem+json"}
+        connecting = aiohttp.ClientTimeout(total=None, connect=connect_seconds)
         try:
             async with asyncio.timeout(connect_seconds + self._silence_seconds) as timeout:
-                async with self._exchange.http.get(
-                    URL(url + request.path, encoded=True),
-                    headers=headers,
-                    timeout=aiohttp.ClientTimeout(total=None, connect=connect_seconds),
-                    allow_redirects=False,
-                ) as response:
+                async with self._exchange.open(url, request, connecting, "text/event-stream") as response:
                     if response.status != 200:
                         await _raise_for_status(response)
                     # The headers have arrived. From here on, the heartbeat timeout applies.

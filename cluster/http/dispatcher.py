@@ -1,6 +1,6 @@
 """The request pipeline of the tracker's HTTP API: from an HTTP request to its handler and back.
 
-`Dispatcher` finds the route, and then checks in this order: the session or operator certificate, the
+`Dispatcher` finds the route, and then checks in this order: the login or operator certificate, the
 Idempotency-Key, the path, the query, the body, and the permissions that the route declares. Rate limits and
 concurrency quotas are applied along the way. The dispatcher then builds the operation and calls its handler.
 A command without a handler is proposed to the Raft log unchanged.
@@ -10,8 +10,7 @@ generic `internal` problem.
 
 The callers are:
 
-- users, with a *session*: a signed bearer credential from a sign-in;
-- *access keys*, with which many servers use one group without an account. They have sessions too;
+- devices, which present a login certificate, and act for an account or an access key;
 - *operators*, who administer the cluster with a client certificate;
 - unauthenticated clients, which are told apart by their network.
 
@@ -48,7 +47,6 @@ from cluster.api import problems as kinds
 from cluster.api.decoding import DECODE_ERRORS
 from cluster.api.network.time_slices import TimeSlices
 from cluster.api.routes import BY_NAME, ROUTES
-from cluster.api.tokens import SessionClaims
 from cluster.api.types import Announce, ApiResponse, Watch
 from cluster.http.admin import ca_rotation, nodes, operators, user_management  # noqa: F401
 from cluster.http.endpoints import (  # noqa: F401 - importing a module registers its handlers
@@ -66,7 +64,7 @@ from cluster.http.endpoints import (  # noqa: F401 - importing a module register
 )
 from cluster.http.handlers import HANDLERS, Handler, execute_command
 from cluster.service.access import authorize, check_access_key
-from cluster.service.auth.sessions import MaybeStaleError
+from cluster.service.auth.logins import logged_out_error, presented_login, with_user
 from cluster.service.authority import AuthorityError
 from cluster.service.problems import ProblemError, command_rejected
 from cluster.service.rate_limits import (
@@ -83,9 +81,7 @@ from state_machine import limits
 from state_machine.commands import Command
 from state_machine.errors import RuleError
 from state_machine.outcomes import RuleRejection
-from state_machine.schema.names import is_key_user
 from state_machine.schema.operations import BODY_BYTES_MAX, Access, Route
-from state_machine.state.rows import peer_of_session
 from trimaran.formatting import format_count
 
 log = logging.getLogger("cluster.http")
@@ -238,15 +234,14 @@ class Dispatcher:
         A request takes its slot only here, after the body has arrived, so that a slow sender cannot block
         other clients. The slot is held until the response is written.
         """
-        service, session = self._service, request.session
+        service = self._service
         handle = partial(self._call_handler, request, path)
         if request.route.access is Access.OPERATOR:
             handle = partial(operators.run_audited, handle, service, request)
         with self._hold_slot(request):
-            peer_id = peer_of_session(session.session_id) or ""
-            if request.is_access_key and peer_id not in service.state.peers:
-                # The peer was deleted while it was offline, but its session is still valid.
-                await service.key_peers.bind(session.user, session.session_id)
+            if request.is_access_key and request.login.peer_id not in service.state.peers:
+                # The peer is new, or was deleted while it was offline.
+                await service.key_peers.bind(request.login)
             result = await handle()
             if isinstance(result, web.StreamResponse):
                 return result
@@ -318,10 +313,10 @@ class Dispatcher:
         The results are stored in `request`.
         """
         service, route, http_request = self._service, request.route, request.http_request
-        if route.access is Access.SESSION or route.needs_clock:
+        if route.access is Access.LOGIN or route.needs_clock:
             service.require_correct_clock()
-        if route.access is Access.SESSION:
-            await self._check_session_caller(request)
+        if route.access is Access.LOGIN:
+            await self._check_device(request)
         elif route.access is Access.OPERATOR:
             request.operator = await operators.check_operator(service, request)
             request.owner = _OPERATORS_OWNER
@@ -335,14 +330,19 @@ class Dispatcher:
                 http_request.headers.get("Idempotency-Key"), service.wall_ms(), limits.REQUEST_ID_AHEAD_MS_MAX
             )
 
-    async def _check_session_caller(self, request: Request) -> None:
+    async def _check_device(self, request: Request) -> None:
         """Authenticate and rate-limit a user or an access key. Raises `ProblemError`."""
         service, route = self._service, request.route
-        request.session = await self._verify_session(request)
-        # Some routes accept a revoked or expired session. Charge such requests to the client's network
-        # (`request.caller`, once the flag is set), so that a stolen session cannot exhaust the user's quotas.
-        if route.session_check != "full" and not service.sessions.is_active(request.session):
-            request.is_session_inactive = True
+        login = presented_login(request.http_request, service.settings)
+        request.login = with_user(service.state, login)
+        if not service.is_logged_in(request.login):
+            await service.barrier()  # This node may not have applied the login yet.
+            request.login = with_user(service.state, login)
+            request.is_logged_out = not service.is_logged_in(request.login)
+        if request.is_logged_out:
+            if not (route.allows_logged_out and request.user):
+                raise logged_out_error(login)
+            # Charge the request to the client's network, so that a revoked key cannot exhaust the user's quotas.
             request.owner = request.caller
         else:
             request.owner = resolve_quota_owner(service.state, request.user)
@@ -350,35 +350,15 @@ class Dispatcher:
         # `claim` is set if this node runs on a user's device. Record that someone else has reached it.
         if service.claim is not None and request.user != service.claim.user:
             service.reached_ms = service.wall_ms()
-        # An access key acts under a generated name. An account with a name of that form is still a user.
-        request.is_access_key = is_key_user(request.user) and request.user not in service.state.users
         if request.is_access_key:
             check_access_key(request)  # The route must allow keys, and a peer in the path must be the caller.
-        if route.is_limited_per_session:
-            self._changes.take(f"{request.caller}/{request.session.session_id}")
+        if route.is_limited_per_device:
+            self._changes.take(f"{request.caller}/{login.peer_id}")
         elif route.writes or route.counts_as_change:
             # The first limit is per user, or per peer of an access key. The second is for the key as a whole.
             self._changes.take(request.device)
             if request.is_access_key:
                 service.key_peers.charge_write(request.user)
-
-    async def _verify_session(self, request: Request) -> SessionClaims:
-        """Return the claims of the request's session. Raises `ProblemError`.
-
-        The signature is always checked. `route.session_check` selects the other checks: "full" checks expiry
-        and revocation, "ignore_revocation" only expiry, and "signature_only" neither.
-        """
-        service, route = self._service, request.route
-        authorization = request.http_request.headers.get("Authorization")
-        check: Callable[[str | None], SessionClaims] = service.sessions.check
-        if route.session_check != "full":
-            check = partial(service.sessions.read, check_times=route.session_check != "signature_only")
-        try:
-            return check(authorization)
-        except MaybeStaleError:
-            # This node may not know the signing key, the account or the new password yet.
-            await service.barrier()
-            return check(authorization)
 
     def _admit_body(self, request: Request) -> AbstractContextManager[None]:
         """Charge the caller for the body before it is read, and reserve its memory. Raises `ProblemError`."""
@@ -440,8 +420,6 @@ class Dispatcher:
 
     def _problem(self, problem: ProblemError) -> web.Response:
         headers = dict(_HEADERS)
-        if problem.kind.status == 401:
-            headers["WWW-Authenticate"] = "Bearer"
         if problem.retry_after_seconds is not None:
             headers["Retry-After"] = str(max(1, round(problem.retry_after_seconds)))
         if problem.allow is not None:

@@ -6,8 +6,7 @@ A full pool evicts a connection of its heaviest client network or quota owner (s
 
 The port is shared with the `Relay`, which takes over the connections that are meant for a peer behind NAT.
 
-A *quota owner* is the name under which an authenticated caller's resources are counted, usually the user. A
-*session* is the signed credential that a user sends with each request. The slot of a connection affects only
+A *quota owner* is the name under which an authenticated caller's resources are counted, usually the user. The slot of a connection affects only
 eviction and scheduling: the dispatcher authenticates every request again.
 """
 
@@ -24,6 +23,7 @@ from typing import Any, Final
 
 from aiohttp import web
 
+from cluster.api.logins import LoginClaims
 from cluster.api.memory_limit import memory_limit_bytes
 from cluster.api.network.acceptor import (
     Acceptor,
@@ -39,7 +39,6 @@ from cluster.api.network.http_connection import (
 )
 from cluster.api.network.server_log import server_log
 from cluster.api.network.site import AcceptorSite
-from cluster.api.tokens import SessionClaims
 from cluster.http.dispatcher import Dispatcher
 from cluster.service.rate_limits import SLICE_BYTES
 from cluster.service.request import Request
@@ -129,9 +128,9 @@ class _Server(web.Server):
         self._unauthenticated: ConnectionSlots[web.RequestHandler] = ConnectionSlots(unauthenticated_max)
         users_max = max(1, slots - unauthenticated_max - _handshakes_max(service.settings))
         self._users: ConnectionSlots[web.RequestHandler] = ConnectionSlots(users_max)
-        # The session that authenticated each connection. A connection keeps its user slot only while that
-        # session is active.
-        self._sessions: dict[web.RequestHandler, SessionClaims] = {}
+        # The login that authenticated each connection. A connection keeps its user slot only while that
+        # login is active.
+        self._logins: dict[web.RequestHandler, LoginClaims] = {}
         # When each connection without a request was opened, in monotonic seconds, oldest first.
         self._awaiting_request: dict[web.RequestHandler, float] = {}
 
@@ -142,9 +141,9 @@ class _Server(web.Server):
     async def _handle(self, http_request: web.BaseRequest) -> web.StreamResponse:
         connection = http_request.protocol
         self._awaiting_request.pop(connection, None)
-        session = self._sessions.get(connection)
-        if session is not None and not self._service.sessions.is_active(session):
-            del self._sessions[connection]
+        login = self._logins.get(connection)
+        if login is not None and not self._service.is_logged_in(login):
+            del self._logins[connection]
             if self._users.release(connection):
                 abort_connection(
                     self._unauthenticated.take(connection, client_network(http_request.remote or ""))
@@ -157,8 +156,8 @@ class _Server(web.Server):
         """Move a connection to the pool of user slots. The dispatcher calls this after authentication."""
         connection = request.http_request.protocol
         if self._unauthenticated.release(connection):
-            if request.user:  # An operator has a client certificate instead of a session.
-                self._sessions[connection] = request.session
+            if request.user:  # An operator has no login.
+                self._logins[connection] = request.login
             abort_connection(self._users.take(connection, request.owner))
 
     def connection_made(self, handler: web.RequestHandler, transport: asyncio.Transport) -> None:
@@ -172,7 +171,7 @@ class _Server(web.Server):
 
     def connection_lost(self, handler: web.RequestHandler, exc: BaseException | None = None) -> None:
         self._awaiting_request.pop(handler, None)
-        self._sessions.pop(handler, None)
+        self._logins.pop(handler, None)
         if not self._unauthenticated.release(handler):
             self._users.release(handler)
         super().connection_lost(handler, exc)

@@ -7,7 +7,7 @@
     lock            locked while the node runs
     trackers.txt    the URLs of all members, for operator commands while this node is down
     raft/           the Raft log and snapshots
-    signing/        the keys that sign sessions and tokens
+    signing/        the keys that sign tokens
     ca.pem          the cluster's CA certificate, for clients
     ca/ca.key       the CA key, needed to invite nodes and renew certificates
     tls/            this node's certificates and keys

@@ -5,8 +5,6 @@ Handlers call the other functions for checks that depend on the request body, or
 
 The terms are:
 
-- A *session* is the caller's signed credential. A peer is *bound* to the session with which it signed in.
-- An *access key* lets servers use one group without an account. Each of its sessions names one peer.
 - A *barrier* waits until this node has applied every committed write.
 - A *replica* is a peer that stores a group's files for redundancy.
 - The *relay* forwards connections to peers behind NAT. On a tracker that a user hosts, it is denied to
@@ -16,7 +14,7 @@ The terms are:
 from __future__ import annotations
 
 from cluster.api import problems as kinds
-from cluster.api.tokens import SessionClaims
+from cluster.api.logins import LoginClaims
 from cluster.service.problems import ProblemError
 from cluster.service.request import Request
 from cluster.service.service import Service
@@ -26,7 +24,6 @@ from state_machine.errors import create_or_join_hint
 from state_machine.rules.permissions import require_admin
 from state_machine.rules.tracker_owners import is_uninvited
 from state_machine.schema.operations import ReadQuery
-from state_machine.state.rows import peer_of_session
 from trimaran.hints import command_line
 
 
@@ -40,7 +37,7 @@ async def authorize(service: Service, request: Request) -> None:
     if route.role or isinstance(request.query, ReadQuery):
         await service.wait_until_fresh(request)
     if route.own_peer:
-        await require_own_peer(service, request, request.params["peer_id"])
+        require_own_peer(service, request, request.params["peer_id"])
     if route.role:
         require_member(service, request)
     if route.role == "admin":
@@ -62,28 +59,15 @@ def require_member(service: Service, request: Request) -> None:
         )
 
 
-async def require_own_peer(service: Service, request: Request, peer_id: str) -> None:
-    """Raise `ProblemError` unless the caller's session belongs to the given peer.
+def require_own_peer(service: Service, request: Request, peer_id: str) -> None:
+    """Raise `ProblemError` unless the caller is the given peer, and the peer is bound to the caller's user.
 
     Without this check, a stolen device could impersonate the user's other devices: it could forge or erase
     their announcements, or take over their relay connections.
     """
-    if not _is_session_of(service, request, peer_id):
-        await service.barrier()  # This node may not know yet that the peer has signed in.
-        if not _is_session_of(service, request, peer_id):
-            raise peer_not_bound_error(peer_id)
-
-
-def _is_session_of(service: Service, request: Request, peer_id: str) -> bool:
-    peer, session_id = service.state.peers.get(peer_id), request.session.session_id
-    if peer is None or peer.user != request.user:
-        return False
-    # A session from a device password or an access key names its peer. One from the account password does
-    # not, and belongs to the peer that was last bound with it.
-    session_peer_id = peer_of_session(session_id)
-    if session_peer_id is not None:
-        return session_peer_id == peer_id
-    return peer.session_id == session_id
+    # A device that has moved to another access key can still present the certificate from the first one.
+    if peer_id != request.login.peer_id or peer_id not in service.state.peers_by_user.get(request.user, ()):
+        raise peer_not_bound_error(peer_id)
 
 
 def peer_not_bound_error(peer_id: str) -> ProblemError:
@@ -93,9 +77,8 @@ def peer_not_bound_error(peer_id: str) -> ProblemError:
     """
     return ProblemError(
         kinds.DENIED,
-        f"Peer {peer_id} is not bound to your session.",
+        f"Peer {peer_id} is not the device that sent this request.",
         field="peer_id",
-        hint=f"Sign in on that device to bind it (PUT /v1/peers/{{peer_id}}): {command_line('login', 'USER')}",
     )
 
 
@@ -108,7 +91,7 @@ def check_access_key(request: Request) -> None:
             hint="Unset TRIMARAN_KEY, and use a home that is signed in to a user account.",
         )
     peer_id = request.params.get("peer_id")
-    if peer_id not in (None, peer_of_session(request.session.session_id)):
+    if peer_id not in (None, request.login.peer_id):
         raise peer_not_bound_error(request.params["peer_id"])
 
 
@@ -128,12 +111,12 @@ def require_replica(service: Service, request: Request) -> CopyCounter:
     return copy_counter
 
 
-def may_use_relay(service: Service, session: SessionClaims, peer_id: str) -> bool:
+def may_use_relay(service: Service, login: LoginClaims) -> bool:
     """Return whether a peer may use the relay now. The relay repeats this check while it serves the peer."""
-    state, user = service.state, session.user
+    state, user = service.state, login.user
     return (
-        service.sessions.is_active(session)
-        and peer_id in state.peers_by_user.get(user, ())
+        service.is_logged_in(login)
+        and login.peer_id in state.peers_by_user.get(user, ())
         and any(state.members.get(group, user) for group in state.groups_by_user.get(user, ()))
         and not is_uninvited(state, user)
         # A node without a quorum does not learn about removed members. It therefore stops relaying after the
@@ -142,7 +125,7 @@ def may_use_relay(service: Service, session: SessionClaims, peer_id: str) -> boo
     )
 
 
-def require_relay_access(service: Service, request: Request, peer_id: str) -> None:
+def require_relay_access(service: Service, request: Request) -> None:
     """Raise a `ProblemError` with the reason if the caller's peer may not use the relay."""
     if is_uninvited(service.state, request.user):
         raise ProblemError(
@@ -151,7 +134,7 @@ def require_relay_access(service: Service, request: Request, peer_id: str) -> No
             "while you are in a group with the tracker's owner.",
             hint=f"Ask the tracker's owner for a group invite, then run: {command_line('join')}",
         )
-    if not may_use_relay(service, request.session, peer_id):
+    if not may_use_relay(service, request.login):
         raise ProblemError(
             kinds.DENIED, "The relay is only for members of a group.", hint="Join a group first."
         )

@@ -1,8 +1,7 @@
 """The per-request context that the dispatcher builds and passes to each handler, and Idempotency-Key checks.
 
-A caller is a user with a *session* (a signed credential), an *access key* with a session (servers that use
-one group without an account), an *operator* with a client certificate, or unauthenticated. `NO_SESSION` and
-`NO_OPERATOR` stand for the credentials that the caller lacks, so `user` is "" without a session.
+A caller is a device that is logged in, an operator, or unauthenticated. `NO_LOGIN` and `NO_OPERATOR` stand for the
+credentials that the caller lacks, so `user` is "" without a login.
 
 Three names identify a caller in limits. From coarse to fine: `owner` merges all access keys of one creator,
 `caller` is one user or key, and `device` separates the peers of a key.
@@ -19,16 +18,15 @@ import orjson
 from aiohttp import web
 
 from cluster.api import problems as kinds
+from cluster.api.logins import LoginClaims
 from cluster.api.network.acceptor import client_network
-from cluster.api.tokens import SessionClaims
 from cluster.service.authority import Operator
 from cluster.service.problems import ProblemError
 from state_machine.schema.names import uuid7_ms
 from state_machine.schema.operations import Route
-from state_machine.state.rows import peer_of_session
 
 NO_OPERATOR = Operator(name="", key="")
-NO_SESSION = SessionClaims(user="", session_id="", epoch=0, issued_at_ms=0, expires_at_ms=0)
+NO_LOGIN = LoginClaims(peer_id="", key="", name="")
 
 
 @dataclass(slots=True, eq=False, repr=False)
@@ -45,18 +43,20 @@ class Request:
     params: dict[str, str]
     # The quota owner (see `resolve_quota_owner`). For an unauthenticated client, "/" followed by its network.
     owner: str = ""
-    session: SessionClaims = NO_SESSION
+    login: LoginClaims = NO_LOGIN
     operator: Operator = NO_OPERATOR
-    is_access_key: bool = False  # The session belongs to an access key.
-    # The session is revoked or expired, but the route accepts such sessions.
-    is_session_inactive: bool = False
+    is_logged_out: bool = False  # The login has ended, but the route accepts such callers.
     request_id: str = ""  # The Idempotency-Key. Empty on routes that do not need one.
     query: Any = None
     body: Any = None
 
     @property
     def user(self) -> str:
-        return self.session.user
+        return self.login.user
+
+    @property
+    def is_access_key(self) -> bool:
+        return bool(self.login.access_key_hash)
 
     @property
     def group(self) -> str:
@@ -69,18 +69,16 @@ class Request:
 
     @property
     def caller(self) -> str:
-        """The rate limit key: the user of an active session, or else "/" and the client's network.
+        """The rate limit key: the user who is logged in, or else "/" and the client's network.
 
         User names cannot contain "/", so the two forms never collide.
         """
-        return self.user if self.user and not self.is_session_inactive else f"/{self.network}"
+        return self.user if self.user and not self.is_logged_out else f"/{self.network}"
 
     @property
     def device(self) -> str:
         """The per-device rate limit key: like `caller`, but each peer of an access key is counted separately."""
-        return (
-            f"{self.user}/{peer_of_session(self.session.session_id)}" if self.is_access_key else self.caller
-        )
+        return f"{self.user}/{self.login.peer_id}" if self.is_access_key else self.caller
 
     def request_hash(self, fields: dict[str, str] | None = None) -> bytes:
         """Return the SHA-256 of the route, path, query and body, for the idempotency cache to compare.

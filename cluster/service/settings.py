@@ -3,7 +3,7 @@
 The node's configuration loader fills them from flags, environment variables and the config file. The settings
 reference is generated from the trailing comments, so each must stay on the line of its field.
 
-A *session* authenticates a user to the trackers, and a *token* authenticates a peer to other peers. An
+An
 *access key* lets servers use a group without an account, and its creator is the admin who made it. A *watch*
 is a client's stream of events. A *row* is the unit of cost for large requests: about the work of listing one
 file.
@@ -23,7 +23,6 @@ _POSITIVE_SETTINGS = (
     "relay_user_bytes_per_second",
     "relay_user_connections_max",
     "responses_bytes_max",
-    "session_seconds",
     "silence_seconds",
     "token_seconds",
     "user_changes_per_second",
@@ -71,7 +70,6 @@ class ServiceSettings(FrozenStruct):
     relay_user_bytes_per_day: int = 500_000_000_000  # daily relay quota per user
 
     # Authentication.
-    session_seconds: float = 30 * 86_400  # session lifetime; a running peer renews its session
     token_seconds: float = 30 * 60  # token lifetime in groups that do not set their own
     skew_seconds: float = 60.0  # tolerated clock skew between devices
     signing_key_seconds: float = 7 * 86_400  # rotation interval of a node's signing key
@@ -89,7 +87,7 @@ class ServiceSettings(FrozenStruct):
     announce_seconds: float = 10.0  # interval between a peer's announcements
     renew_seconds: float = 3.0  # interval between a node's batched lease renewals
     silence_seconds: float = 86_400.0  # how long a replica may be offline before another replaces it
-    prune_seconds: float = 600.0  # how often expired revocations, sessions and keys are deleted
+    prune_seconds: float = 600.0  # how often expired revocations, invites and keys are deleted
 
     # Watch.
     heartbeat_seconds: float = 0.25  # default and minimum interval between watch heartbeats

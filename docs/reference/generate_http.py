@@ -23,7 +23,7 @@ from state_machine.schema.operations import Access, Route
 
 _ACCESS = {
     Access.OPEN: "anyone",
-    Access.SESSION: "signed in",
+    Access.LOGIN: "logged in",
     Access.OPERATOR: "operator",
     Access.INVITE: "invite",
 }
@@ -38,9 +38,15 @@ OpenAPI 3.1 description at `/openapi.json`.
 
 **Responses** always have the fields `node`, `leader`, `term` and `revision`. For a write, `revision` is that of the change.
 
-**Authentication.** `POST /v1/sessions` returns a session, which the client sends as `Authorization: Bearer SESSION`. Operators
-present a client certificate instead. Membership is checked before existence, so a non-member gets the same 403 for every
-resource of a group.
+**Authentication** uses mutual TLS, so a load balancer must pass TCP through. A device presents its
+[login certificate](../decisions/login-keys.md), and an operator an operator's certificate. A script can use the login of a home:
+
+```sh
+curl --fail --cacert "$TRIMARAN_HOME/ca.pem" --cert "$TRIMARAN_HOME/login.pem" "$TRACKER/v1/logins/current"
+```
+
+With `--insecure`, the certificate is sent in the header `Client-Cert` (RFC 9440) instead. Membership is checked before existence,
+so a non-member gets the same 403 for every resource of a group.
 
 **Writes** with "yes" in the *key* column need an `Idempotency-Key` header with a new UUIDv7. A retry with the same key, at any
 node, returns the original response and is never executed twice. Reusing a key for a different request fails with
@@ -61,7 +67,7 @@ revision of its first page.
 the events of that revision that the caller may see. While the node has a quorum, it sends a heartbeat (the comment `: hb` and the
 current revision as id) every 250 ms, or up to `heartbeat_ms` apart. To resume at any node, send the last id as `since` or
 `Last-Event-ID`. After a 410, list the resources again and watch from that response's revision. Before a node closes a stream, it
-sends an `end` event with a `reason` (slow, session-ended, history-lost, diverged or stopping) and a `hint`.
+sends an `end` event with a `reason` (slow, login-ended, history-lost, diverged or stopping) and a `hint`.
 """
 
 _PROBLEMS_INTRODUCTION = """\

@@ -12,14 +12,14 @@ and the runs after it, up to and including `copy_run`, are known clones.
 
 The clone stages its new key, certificate and login in `Home.next_identity`. The login file is written last,
 because its presence commits the switch. A home that is logged in with an *access key* (a group's credential
-for unattended devices) reuses that key. A person's home issues a device invite to itself.
+for unattended devices) certifies its login key for the new peer key. A person's home creates a device invite
+that only its new login key can redeem, so neither sends a secret.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-import time
 from pathlib import Path
 from typing import Final
 
@@ -28,19 +28,16 @@ from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePrivateKey
 
 from cluster.api import certificates
 from cluster.api import types as t
+from cluster.api.device import device_name
 from cluster.api.durable_files import write_durably
-from cluster.api.invite_links import hash_secret, new_secret
+from cluster.api.logins import Login, cloned_login, new_login, verify_login
 from cluster.api.tasks import cancel_and_wait
 from cluster.client.errors import TrackerError
 from peer.embedded_tracker.clones import disable_if_duplicate
 from peer.home.account import Account
-from peer.home.device_invites import new_device_body
-from peer.home.home import KEY_FILE, SESSION_FILE
+from peer.home.home import KEY_FILE, LOGIN_FILE, SIGN_IN_FILE
 from peer.home.identity import SignIn
-from peer.home.saved_credentials import generate_credentials, saved_credentials
-from peer.rpc.admin.accounts import load_saved_password
 from peer.rpc.host import Host
-from peer.session.accounts import sign_in_with_key
 from peer.session.local import LocalSession
 from state_machine.schema.names import is_key_user
 from trimaran.errors import TrimaranError
@@ -78,7 +75,7 @@ class CloneDetector:
     async def _try_to_check(self, session: LocalSession, answer: t.AnnounceResponse) -> None:
         try:
             await self._check(session, answer)
-        except (TrackerError, TrimaranError, OSError) as error:
+        except (TrackerError, TrimaranError, OSError, certificates.CertificateError) as error:
             log.warning("the check for a cloned home failed and will be retried: %s", error)
 
     async def _check(self, session: LocalSession, answer: t.AnnounceResponse) -> None:
@@ -110,46 +107,35 @@ class CloneDetector:
             self._addresses = addresses
 
     async def _get_own_key(self, session: LocalSession, account: Account) -> None:
-        """Register as a new device, and replace the key, password and session that were cloned from the original."""
+        """Register as a new device, and replace the keys that were cloned from the original."""
         log.warning("this home is a clone of a running home, and is getting its own key")
         home = self._host.home
         self._is_clone = True
         await disable_if_duplicate(home.folder)
         staging = home.next_identity
-        login, certificate_pem = await self._register_new_device(session, account)
+        certificate_pem = await self._register_new_device(account)
         await asyncio.to_thread(write_durably, staging / home.certificate_file.name, certificate_pem.encode())
-        sign_in = SignIn(login.user, login.session, login.expires_at, time.time())
-        await asyncio.to_thread(
-            write_durably, staging / SESSION_FILE, msgspec.json.encode(sign_in), mode=0o600
-        )
+        sign_in = msgspec.json.encode(SignIn(account.user))
+        await asyncio.to_thread(write_durably, staging / SIGN_IN_FILE, sign_in, mode=0o600)
         self._run = 0  # The new key has not been claimed yet.
         await session.use_next_identity()
 
-    async def _register_new_device(
-        self, session: LocalSession, account: Account
-    ) -> tuple[t.SessionResponse, str]:
-        """Return a session and a certificate for a new, staged key. Uses the access key or a self-issued device
-        invite.
-        """
-        options, staging, trackers = self._host.options, self._host.home.next_identity, account.trackers
-        saved_password = await asyncio.to_thread(load_saved_password, options, account.user)
-        key = await asyncio.to_thread(_next_key, staging)
-        if is_key_user(account.user):  # The saved password is the access key.
-            answer = await sign_in_with_key(trackers, saved_password or "", key)
-            return answer, answer.certificate_pem
-        # The new device's own password. It is staged before it is registered, and a retry reuses it.
-        credentials = await asyncio.to_thread(
-            lambda: saved_credentials(staging) or generate_credentials(staging, account.user)
-        )
-        # Invite the new device with the cloned login, then redeem the invite and log in as that device.
-        secret = new_secret()
-        grant = t.DeviceGrantBody(peer_id=session.identity.peer_id, is_for_copy=True)
-        await trackers.create_invite(grant, hash_secret(secret), INVITE_SECONDS, saved_password)
-        device = new_device_body(secret, credentials, key)
-        await trackers.redeem_device_invite(device)
-        login = await trackers.login(credentials.user, credentials.password)
-        peer = await trackers.with_session(login.session).put_peer(device.peer_id, device.csr_pem)
-        return login, peer.certificate_pem
+    async def _register_new_device(self, account: Account) -> str:
+        """Stage a new peer key with a login, enroll them, and return the peer's certificate."""
+        home = self._host.home
+        key = await asyncio.to_thread(_next_key, home.next_identity)
+        if is_key_user(account.user):
+            pem = cloned_login(Login.load(home.login_file), key, device_name())
+        else:
+            pem = new_login(key, device_name())
+        login = await asyncio.to_thread(Login.save, home.next_identity / LOGIN_FILE, pem)
+        claims, trackers = verify_login(login.der), account.trackers.with_login(login)
+        if not is_key_user(account.user):
+            await account.trackers.create_invite(
+                t.DeviceGrantBody(is_for_copy=True), claims.key, INVITE_SECONDS
+            )
+            await trackers.redeem_device_invite(account.user)
+        return (await trackers.put_peer(claims.peer_id, certificates.make_peer_csr(key))).certificate_pem
 
 
 def _next_key(folder: Path) -> EllipticCurvePrivateKey:

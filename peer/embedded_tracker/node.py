@@ -30,10 +30,10 @@ from cluster.api import certificates
 from cluster.api.device import device_name, machine_id
 from cluster.api.durable_files import write_durably
 from cluster.api.invite_links import InviteLink, hash_secret
+from cluster.api.logins import verify_login
 from cluster.api.network.own_addresses import LOOPBACK, local_ip_addresses
 from cluster.api.network.ports import free_port
 from cluster.api.tasks import cancel_and_wait
-from cluster.api.types import NewAccount
 from cluster.node.config import NodeConfig, http_address, load_config, parse_config
 from cluster.node.data_folder import ClusterIdentity, DataFolder
 from cluster.node.errors import NodeConflictError, NodeError
@@ -42,7 +42,7 @@ from cluster.node.local_cluster import RAFT_PORT_OFFSET, LocalCluster, log_file
 from peer.embedded_tracker.clones import disable_if_running_elsewhere
 from peer.errors import not_signed_in_error
 from peer.home.home import KEY_FILE, last_signed_in_user
-from peer.home.saved_credentials import saved_credentials
+from peer.home.saved_login import SavedLogin, saved_login
 from peer.router.port_mapping import PortMapping
 from state_machine.commands import ClaimTracker
 from trimaran.errors import ConflictError, UsageError
@@ -91,7 +91,7 @@ def create_tracker(options: HomeOptions, port: int | None) -> HomeOptions:
 
 
 async def join_as_tracker(
-    options: HomeOptions, link: InviteLink, account: NewAccount | None, port: int | None
+    options: HomeOptions, link: InviteLink, account: SavedLogin | None, port: int | None
 ) -> HomeOptions:
     """Create the home's tracker as a new node of the invite's cluster, and return the options with its address.
 
@@ -199,14 +199,14 @@ def _write_claim(home: Path, config: NodeConfig, *, is_founder: bool) -> None:
     registration invite-only.
 
     At a founder's first start, the owner's account does not exist yet, and registration will need an invite.
-    The claim therefore creates one, whose secret is the saved password. An existing file is never replaced.
+    The claim therefore creates one, which only the home's login key can redeem. An existing file is never replaced.
     """
     if config.folder.owner.exists():
         return
     user, invite_hash = last_signed_in_user(home), None
-    if user is None and (account := saved_credentials(home)) is not None:
+    if user is None and (account := saved_login(home)) is not None:
         user = account.user
-        invite_hash = hash_secret(account.password) if is_founder else None
+        invite_hash = verify_login(account.login.der).key if is_founder else None
     if user is None:
         raise not_signed_in_error()
     peer_id = certificates.peer_id_from_key(certificates.load_or_make_key(home / KEY_FILE).public_key())

@@ -1,8 +1,5 @@
 """`Account`: the logged-in user together with an authenticated tracker client.
 
-The trackers store accounts and groups. A login returns a *session* token, which is saved in the *home* (the
-directory with the device's keys, settings and database) and authenticates every later request.
-
 RPC handlers should use `Host.account`, which reuses the connections of a running daemon and converts tracker
 errors. `signed_in` opens a new client for any home, and leaves `TrackerError` to the caller. Nothing here
 needs the home's lock.
@@ -22,6 +19,7 @@ from peer.errors import not_signed_in_error
 from peer.home.home import Home, discovered_trackers
 from peer.home.identity import SignIn, load_sign_in
 from peer.home.pending_writes import PendingWrites
+from peer.home.saved_login import load_login
 from peer.home.state_db import StateDatabase
 from peer.settings import peer_settings
 from trimaran.settings import HomeOptions
@@ -31,7 +29,7 @@ A = TypeVar("A")
 
 @dataclass(frozen=True, slots=True)
 class Account:
-    """A user name, and a tracker client that sends this user's session with each request."""
+    """A user name, and a tracker client that presents this device's login."""
 
     user: str
     trackers: TrackerClient
@@ -68,7 +66,7 @@ async def signed_in(options: HomeOptions) -> AsyncIterator[Account]:
     database = await asyncio.to_thread(StateDatabase, Home(options.home_folder).state_file)
     try:
         async with tracker_client(options) as client:
-            trackers = client.with_session(sign_in.session)
+            trackers = client.with_login(load_login(options.home_folder))
             yield Account(sign_in.user, trackers, options.ca_file, PendingWrites(database))
     finally:
         await asyncio.to_thread(database.close)
@@ -78,7 +76,7 @@ async def signed_in(options: HomeOptions) -> AsyncIterator[Account]:
 async def tracker_client(
     options: HomeOptions, *, certificate: tuple[Path, Path] | None = None
 ) -> AsyncIterator[TrackerClient]:
-    """Yield a tracker client without a session.
+    """Yield a tracker client without a login.
 
     `certificate` is the certificate file and key file of an operator, who administers the cluster itself.
     """

@@ -4,9 +4,10 @@
     HOME/.gitignore         keeps the home out of Git
     HOME/peer.key           the device's private key
     HOME/peer.pem           the device's certificate, renewed automatically
-    HOME/session.json       the logged-in user and the session token
-    HOME/account.json       the saved password or access key
-    HOME/next-identity/     the staged key, password and login of a cloned home
+    HOME/login.pem          the login key and its certificate, with which the device authenticates to the trackers
+    HOME/login.json         the logged-in user
+    HOME/pending-user       the user of a login that `start` or `join` has yet to complete
+    HOME/next-identity/     the staged key and login of a cloned home
     HOME/cluster.json       the home's cluster and user
     HOME/state.db           the state database (SQLite)
     HOME/manifests/         manifests and their pages, named by their hashes
@@ -43,8 +44,9 @@ from trimaran.ownership import reject_foreign_home
 from trimaran.structs import FrozenStruct
 
 KEY_FILE = "peer.key"
-ACCOUNT_FILE = "account.json"
-SESSION_FILE = "session.json"
+LOGIN_FILE = "login.pem"
+SIGN_IN_FILE = "login.json"
+PENDING_USER_FILE = "pending-user"
 UNUSED_SECONDS = 3600.0  # The minimum age at which an unreferenced manifest is deleted.
 
 
@@ -66,7 +68,8 @@ class Home:
         self.folder = folder.expanduser().absolute()
         self.key_file = self.folder / KEY_FILE
         self.certificate_file = self.folder / "peer.pem"
-        self.session_file = self.folder / SESSION_FILE
+        self.login_file = self.folder / LOGIN_FILE
+        self.sign_in_file = self.folder / SIGN_IN_FILE
         self.next_identity = self.folder / "next-identity"
         self.state_file = self.folder / STATE_FILE
         self.manifests = self.folder / "manifests"
@@ -206,7 +209,7 @@ def check_home_account_type(home: Path, user: str) -> None:
     if owner is not None:
         is_mixed = is_key_user(owner) != is_key_user(user)
     else:  # No login has completed, but a person may have begun to set up the home.
-        has_account = any((home / name).exists() for name in (ACCOUNT_FILE, SESSION_FILE))
+        has_account = any((home / name).exists() for name in (PENDING_USER_FILE, SIGN_IN_FILE))
         is_mixed = is_key_user(user) and (has_account or has_tracker(home))
     if is_mixed:
         raise ConflictError(

@@ -3,10 +3,8 @@
 `Identity` stores all three in the home, builds the engine's mutual TLS contexts, and computes when a renewal is due.
 The tracker agent requests the renewals. The peer id is derived from the public key.
 
-The *home* is the directory with the device's persistent state. The certificate, issued by the trackers,
-authenticates the device to other peers. The login (`SignIn`) holds the *session* token, which authenticates
-the user to the trackers. One tracker request renews both, so they share `renewal_in_seconds`. With
-`insecure`, there is no TLS and no certificate.
+The certificate, issued by the trackers, authenticates the device to other peers. `SignIn` records the user who is
+logged in. With `insecure`, there is no TLS and no certificate.
 
 A home that turns out to be a clone of another stages a new identity in `Home.next_identity`.
 """
@@ -16,7 +14,6 @@ from __future__ import annotations
 import asyncio
 import ssl
 import threading
-import time
 from collections.abc import Callable
 from datetime import UTC, datetime
 from pathlib import Path
@@ -28,40 +25,37 @@ from msgspec import Struct
 
 from cluster.api import certificates
 from cluster.api.durable_files import sync_folder, write_durably
-from peer.home.home import SESSION_FILE, Home
+from peer.home.home import SIGN_IN_FILE, Home
 from trimaran.errors import DeniedError, UsageError
 from trimaran.hints import command_line
 
 ContextMaker: TypeAlias = Callable[[Path, Path, Path], ssl.SSLContext]
 NOT_YET_VALID_SECONDS = 60.0  # The renewal delay for a certificate that is not valid yet.
-RENEW_AT_FRACTION: Final = 0.5  # Certificates and sessions are renewed at this fraction of their lifetime.
+RENEW_AT_FRACTION: Final = 0.5  # A certificate is renewed at this fraction of its lifetime.
 
 
 class SignIn(Struct, frozen=True):
-    """The content of `session.json`."""
+    """The content of `login.json`."""
 
     user: str
-    session: str  # The session token.
-    expires_at: str = ""  # RFC 3339, or empty if the session does not expire.
-    since_seconds: float = 0.0  # The Unix time at which the session was issued, by this device's clock.
-    is_rejected: bool = False  # Whether the trackers rejected the session at its last use.
+    is_rejected: bool = False  # Whether the trackers rejected the login at its last use.
 
 
 def load_sign_in(home: Path) -> SignIn | None:
     """Return the login that is saved in a home, or None if no user is logged in."""
     try:
-        return msgspec.json.decode((home / SESSION_FILE).read_bytes(), type=SignIn)
+        return msgspec.json.decode((home / SIGN_IN_FILE).read_bytes(), type=SignIn)
     except (OSError, msgspec.DecodeError):
         return None
 
 
 def adopt_next_identity(home: Home) -> None:
-    """Move the staged key, certificate, password and login into the home, if complete. Blocks. Raises `OSError`.
+    """Move the staged key, certificate and login into the home, if complete. Blocks. Raises `OSError`.
 
     The login file is the commit marker: it is written last and moved last. After a crash, the staged files are
     therefore either ignored or moved completely by the next call.
     """
-    if (sign_in := home.next_identity / SESSION_FILE).exists():
+    if (sign_in := home.next_identity / SIGN_IN_FILE).exists():
         for file in sorted(home.next_identity.iterdir(), key=lambda file: file == sign_in):
             file.replace(home.folder / file.name)
             sync_folder(home.folder)
@@ -98,35 +92,18 @@ class Identity:
         with self._sign_in_lock:
             self._save_sign_in(sign_in)
 
-    def renew_session(self, sign_in: SignIn | None, session: str, expires_at: str) -> bool:
-        """Replace the session of `sign_in`. Return False if the login has changed meanwhile. Blocks. Raises
-        `OSError`.
-        """
+    def note_rejection(self, sign_in: SignIn, *, is_rejected: bool = True) -> None:
+        """Record whether the trackers reject `sign_in`, unless it was replaced meanwhile. Blocks. Raises `OSError`."""
         with self._sign_in_lock:
-            if sign_in is None or self.sign_in is not sign_in:
-                return False
-            self._save_sign_in(SignIn(sign_in.user, session, expires_at, time.time()))
-            return True
-
-    def note_rejection(self, sign_in: SignIn) -> None:
-        """Record that the trackers reject `sign_in`, unless it was replaced meanwhile. Blocks. Raises `OSError`."""
-        with self._sign_in_lock:
-            if self.sign_in is sign_in:
-                self._save_sign_in(msgspec.structs.replace(sign_in, is_rejected=True))
+            if self.sign_in is sign_in and sign_in.is_rejected != is_rejected:
+                self._save_sign_in(SignIn(sign_in.user, is_rejected))
 
     def _save_sign_in(self, sign_in: SignIn | None) -> None:
         if sign_in is None:
-            self._home.session_file.unlink(missing_ok=True)
+            self._home.sign_in_file.unlink(missing_ok=True)
         else:
-            write_durably(self._home.session_file, msgspec.json.encode(sign_in), mode=0o600)
+            write_durably(self._home.sign_in_file, msgspec.json.encode(sign_in), mode=0o600)
         self.sign_in = sign_in  # This comes last, so that the old login stays in effect if the write fails.
-
-    def _session_renewal_in_seconds(self) -> float:
-        if self.sign_in is None or not self.sign_in.expires_at:
-            return float("inf")
-        since = self.sign_in.since_seconds
-        life = datetime.fromisoformat(self.sign_in.expires_at).timestamp() - since
-        return max(0.0, since + life * RENEW_AT_FRACTION - time.time())
 
     # --- certificate ----------------------------------------------------------------------------
 
@@ -150,17 +127,16 @@ class Identity:
         return certificate
 
     def renewal_in_seconds(self) -> float:
-        """Return the time until a new certificate and session should be requested; 0 means now."""
+        """Return the time until a new certificate should be requested; 0 means now."""
         if self.insecure:
-            return self._session_renewal_in_seconds()
+            return float("inf")
         certificate = self._certificate
         if certificate is None:
             return 0.0
         life = (certificate.not_valid_after_utc - certificate.not_valid_before_utc).total_seconds()
-        certificate_renewal = max(0.0, _seconds_left(certificate) - life * (1 - RENEW_AT_FRACTION))
         if _seconds_left(certificate) > life:  # The issuer's clock was wrong, or this device's clock is.
-            certificate_renewal = NOT_YET_VALID_SECONDS
-        return min(certificate_renewal, self._session_renewal_in_seconds())
+            return NOT_YET_VALID_SECONDS
+        return max(0.0, _seconds_left(certificate) - life * (1 - RENEW_AT_FRACTION))
 
     async def set_certificate(self, certificate_pem: str) -> None:
         """Save a new certificate, and use it for new connections. Raises OSError and CertificateError."""

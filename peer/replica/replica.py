@@ -237,7 +237,7 @@ class Replica:
         """Return why this device has lost access to the group, or None if it has not."""
         if self._agent.credentials.is_former_group(*self.config.group):
             return GROUP_REPLACED
-        if self._agent.credentials.session_error is not None:
+        if self._agent.credentials.login_error is not None:
             return Problem(
                 "session-ended",
                 "the session has ended. The files are kept. If the trackers were restored from a backup without this "

@@ -3,7 +3,7 @@
 A host is the daemon as handlers see it. It belongs to the event loop, is not thread-safe, and provides:
 
 - The *home*: the directory with this device's keys, settings and database.
-- The *session* (`LocalSession`): the home while it is locked and open. This is not the login session.
+- The *session* (`LocalSession`): the home while it is locked and open.
 - The *engine*: the components that transfer files. `engine` starts it, and `running_engine` does not.
 - The *trackers*: the Raft cluster that stores accounts, groups, permissions and file versions.
 

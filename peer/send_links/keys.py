@@ -12,14 +12,13 @@ from datetime import UTC, datetime, timedelta
 from typing import Final
 
 from cryptography.hazmat.primitives import hashes
-from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from cluster.api.certificate_authority import PeerAuthority, root_certificate
+from cluster.api.certificates import derive_key
 
 _SALT: Final = b"trimaran file link 1"
-_P256_ORDER: Final = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2FC632551
 # Each peer creates the CA certificate itself, so it must be valid by any clock.
 _BEGIN: Final = datetime(2000, 1, 1, tzinfo=UTC)
 _END: Final = datetime(2999, 1, 1, tzinfo=UTC)
@@ -30,9 +29,7 @@ class SendLinkKeys:
 
     def __init__(self, secret: bytes) -> None:
         self._secret = secret
-        # Deriving 16 extra bytes makes the modulo bias negligible (FIPS 186-5, A.2.1).
-        number = int.from_bytes(self._derive("authority", 48)) % (_P256_ORDER - 1) + 1
-        key = ec.derive_private_key(number, ec.SECP256R1())
+        key = derive_key(self._derive("authority", 48))
         self.authority = PeerAuthority(root_certificate("Trimaran file link", key, _BEGIN, _END), key)
         self.token_key = Ed25519PrivateKey.from_private_bytes(self._derive("tokens", 32))
 

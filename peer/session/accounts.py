@@ -2,7 +2,7 @@
 
 A *home* is the directory with a device's key, login and database, and the trackers store the accounts.
 `AccountSession` is the open home; `LocalSession` extends it with file transfers, and overrides `_set_sign_in`
-to restart them. In the rest of this module, a *session* is the token that a login returns.
+to restart them.
 
 An *access key* is a group's credential for unattended devices. It acts as a pseudo-user (`is_key_user`), and
 its text takes the place of the password. `PendingWrites.run_once` makes a write idempotent across crashes.
@@ -13,15 +13,12 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-import time
 from typing import Final
 
-from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePrivateKey
-
-from cluster.api import certificates
 from cluster.api.device import device_name
-from cluster.api.invite_links import LinkError, parse_access_key
-from cluster.api.types import KeySessionBody, KeySessionResponse, SessionResponse, StatusResponse
+from cluster.api.invite_links import parse_access_key
+from cluster.api.logins import Login, new_login
+from cluster.api.types import StatusResponse
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
 from peer.errors import (
@@ -31,6 +28,7 @@ from peer.errors import (
     translated_errors,
 )
 from peer.home.home import (
+    PENDING_USER_FILE,
     Home,
     HomeCluster,
     check_home_account_type,
@@ -40,11 +38,10 @@ from peer.home.home import (
 )
 from peer.home.identity import Identity, SignIn, adopt_next_identity
 from peer.home.pending_writes import PendingWrites
-from peer.home.saved_credentials import SavedCredentials, delete_credentials, save_credentials
+from peer.home.saved_login import delete_login, load_login
 from peer.home.state_db import StateDatabase
 from peer.settings import PeerSettings
 from state_machine.schema.names import is_key_user
-from trimaran.errors import usage_error
 from trimaran.reports import LoginResult
 
 log = logging.getLogger("trimaran.peer")
@@ -63,25 +60,6 @@ def _cluster_of(user: str, trackers: list[str], status: StatusResponse) -> HomeC
     )
 
 
-async def sign_in_with_key(
-    trackers: TrackerClient, key: str, peer_key: EllipticCurvePrivateKey
-) -> KeySessionResponse:
-    """Exchange an access key for a session and a certificate for `peer_key`. Raises `TrackerError` and
-    `TrimaranError`.
-    """
-    try:
-        parsed = parse_access_key(key)
-    except LinkError as error:
-        raise usage_error(error.message, error.hint, code="bad-key") from None
-    body = KeySessionBody(
-        secret=parsed.secret,
-        peer_id=certificates.peer_id_from_key(peer_key.public_key()),
-        csr_pem=certificates.make_peer_csr(peer_key),
-        name=device_name(),
-    )
-    return await trackers.with_timeout(KEY_SIGN_IN_SECONDS_MAX).login_with_key(parsed.subject, body)
-
-
 class AccountSession:
     """Owns a home's state database, identity and tracker client. The caller must hold the home's lock."""
 
@@ -97,9 +75,10 @@ class AccountSession:
             raise
         self._client: TrackerClient | None = None  # Created lazily by `tracker_client`.
         self._pending_writes = PendingWrites(self.database)
+        self._logging_in = asyncio.Lock()
 
     def tracker_client(self) -> TrackerClient:
-        """Return the shared tracker client, which has no session. Derive one with `with_session`."""
+        """Return the shared tracker client, which presents no login."""
         if self._client is None:
             with translated_errors():
                 self._client = TrackerClient(
@@ -135,113 +114,112 @@ class AccountSession:
             raise not_signed_in_error()
         return self.identity.sign_in
 
-    async def register(self, user: str, password: str, invite: str = "") -> LoginResult:
-        """Create an account, without logging in. `invite` is needed if registration is invite-only."""
+    def logged_in_client(self) -> TrackerClient:
+        """Return a tracker client for the logged-in user. Raises `TrimaranError` if no user is logged in."""
+        self._require_sign_in()
+        return self.tracker_client().with_login(load_login(self._home.folder))
+
+    async def register(self, user: str, password: str | None, invite: str = "") -> None:
+        """Create an account, without logging in. `invite` is needed if registration is invite-only.
+
+        Without `password`, the home's login key is enrolled instead.
+        """
         check_home_owner(self._home.folder, self._settings.trackers, user)
+        trackers = self.tracker_client().with_login(None if password else load_login(self._home.folder))
         with translated_errors():
             await self._pending_writes.run_once(
                 f"register/{user}",
-                lambda key: self.tracker_client().with_idempotency_key(key).register(user, password, invite),
+                lambda key: trackers.with_idempotency_key(key).register(user, password, invite),
             )
-        return LoginResult(user=user, peer_id=self.identity.peer_id)
 
-    async def login(self, user: str, password: str) -> LoginResult:
-        """Log in and save the session.
+    async def login(self, user: str, password: str | None) -> LoginResult:
+        """Log in with a new login key or, without `password`, with the home's.
 
-        For an access key, `password` is the key, and is saved for automatic logins. `user` may then be a
-        placeholder, so only the response has the actual user name.
+        For an access key, `password` is the text of the key. `user` may then be a placeholder, so only the result has
+        the actual user name. Neither is saved.
         """
+        home = self._home
         # A person and an access key must not share a home.
-        await asyncio.to_thread(check_home_account_type, self._home.folder, user)
-        with translated_errors():
-            answer = await (
-                self._sign_in_with_key(password) if is_key_user(user) else self._sign_in(user, password)
-            )
-        await self._save_cluster(answer.user)
-        if is_key_user(user):
-            await asyncio.to_thread(
-                save_credentials, self._home.folder, SavedCredentials(answer.user, password)
-            )
-        await self._use_session(answer)
-        return LoginResult(user=answer.user, peer_id=self.identity.peer_id)
+        await asyncio.to_thread(check_home_account_type, home.folder, user)
+        async with self._logging_in:
+            # A new key locks out anyone who has copied the previous one.
+            login = await asyncio.to_thread(self._login_for, user, password)
+            with translated_errors():
+                trackers = self.tracker_client().with_login(login)
+                if is_key_user(user):
+                    trackers.shuffle_trackers()  # All devices of a fleet have the same tracker list.
+                    trackers = trackers.with_timeout(KEY_SIGN_IN_SECONDS_MAX)
+                else:
+                    await trackers.log_in(user, password)
+                peer = await trackers.put_peer(self.identity.peer_id, self.identity.certificate_request())
+                await self.identity.set_certificate(peer.certificate_pem)
+            login.file.replace(home.login_file)  # The durable writes below also sync this rename.
+            await self._save_cluster(peer.user)
+            await self._set_sign_in(SignIn(peer.user))
+            (home.folder / PENDING_USER_FILE).unlink(missing_ok=True)
+        return LoginResult(user=peer.user, peer_id=self.identity.peer_id)
 
-    async def _sign_in_with_key(self, key: str) -> SessionResponse:
-        # Spread the load, because all devices of a fleet have the same tracker list.
-        self.tracker_client().shuffle_trackers()
-        answer = await sign_in_with_key(self.tracker_client(), key, self.identity.key)
-        await self.identity.set_certificate(answer.certificate_pem)
-        return answer
-
-    async def _sign_in(self, user: str, password: str) -> SessionResponse:
-        """Get a new session, and bind this peer to it. Raises TrackerError."""
-        answer = await self.tracker_client().login(user, password)
-        trackers = self.tracker_client().with_session(answer.session)
-        peer = await trackers.put_peer(
-            self.identity.peer_id, self.identity.certificate_request(), device_name()
-        )
-        await self.identity.set_certificate(peer.certificate_pem)
-        return answer
+    def _login_for(self, user: str, password: str | None) -> Login:
+        """Stage a new login key, or return the home's if there is no password. Blocks."""
+        if password is None:
+            return load_login(self._home.folder)
+        link = parse_access_key(password) if is_key_user(user) else None
+        pem = new_login(self.identity.key, device_name(), link and (link.subject, link.secret))
+        return Login.save(self._home.folder / "next-login.pem", pem)
 
     async def _save_cluster(self, user: str) -> None:
         """Save the user that this home belongs to, and the addresses of all trackers of the cluster."""
-        trackers = self.tracker_client()
+        trackers = self.tracker_client().with_login(load_login(self._home.folder))
         cluster = HomeCluster(user=user, trackers=tuple(trackers.trackers))
         with contextlib.suppress(TrackerError):  # On failure, `_save_trackers` adds the other trackers later.
             status = await trackers.with_timeout(STATUS_SECONDS_MAX).status()
             cluster = _cluster_of(user, trackers.trackers, status)
         await asyncio.to_thread(cluster.save, self._home.folder)
 
-    async def _use_session(self, answer: SessionResponse) -> None:
-        await self._set_sign_in(SignIn(answer.user, answer.session, answer.expires_at, time.time()))
-
     async def _set_sign_in(self, sign_in: SignIn | None) -> None:
         """Save the login, or delete it if None. Change the login only here, so that the subclass notices."""
         await asyncio.to_thread(self.identity.set_sign_in, sign_in)
 
     async def logout(self) -> int:
-        """Revoke and delete the session. Return the cluster's revision, or 0 if nothing had to be revoked."""
+        """End the login. Return the cluster's revision, or 0 if nothing had to be revoked."""
         sign_in = self._require_sign_in()
         if is_key_user(sign_in.user):  # The key stays valid, so the trackers have nothing to revoke.
-            await asyncio.to_thread(delete_credentials, self._home.folder)
+            await asyncio.to_thread(delete_login, self._home.folder)
             await self._set_sign_in(None)
             return 0
         try:
-            trackers = self.tracker_client().with_session(sign_in.session)
+            trackers = self.logged_in_client()
             done = await self._pending_writes.run_once(
-                f"{sign_in.user}/logout", lambda key: trackers.with_idempotency_key(key).logout()
+                f"{sign_in.user}/logout", lambda key: trackers.with_idempotency_key(key).log_out()
             )
             revision = done.revision
         except TrackerError as error:
-            if error.code != "unauthenticated":  # This code means that the session has already ended.
+            if error.code != "unauthenticated":  # This code means that the login has already ended.
                 raise translate_tracker_error(error) from error
             revision = 0
         await self._set_sign_in(None)
         return revision
 
     async def whoami(self) -> LoginResult:
-        """Return the logged-in user. Raises if the session is rejected, but not if the trackers are
-        unreachable.
-        """
+        """Return the logged-in user. Raises if the login is rejected, but not if the trackers are unreachable."""
         sign_in = self._require_sign_in()
         try:
-            trackers = self.tracker_client().with_timeout(WHOAMI_SECONDS_MAX)
-            user = (await trackers.with_session(sign_in.session).whoami()).user
+            await self.logged_in_client().with_timeout(WHOAMI_SECONDS_MAX).whoami()
+            await asyncio.to_thread(self.identity.note_rejection, sign_in, is_rejected=False)
         except TrackerError as error:
             if not is_unreachable_or_unknown(error):
                 raise translate_tracker_error(error) from error
-            user = sign_in.user
-        return LoginResult(user=user, peer_id=self.identity.peer_id)
+        return LoginResult(user=sign_in.user, peer_id=self.identity.peer_id)
 
-    async def change_password(self, password: str, new_password: str) -> int:
+    async def change_password(self, password: str | None, new_password: str) -> int:
         """Change the password, log in with the new one, and return the cluster's revision of the change."""
         sign_in = self._require_sign_in()
         with translated_errors():
-            trackers = self.tracker_client().with_session(sign_in.session)
+            trackers = self.logged_in_client()
             done = await self._pending_writes.run_once(
                 f"{sign_in.user}/passwd",
-                lambda key: trackers.with_idempotency_key(key).change_password(password, new_password),
+                lambda key: trackers.with_idempotency_key(key).change_password(new_password, password),
             )
-            # A password change revokes all sessions, including this one.
-            answer = await self._sign_in(sign_in.user, new_password)
-        await self._use_session(answer)
+        # A password change revokes all logins, including this one.
+        await self.login(sign_in.user, new_password)
         return done.revision

@@ -216,7 +216,7 @@ class Engine:
             Replica, agent, store, trash, offers, self.space, self.downloads, self.file_threads
         )
         self.replicas: Replicas = Replicas(agent, store, offers, tasks, new_replica)
-        self.on_session_ended: Callable[[], None] = lambda: None
+        self.on_login_ended: Callable[[], None] = lambda: None
         self.on_join_requests: Callable[[], None] = lambda: None
         self._is_resumed = False
         self.listen_address = ""
@@ -228,8 +228,7 @@ class Engine:
         """Start listening and seed the home's shares. With `resume`, also call `resume`. Raises `TrimaranError`."""
         self.set_limits(self.settings.limits)
         if self.identity.has_certificate:
-            # Register again in the background, because the trackers may not know a home that was restored from a
-            # backup.
+            # Renew it in the background, because the CA may have been rotated in the meantime.
             self.run_in_background(self.agent.credentials.try_to_certify())
         else:
             await self._certify()
@@ -386,9 +385,9 @@ class Engine:
         self.connections.close_unauthorized()
         self.public_links.delete_invalid()
 
-    def session_ended(self) -> None:
+    def login_ended(self) -> None:
         self.permissions_changed()
-        self.on_session_ended()
+        self.on_login_ended()
 
     def join_requests_changed(self) -> None:
         self.on_join_requests()

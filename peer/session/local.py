@@ -5,7 +5,7 @@ read the state database while the engine is stopped.
 
 A *home* is the directory with a device's keys, settings and database, and the *engine* is the set of
 components that transfer files for the logged-in user. A `LocalSession` is a home while it is locked and open.
-It outlives logins, and is not the session token in `SignIn`.
+It outlives logins.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from msgspec.structs import asdict, replace
 from cluster.api.types import AnnounceResponse
 from cluster.client.address_updates import TRACKERS_PATH
 from cluster.client.client import TrackerClient
+from cluster.client.errors import TrackerError
 from peer.errors import not_signed_in_error
 from peer.home.account import Account
 from peer.home.home import Home, record_owner_name
@@ -53,8 +54,8 @@ class SessionEvents:
     def access_ended(self) -> None:
         """The user has logged out, or the login was replaced."""
 
-    def session_rejected(self, rejection: Exception | None) -> None:
-        """The trackers reject the engine's session. The engine may still be starting."""
+    def login_rejected(self, rejection: TrackerError | None) -> None:
+        """The trackers reject the engine's login. The engine may still be starting."""
 
     def announced(self, answer: AnnounceResponse) -> None:
         """A tracker has responded to an announce."""
@@ -113,8 +114,8 @@ class LocalSession(AccountSession):
             if self.engine is None:
                 trackers = self._trackers_for_engine()
                 engine = Engine(self._settings, self._home, self.database, self.identity, trackers)
-                engine.on_session_ended = lambda: self.events.session_rejected(
-                    engine.agent.credentials.session_error
+                engine.on_login_ended = lambda: self.events.login_rejected(
+                    engine.agent.credentials.login_error
                 )
                 engine.agent.announcer.on_announced = self.events.announced
                 engine.on_join_requests = self.events.join_requests_changed
@@ -191,8 +192,7 @@ class LocalSession(AccountSession):
 
     def _trackers_for_engine(self) -> Trackers:
         """Return a tracker client for the logged-in user. Raises `TrimaranError` if no user is logged in."""
-        session = self._require_sign_in().session
-        self._user_client = self.tracker_client().with_session(session)
+        self._user_client = self.logged_in_client()
         return self._user_client
 
     def _search_for_trackers(self, engine: Engine) -> None:

@@ -68,8 +68,8 @@ class LinkSession(LocalSession):
         home.certificate_file.unlink(missing_ok=True)
         super().__init__(replace(settings, ca=ca, is_send_link=True), home, events)
         clear_saved_permissions(self.database)
-        # The engine requires a login. This one exists only in memory, and its session is never sent.
-        self.identity.sign_in = SignIn(token_user_name(self.identity.peer_id), session="")
+        # The engine requires a login. This one exists only in memory and is never sent.
+        self.identity.sign_in = SignIn(token_user_name(self.identity.peer_id))
 
         def context() -> ssl.SSLContext:
             return certificates.mutual_context(

@@ -39,10 +39,10 @@ class _SecretFolder(Struct, frozen=True):
 
 _SECRET_FOLDERS: Final = (
     _SecretFolder(
-        "the home of a peer, with its key and session",
+        "the home of a peer, with its keys",
         frozenset({"peer.key", "state.db"}),
         frozenset(
-            {"peer.key", "session.json", "account.json", "links", "manifests", "maps"}
+            {"peer.key", "login.pem", "next-login.pem", "links", "manifests", "maps"}
             | {"state.db", "state.db-wal", "state.db-shm", "next-identity", "joining-*", "tracker-request"}
         ),
     ),

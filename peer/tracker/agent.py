@@ -1,7 +1,7 @@
 """The tracker agent, which owns and runs everything in a peer that talks to the trackers.
 
 * `Announcer` reports which files this peer offers.
-* `Credentials` renews its tokens, certificate and session.
+* `Credentials` renews its tokens and certificate.
 * `GroupWatch` applies the trackers' events, such as revocations and file changes.
 * `Reachability` and `RelayClient` check for inbound connectivity and fall back to a relay.
 * `GroupViews` holds the shares and histories of each group.
@@ -10,7 +10,7 @@
 The agent also detects tracker outages. The engine starts and stops the agent, and sharing and downloads reach
 the components through it.
 
-Unlike BitTorrent trackers, these trackers also store accounts, groups and permissions. The *session*
+Unlike BitTorrent trackers, these trackers also store accounts, groups and permissions. The *login*
 authenticates the user to them. A *token* is their signed, expiring permission to download from one group,
 which peers verify offline. The `Authorizer` *holds* (delays) a group's requests until this peer has fetched
 its revocations, or an outage is confirmed. `join_group` and `leave_group` change only what this peer tracks,

@@ -1,12 +1,9 @@
-"""Obtains and renews this peer's credentials: a token for each group, its certificate, and the user's
-session.
+"""Obtains and renews this peer's credentials: a token for each group, and its certificate.
 
 The peer presents a token to other peers to prove that it may download the group's pieces. A token is renewed
-halfway through its lifetime, or after `TOKEN_AGE_MS_MAX` if that is sooner. The certificate and the session
-are renewed together. `TrackerAgent` calls `renew_due` about once a second.
+halfway through its lifetime, or after `TOKEN_AGE_MS_MAX` if that is sooner. `TrackerAgent` calls `renew_due` about once a second.
 
-The trackers issue all three. The certificate authenticates this device to other peers, and the session
-authenticates the user to the trackers. Tokens are persisted in `SavedPermissions` (`rights`), and peers
+The trackers issue both. The certificate authenticates this device to other peers. Tokens are persisted in `SavedPermissions` (`rights`), and peers
 verify them offline, so transfers continue during a tracker outage until they expire. A deleted group's name
 can be reused, so a token also carries a group id.
 """
@@ -15,13 +12,11 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import random
 import time
 from collections.abc import Callable, Coroutine, Iterable
 from typing import Any, Final
 
 from cluster.api.certificates import CertificateError
-from cluster.api.device import device_name
 from cluster.client.errors import TrackerError
 from peer.errors import is_rejection, translate_tracker_error
 from peer.home.identity import Identity
@@ -66,7 +61,6 @@ class Credentials:
         self._clock = clock
         self._events = events
         self._run_in_background = run_in_background
-        self._device_name = device_name()
         # Groups whose token was issued in this run and needs no early renewal. Removing a group makes its
         # renewal due, while the old token stays in use.
         self._up_to_date: set[str] = set()
@@ -76,46 +70,41 @@ class Credentials:
         self._renewing: set[str] = set()  # Groups with a renewal in flight.
         self._certify_at = 0.0  # The earliest time of the next certificate request, on the monotonic clock.
         self._certify_seconds = timings.certify_seconds  # The minimum interval between scheduled requests.
-        self._is_session_due = False  # Renew the session even if it is not halfway through its lifetime.
-        self.session_error: TrackerError | None = None  # Set once the session has expired or been revoked.
+        self.login_error: TrackerError | None = None  # Set once the login has ended.
 
-    # --- session --------------------------------------------------------------------------------
+    # --- login ----------------------------------------------------------------------------------
 
-    def handle_session_error(self, error: TrackerError) -> bool:
-        """Return whether `error` means that the session is no longer valid. If so, stop renewing and serving.
+    def handle_login_error(self, error: TrackerError) -> bool:
+        """Return whether `error` means that the login is no longer valid. If so, stop renewing and serving.
 
-        Without a session, the peer receives no revocations and cannot tell who still has access, so the saved
+        Without a login, the peer receives no revocations and cannot tell who still has access, so the saved
         permissions are cleared.
         """
         if error.code != "unauthenticated":
             return False
-        if self.session_error is None:
-            self.session_error = error
-            log.warning("the session has ended; sign in again to continue sharing")
+        if self.login_error is None:
+            self.login_error = error
+            log.warning("the login has ended; sign in again to continue sharing")
             self._rights.invalidate()
-            self._events.session_ended()
-            self._run_in_background(self._save_session_rejection())
+            self._events.login_ended()
+            self._run_in_background(self._save_login_rejection())
         return True
 
-    async def _save_session_rejection(self) -> None:
+    async def _save_login_rejection(self) -> None:
         """Persist the rejection, so that `status` can report it without contacting a tracker."""
         await self._rights.setting.save()
         if (sign_in := self._identity.sign_in) is not None:
             try:
                 await asyncio.to_thread(self._identity.note_rejection, sign_in)
             except OSError as error:
-                log.warning("the end of the session could not be saved: %s", error)
+                log.warning("the end of the login could not be saved: %s", error)
 
     def renew_before(self, expiry_ms: int) -> None:
-        """Schedule renewals after a signing key was retired, because it may have signed the session and the tokens.
+        """Renew the tokens now if a retired signing key expires before their next regular renewal.
 
-        `expiry_ms` is the Unix time at which that key expires. Only a CA rotation leaves no time for jitter.
+        `expiry_ms` is the Unix time at which that key expires. Only a CA rotation leaves so little time.
         """
-        self._is_session_due = True
-        self._certify_at = time.monotonic()
-        if expiry_ms - self._clock.now_ms() > 2000 * self._certify_seconds:
-            self._certify_at += random.uniform(0, self._certify_seconds)  # noqa: S311 - jitter
-        else:
+        if expiry_ms - self._clock.now_ms() <= TOKEN_AGE_MS_MAX:
             self.renew_all_tokens()
 
     # --- tokens ---------------------------------------------------------------------------------
@@ -147,8 +136,8 @@ class Credentials:
         Raises `TrimaranError` if access has been lost since.
         """
         group_id = self.group_id(group)
-        if group_id is None and self.session_error is not None:
-            raise translate_tracker_error(self.session_error)
+        if group_id is None and self.login_error is not None:
+            raise translate_tracker_error(self.login_error)
         if group_id is None:
             raise DeniedError(
                 f"You are no longer a member of {group}.",
@@ -220,7 +209,7 @@ class Credentials:
             if error.code == "denied":
                 self._events.group_lost(group, NOT_A_MEMBER)
             else:
-                self.handle_session_error(error)
+                self.handle_login_error(error)
         finally:
             self._renewing.discard(group)
 
@@ -243,25 +232,9 @@ class Credentials:
     # --- certificate ----------------------------------------------------------------------------
 
     async def certify(self) -> None:
-        """Register this peer with the trackers, and save the certificate and extended session that they
-        return.
-
-        Raises `TrackerError`, or `OSError` or `CertificateError` if the certificate cannot be saved or
-        loaded.
-        """
-        sign_in = self._identity.sign_in
-        request = self._identity.certificate_request()
-        response = await self._client.put_peer(self._identity.peer_id, request, self._device_name)
+        """Request a new certificate, and save it. Raises `TrackerError`, `OSError` and `CertificateError`."""
+        response = await self._client.put_peer(self._identity.peer_id, self._identity.certificate_request())
         await self._identity.set_certificate(response.certificate_pem)
-        self._is_session_due = False
-        # The trackers renew the session with the certificate. `renew_session` saves it, and returns False if
-        # the login has changed since `sign_in` was read. The newer login's session then stays in use.
-        if not response.session:
-            return  # Send links have no sessions.
-        if await asyncio.to_thread(
-            self._identity.renew_session, sign_in, response.session, response.session_expires_at
-        ):
-            self._client.replace_session(response.session)
 
     async def try_to_certify(self) -> None:
         """Call `certify`, and log a failure instead of raising it. `renew_due` retries later."""
@@ -280,15 +253,11 @@ class Credentials:
             if self.token(group) is None and group not in self._expired:
                 self._expired.add(group)
                 self._events.token_expired(group)
-            if self.session_error is None and group not in self._renewing and self._is_renewal_due(group):
+            if self.login_error is None and group not in self._renewing and self._is_renewal_due(group):
                 self._renewing.add(group)
                 self._run_in_background(self._try_to_renew_token(group))
         now = time.monotonic()
-        if (
-            self.session_error is None
-            and now >= self._certify_at
-            and (self._is_session_due or self._identity.renewal_in_seconds() <= 0)
-        ):
+        if self.login_error is None and now >= self._certify_at and self._identity.renewal_in_seconds() <= 0:
             self._certify_at = now + self._certify_seconds
             self._run_in_background(self.try_to_certify())
 

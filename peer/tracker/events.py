@@ -3,7 +3,7 @@
 `Engine` implements it. Changes to shares are not events; subscribe to `GroupViews` for those.
 
 The trackers store groups, their members and their *shares* (named files or folders, called files here). A
-*manifest id* identifies the content of one version. The *session* authenticates the user to the trackers, and
+*manifest id* identifies the content of one version. The *login* authenticates the user to the trackers, and
 a *token* lets this peer download from the other peers of one group. A *replica* is a device that stores a
 group's files for redundancy.
 """
@@ -29,8 +29,8 @@ class TrackerEvents(Protocol):
     def permissions_changed(self) -> None:
         """Tokens may have become valid or invalid. Also called about once a second, because tokens expire."""
 
-    def session_ended(self) -> None:
-        """The trackers rejected the session. This peer has dropped its permissions and accepts no tokens."""
+    def login_ended(self) -> None:
+        """The trackers rejected the login. This peer has dropped its permissions and accepts no tokens."""
 
     def token_renewed(self, group: str) -> None:
         """This peer has a new token for the group."""

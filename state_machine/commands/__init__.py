@@ -26,6 +26,7 @@ from typing import TYPE_CHECKING, Union
 import msgspec
 
 from .base import Command as Command
+from .base import NewDevice as NewDevice
 from .files import *
 from .group_settings import *
 from .groups import *

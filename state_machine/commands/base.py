@@ -19,3 +19,11 @@ class Command(msgspec.Struct, frozen=True, array_like=True):
 
     # The cluster version that introduced the command.
     min_cluster_version: ClassVar[int] = FIRST_CLUSTER_VERSION
+
+
+class NewDevice(msgspec.Struct, frozen=True, array_like=True):
+    """A device that a command enrolls. The proposer has verified that the caller has both of its keys."""
+
+    peer_id: str
+    login_key: str  # The hex SHA-256 of the login key's SubjectPublicKeyInfo.
+    name: str

@@ -15,7 +15,7 @@ from state_machine.schema.operations import Operation, Route
 from state_machine.schema.timestamps import Milliseconds
 from state_machine.schema.views import InvitesRevokedResponse
 
-from .base import Command
+from .base import Command, NewDevice
 
 
 class CreateInvite(Command, tag="invite.create"):
@@ -27,9 +27,6 @@ class CreateInvite(Command, tag="invite.create"):
     actor: str
     at_ms: Milliseconds
     issuer: Issuer | None = None
-    # The inviting device has proved that it stores the account's password, so removing that device must
-    # revoke the password.
-    stores_account_password: bool = False
 
 
 @Route("DELETE", "/v1/invites/{invite_type}/{invite_id}")
@@ -38,7 +35,7 @@ class RevokeInvite(Command, Operation[InvitesRevokedResponse], tag="invite.revok
 
     The id `all` revokes every invite of the type. This does not apply to access keys, whose ids are their
     names. Revoking an invite drops the join requests that were made with it. Revoking an access key also
-    revokes its sessions and tokens.
+    revokes its logins and tokens.
     """
 
     invite_type: Annotated[InviteType, InRequest(UserInviteType)]
@@ -52,13 +49,14 @@ class RevokeInvite(Command, Operation[InvitesRevokedResponse], tag="invite.revok
 class RevokeAllInvites(Command, tag="invite.revoke_all"):
     """Revoke every invite when the CA is replaced.
 
-    An attacker with the old CA key could have impersonated a tracker to collect the secrets.
+    An attacker with the old CA key could have impersonated a tracker to collect the secrets. The secret of an
+    access key is never sent, so keys are revoked only after a theft, when the thief may have created some.
     """
 
     token_expiry_ms: Milliseconds = 0
-    node_ids: tuple[
-        str, ...
-    ] = ()  # The nodes that have the new key. The devices of all others are forgotten.
+    # The nodes that have the new key. The devices of all others are forgotten.
+    node_ids: tuple[str, ...] = ()
+    is_planned: bool = False  # No theft was reported.
 
 
 class EnterGroup(Command, tag="group.enter"):
@@ -74,16 +72,16 @@ class RegisterWithInvite(Command, tag="user.register_with_invite"):
     """Register a user and redeem a group invite atomically. If the name is taken, the invite stays valid."""
 
     user: str
-    password_hash: str
+    device: NewDevice
     group: str
     secret_hash: str
     at_ms: Milliseconds
 
 
 class RecoverUser(Command, tag="user.recover"):
-    """Recover an account as an operator: revoke its passwords, sessions and tokens, and create a device invite.
+    """Recover an account as an operator: revoke its password, logins and tokens, and create a device invite.
 
-    With `peer_id`, that device is removed instead, and the other devices keep their own passwords.
+    With `peer_id`, that device is removed instead, and the devices that joined with an invite stay logged in.
     """
 
     user: str
@@ -92,19 +90,15 @@ class RecoverUser(Command, tag="user.recover"):
     at_ms: Milliseconds
     token_expiry_ms: Milliseconds
     peer_id: str = ""
-    session_expiry_ms: Milliseconds = 0  # When all sessions issued so far will have expired.
 
 
 class RedeemDeviceInvite(Command, tag="device.add"):
-    """Bind a peer to the invite's user, with a password that is specific to this device."""
+    """Log a device in as the invite's user."""
 
     user: str
     secret_hash: str
-    peer_id: str
-    name: str
-    password_hash: str  # A hex SHA-256, which is sufficient because the password is random.
+    device: NewDevice
     at_ms: Milliseconds
-    session_expiry_ms: Milliseconds  # When all sessions issued so far will have expired.
     token_expiry_ms: Milliseconds = 0
 
 
@@ -114,7 +108,7 @@ class RedeemTrackerInvite(Command, tag="node.join"):
     secret_hash: str
     ca_pin: str  # The pin of the CA whose key the node is about to receive.
     node: InvitedNode
-    account: tuple[str, str] | None  # The name and password hash of a new user.
+    account: tuple[str, NewDevice] | None  # The name and first device of a new user.
     address: str  # The caller's address, for the operator audit log.
     at_ms: Milliseconds
 

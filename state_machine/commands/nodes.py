@@ -1,8 +1,7 @@
 """Commands that operators send, or that the nodes propose themselves.
 
 An *operator* administers the cluster with a client certificate from the cluster's certificate authority (CA).
-A *tracker owner* is an ordinary user on whose device a node runs, and may invite new users. Nodes sign
-sessions, which authenticate to trackers, and tokens, which authenticate to other peers.
+A *tracker owner* is an ordinary user on whose device a node runs, and may invite new users.
 
 Except for `RevokeOperator`, these commands have no route and no actor: the proposing node has already
 authorized them.
@@ -20,7 +19,7 @@ from .base import Command
 
 
 class PutSigningKey(Command, tag="key.put"):
-    """Add a node's public key, which verifies the sessions and tokens that the node signs."""
+    """Add a node's public key, which verifies the tokens that the node signs."""
 
     key_id: str
     node_id: str
@@ -39,7 +38,7 @@ ALL_PARTITIONS: Final = tuple(range(PARTITIONS))
 
 
 class Prune(Command, tag="prune"):
-    """Remove revocations, revoked sessions, retired keys, invites and other rows that expired before `before_ms`.
+    """Remove revocations, retired keys, invites and other rows that expired before `before_ms`.
 
     The leader proposes this command periodically, with a margin for clock skew. The nodes then compare their
     states.

@@ -1,9 +1,4 @@
-"""Commands for accounts, sessions and the cluster's policies.
-
-A *session* authenticates a user to the trackers, and a *token* authenticates one of the user's peers to other
-peers. Both are signed rather than stored, so commands only revoke them. A session carries the user's *session
-epoch*, and incrementing that counter revokes all sessions at once. An *operator* administers the cluster with
-a client certificate.
+"""Commands for accounts, logins and the cluster's policies.
 
 The Raft log stores commands as arrays, so never change a tag or reorder fields. `token_expiry_ms` is when the
 tokens issued so far expire. With its default of 0, the user's tokens are not revoked as a whole, so proposers
@@ -22,41 +17,51 @@ from state_machine.schema.fields import InRequest
 from state_machine.schema.operations import Access, Done, Operation, Route
 from state_machine.schema.timestamps import Milliseconds
 
-from .base import Command
+from .base import Command, NewDevice
 
 
 class RegisterUser(Command, tag="user.register"):
     """Create an account."""
 
     user: str
-    password_hash: str  # An Argon2id hash in PHC string format.
+    password_hash: str  # An Argon2id hash in PHC string format, or `NO_PASSWORD`.
     at_ms: Milliseconds
     invite_hash: str = ""  # The hex SHA-256 of an account invite's secret, or "" without an invite.
+    device: NewDevice | None = None  # The account's first device.
 
 
 class ChangePassword(Command, tag="user.password"):
-    """Set a new password, and revoke all sessions and tokens of the user."""
+    """Set a new password, and revoke all logins and tokens of the user."""
 
     user: str
     password_hash: str
     at_ms: Milliseconds
-    # The epoch of the caller's session, which must still be current. 0 for an operator.
-    session_epoch: int = 0
     token_expiry_ms: Milliseconds = 0
+    # The caller's device, which must still be logged in with this key. Both are "" for an operator.
+    peer_id: str = ""
+    login_key: str = ""
 
 
-class RevokeSession(Command, tag="session.revoke"):
-    """Revoke one session and the tokens of all peers of the user. Peers with another session get new tokens."""
+class EndLogin(Command, tag="login.end"):
+    """Log a device out, and revoke the tokens of all peers of the user. The other peers get new tokens."""
 
     user: str
-    session_id: str
-    expires_ms: Milliseconds  # When the session expires. The revocation is pruned afterwards.
+    peer_id: str
+    login_key: str
     token_expiry_ms: Milliseconds = 0
+
+
+class ResumeLogin(Command, tag="login.resume"):
+    """Log a device in again with the key that it had before it was logged out."""
+
+    user: str
+    peer_id: str
+    login_key: str
 
 
 @Route("PUT", "/v1/cluster/users/{user}/disabled", Access.OPERATOR)
 class DisableUser(Command, Operation[Done], tag="user.disable"):
-    """Prevent a user from signing in, and revoke the user's sessions and tokens. Memberships are unchanged."""
+    """Log a user's devices out, revoke their tokens, and reject new logins. Memberships are unchanged."""
 
     user: str
     at_ms: Milliseconds = 0

@@ -43,7 +43,7 @@ from .operators import is_active_operator
 from .permissions import remove_invites, remove_join_request, require_admin
 from .registry import rule
 from .swarms import emit_replicas_changed, lock_out_peers
-from .users import find_user, replace_password
+from .users import find_user, log_out, revoke_account
 from .validation import check_hash, check_limit
 
 
@@ -69,7 +69,7 @@ def expiry_ms(grant: AnyGrant, now_ms: int, valid_seconds: int | None) -> int:
         return NEVER_MS
     if seconds > grant.seconds_max:
         raise RuleError(Error.INVITE_LIFETIME_TOO_LONG, type=grant.type, days=grant.seconds_max // 86_400)
-    # A key's sessions and tokens expire with the key, and use whole seconds.
+    # A key's tokens expire with the key, and use whole seconds.
     if isinstance(grant, KeyGrant):
         return (now_ms // 1000 + 1 + seconds) * 1000
     return now_ms + seconds * 1000
@@ -115,7 +115,7 @@ def create_invite(state: State, command: CreateInvite, draft: Draft) -> Any:
         case KeyGrant():
             _add_key_member(state, draft, invite)
         case DeviceGrant():
-            invite = _prepare_device_invite(state, draft, invite, command)
+            invite = _prepare_device_invite(state, draft, invite)
         case TrackerGrant(peer_id=peer_id) if peer_id:
             _announce_approval(state, draft, peer_id, command.secret_hash)
     return _store(state, invite)
@@ -171,19 +171,13 @@ def _add_key_member(state: State, draft: Draft, key: Invite[KeyGrant]) -> None:
     log_action(state, draft, group, key.made_ms, key.made_by, "create_key", name=name, role=role)
 
 
-def _prepare_device_invite(
-    state: State, draft: Draft, invite: Invite[DeviceGrant], command: CreateInvite
-) -> Invite[DeviceGrant]:
+def _prepare_device_invite(state: State, draft: Draft, invite: Invite[DeviceGrant]) -> Invite[DeviceGrant]:
     """Return the invite to store. At the user's limit, drop the invite that expires first.
 
     Raises `RuleError` unless the inviting device, `grant.added_by`, belongs to the user.
     """
     grant = invite.grant
-    peer = find_own_peer(state, grant.added_by, grant.user)
-    if command.stores_account_password:
-        # The inviting device has proved that it stores the account's password. With this mark, removing the
-        # device revokes that password too.
-        state.peers.put(grant.added_by, replace(peer, stores_account_password=True))
+    find_own_peer(state, grant.added_by, grant.user)
     others = state.invites_in_scope(DeviceGrant, grant.user).values()
     if len(others) >= limits.DEVICE_INVITES_PER_USER_MAX:
         remove_invites(state, draft, [min(others, key=lambda other: (other.expires_ms, other.secret_hash))])
@@ -206,7 +200,8 @@ def recover_user(state: State, command: RecoverUser, draft: Draft) -> Any:
     if command.peer_id:
         remove_lost_peer(state, draft, command)
     else:
-        replace_password(state, draft, command.user, user, NO_PASSWORD, command.token_expiry_ms)
+        changed = replace(user, password_hash=NO_PASSWORD)
+        revoke_account(state, draft, command.user, changed, command.token_expiry_ms, may_resume=False)
         lock_out_peers(state, command.user, command.at_ms)
     grant = DeviceGrant(command.user)
     invite = Invite(
@@ -221,18 +216,13 @@ def recover_user(state: State, command: RecoverUser, draft: Draft) -> Any:
 
 
 def remove_lost_peer(state: State, draft: Draft, command: RecoverUser) -> None:
-    """Remove a device as its user would, and revoke every password that it may store."""
-    peer_id = command.peer_id
-    peer = find_own_peer(state, peer_id, command.user)
-    # A thief can give the device a password of its own, so having one does not prove that it lacks the account's.
-    # The account's password therefore survives only with a listed device whose removal would revoke it.
-    has_holder = any(other.stores_account_password for other in state.user_peers(command.user).values())
-    if not (peer.password_hash and has_holder):
-        state.peers.put(peer_id, replace(peer, stores_account_password=True))
-    removal = RemovePeer(
-        peer_id, command.user, command.at_ms, command.session_expiry_ms, command.token_expiry_ms
-    )
-    remove_peer(state, removal, draft)
+    """Remove a device as its user would. Also revoke the password, which a thief may have set, and its logins."""
+    user = command.user
+    state.users.put(user, replace(find_user(state, user), password_hash=NO_PASSWORD))
+    for peer_id, peer in sorted(state.user_peers(user).items()):
+        if peer.used_password:
+            log_out(state, peer_id, may_resume=False)
+    remove_peer(state, RemovePeer(command.peer_id, user, command.at_ms, command.token_expiry_ms), draft)
 
 
 @rule
@@ -260,8 +250,9 @@ def revoke_invite(state: State, command: RevokeInvite, draft: Draft) -> dict[str
 
 @rule
 def revoke_all_invites(state: State, command: RevokeAllInvites, draft: Draft) -> None:
-    """Revoke the invites of every type, including access keys. This is part of a CA rotation."""
-    remove_invites(state, draft, state.all_invites(*GRANTS), command.token_expiry_ms)
+    """Revoke the invites of every type as part of a CA rotation. A planned one keeps the access keys."""
+    types = GRANTS.keys() - {"key"} if command.is_planned else GRANTS.keys()
+    remove_invites(state, draft, state.all_invites(*types), command.token_expiry_ms)
     # A removed node that stores an operator's key still controls the cluster, and may even have run this rotation.
     in_control = {
         *command.node_ids,

@@ -24,7 +24,6 @@ from state_machine.state.tables import NestedTable, V
 
 from .invites import prune_invites
 from .swarms import remove_from_all_swarms
-from .users import raise_session_floor
 from .validation import check_hash
 
 
@@ -40,7 +39,6 @@ def prune_commands(state: State, before_ms: int, *, is_clock_new: bool) -> list[
         state.removed_files,
         state.requests.watermarks,
         state.revocations,
-        state.revoked_sessions,
     )
     command_count = min(limits.PARTITIONS, sum(map(len, tables)) // limits.ROWS_PER_PRUNE + 1)
     # The partitions are dealt out in turn, so each one is in exactly one command.
@@ -63,11 +61,7 @@ def prune(state: State, command: Prune, draft: Draft) -> Any:
 
 
 def _prune_credentials(state: State, command: Prune, partitions: frozenset[int]) -> int:
-    """Remove expired revocations, revoked sessions, rejections and retired keys. Return the number of rows.
-
-    The leader's clock may be ahead, and be corrected later. Pruning a revoked session therefore raises the
-    user's session floor to the session's expiry, which keeps the session revoked. With a correct clock, all
-    sessions below the floor have expired anyway.
+    """Remove expired revocations, rejections and retired keys. Return the number of rows.
 
     With `is_clock_new`, only tables that are at least half full are pruned. They cannot wait, because a
     leader on a laptop may never run long enough to trust its clock. A table without a limit always waits.
@@ -80,8 +74,8 @@ def _prune_credentials(state: State, command: Prune, partitions: frozenset[int])
 
     def drop_expired(
         table: NestedTable[V], end_ms: Callable[[V], int], rows_max: float = inf, all_rows_max: float = inf
-    ) -> list[tuple[str, V]]:
-        """Remove the rows whose `end_ms(row)` has passed, and return (outer key, row) for each.
+    ) -> int:
+        """Remove the rows whose `end_ms(row)` has passed, and return their number.
 
         `rows_max` is the limit per outer key, and `all_rows_max` that of the whole table. They only decide
         what counts as half full. The default, `inf`, never does.
@@ -93,20 +87,17 @@ def _prune_credentials(state: State, command: Prune, partitions: frozenset[int])
             for inner, row in rows.items()
             if end_ms(row) < before_ms
         ]
-        return [(outer, table.drop(outer, inner)) for outer, inner in expired]
+        for outer, inner in expired:
+            table.drop(outer, inner)
+        return len(expired)
 
-    expires_ms = attrgetter("expires_ms")
-    sessions = drop_expired(state.revoked_sessions, expires_ms)
-    for user, session in sessions:
-        raise_session_floor(state, user, session.expires_ms)
-    revocations = drop_expired(
-        state.revocations, expires_ms, limits.REVOCATIONS_PER_GROUP_MAX, limits.REVOCATIONS_MAX
+    pruned = drop_expired(
+        state.revocations, attrgetter("expires_ms"), limits.REVOCATIONS_PER_GROUP_MAX, limits.REVOCATIONS_MAX
     )
-    rejections = drop_expired(state.rejections, attrgetter("until_ms"), limits.REJECTIONS_PER_GROUP_MAX)
-    pruned = len(sessions) + len(revocations) + len(rejections)
+    pruned += drop_expired(state.rejections, attrgetter("until_ms"), limits.REJECTIONS_PER_GROUP_MAX)
     # In these two tables, the row itself is the expiry time.
-    pruned += len(drop_expired(state.invited_readers, int))
-    pruned += len(drop_expired(state.revoked_keys, int, limits.REVOKED_KEYS_PER_CREATOR_MAX))
+    pruned += drop_expired(state.invited_readers, int)
+    pruned += drop_expired(state.revoked_keys, int, limits.REVOKED_KEYS_PER_CREATOR_MAX)
     if may_prune(state.signing_keys, limits.SIGNING_KEYS_MAX):
         for key_id, key in state.signing_keys.items_in(partitions):
             if key.valid_until_ms is not None and key.valid_until_ms < before_ms:

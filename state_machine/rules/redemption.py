@@ -1,6 +1,6 @@
-"""Rules that redeem group, device and tracker invites.
+"""Rules that redeem account, group, device and tracker invites.
 
-`register_user` redeems account invites, and `put_key_peer` binds the devices of access keys. An invite that
+`put_key_peer` binds the devices of access keys. An invite that
 is used up, expired or revoked gets the same error as one that never existed, so the error reveals nothing
 about a group or user.
 
@@ -18,27 +18,35 @@ from msgspec.structs import replace
 from state_machine import limits
 from state_machine.commands import (
     EnterGroup,
+    NewDevice,
     PutPeer,
     RedeemDeviceInvite,
     RedeemTrackerInvite,
+    RegisterUser,
     RegisterWithInvite,
 )
 from state_machine.draft import Draft
 from state_machine.errors import Error, RuleError
-from state_machine.schema.invites import DeviceGrant, GrantT_co, GroupGrant, Invite, TrackerGrant
-from state_machine.state.rows import JoinRequest, OperatorAction
+from state_machine.schema.invites import (
+    AccountGrant,
+    DeviceGrant,
+    GrantT_co,
+    GroupGrant,
+    Invite,
+    TrackerGrant,
+)
+from state_machine.state.rows import NO_PASSWORD, JoinRequest, OperatorAction
 from state_machine.state.state import State
 
 from .audit_log import log_action
-from .devices.peers import find_own_peer, put_peer
+from .devices.peers import put_peer
 from .groups.join_requests import add_join_request
 from .groups.members import add_member
 from .operators import add_operator_action
 from .permissions import remove_invites, remove_join_request, require_user
 from .registry import rule
 from .tracker_owners import may_invite_new_users, record_tracker_device
-from .users import add_user, check_new_user, find_user
-from .validation import check_hash
+from .users import add_user
 
 
 def _require_invite(
@@ -49,6 +57,28 @@ def _require_invite(
     if invite is None:
         raise RuleError(Error.INVITE_INVALID)
     return invite
+
+
+def _enroll(
+    state: State, draft: Draft, user: str, device: NewDevice, at_ms: int, token_expiry_ms: int = 0
+) -> None:
+    """Log a device in without a password. Raises `RuleError` for a disabled user, or a peer of another user."""
+    login = PutPeer(device.peer_id, user, at_ms, device.login_key, device.name, "", token_expiry_ms)
+    put_peer(state, login, draft)
+
+
+@rule
+def register_user(state: State, command: RegisterUser, draft: Draft) -> Any:
+    """Create an account. While registration is open, an invite is neither checked nor used up."""
+    if state.registration == "invitation":
+        invite = state.valid_invite(AccountGrant, "", command.invite_hash, command.at_ms)
+        if invite is None:
+            raise RuleError(Error.INVITE_REQUIRED)
+        remove_invites(state, draft, [invite])
+    add_user(state, draft, command.user, command.password_hash, command.at_ms)
+    if command.device is not None:
+        _enroll(state, draft, command.user, command.device, command.at_ms)
+    return {"user": command.user}
 
 
 @rule
@@ -76,8 +106,8 @@ def register_with_invite(state: State, command: RegisterWithInvite, draft: Draft
     invite = _require_invite(state, GroupGrant, command.group, command.secret_hash, command.at_ms)
     if not may_invite_new_users(state, invite.made_by):
         raise RuleError(Error.INVITE_NEEDS_ACCOUNT)
-    check_new_user(state, command.user, command.password_hash)
-    add_user(state, draft, command.user, command.password_hash, command.at_ms)
+    add_user(state, draft, command.user, NO_PASSWORD, command.at_ms)
+    _enroll(state, draft, command.user, command.device, command.at_ms)
     return _admit(state, draft, invite, command.user, command.at_ms)
 
 
@@ -114,35 +144,20 @@ def _admit(state: State, draft: Draft, invite: Invite[GroupGrant], user: str, at
 
 @rule
 def redeem_device_invite(state: State, command: RedeemDeviceInvite, draft: Draft) -> None:
-    """Bind a device to a user, with a random password of its own. Removing the device revokes that password."""
-    user, peer_id = command.user, command.peer_id
+    user, peer_id = command.user, command.device.peer_id
     _require_invite(state, DeviceGrant, user, command.secret_hash, command.at_ms)
-    if find_user(state, user).is_disabled:
-        raise RuleError(Error.USER_DISABLED, user=user)
-    check_hash(command.password_hash, "password_hash")
-    # The device is already known if it signs in again, as after an account recovery.
-    known_peer = state.peers.get(peer_id)
-    # The device has no session yet. It signs in with its new password afterwards.
-    binding = PutPeer(
-        peer_id,
-        user,
-        command.at_ms,
-        session_id="",
-        name=command.name,
-        session_expiry_ms=command.session_expiry_ms,
-        token_expiry_ms=command.token_expiry_ms,
-    )
-    put_peer(state, binding, draft)  # This rejects a peer of another user, and revokes an earlier session.
+    is_new = peer_id not in state.peers  # The device is known if it logs in again, as after a recovery.
+    _enroll(state, draft, user, command.device, command.at_ms, command.token_expiry_ms)
     # The grant records where the device came from: the peer that invited it (`added_by`), a removed device in
     # between (`added_through`), and the peer whose home it cloned (`copy_of`). Read the invite again, because
     # `put_peer` may have evicted the inviting device, which rewrites these fields in its invites.
     invite = state.invites_in_scope(DeviceGrant, user)[command.secret_hash]
-    peer, grant = find_own_peer(state, peer_id, user), invite.grant
-    if known_peer is None:  # The origin of a known device never changes, so that an attacker cannot hide it.
-        peer = replace(
-            peer, copy_of=grant.copy_of, added_by=grant.added_by, added_through=grant.added_through
+    if is_new:  # The origin of a known device never changes, so that an attacker cannot hide it.
+        peer, grant = state.peers[peer_id], invite.grant
+        state.peers.put(
+            peer_id,
+            replace(peer, copy_of=grant.copy_of, added_by=grant.added_by, added_through=grant.added_through),
         )
-    state.peers.put(peer_id, replace(peer, password_hash=command.password_hash))
     remove_invites(state, draft, [invite])
 
 
@@ -174,10 +189,11 @@ def redeem_tracker_invite(state: State, command: RedeemTrackerInvite, draft: Dra
         for group in sorted(state.role_groups_by_peer.get(grant.peer_id, ())):
             if (replica := state.replicas.get(group, grant.peer_id)) is not None:
                 state.replicas.put(group, grant.peer_id, replace(replica, tracker_request=""))
-    # `account` is the name and password hash of a new user. A repeated redemption does not create it again.
+    # A repeated redemption does not create the account again.
     if grant.used_by is None and command.account is not None:
-        check_new_user(state, *command.account)
-        add_user(state, draft, *command.account, command.at_ms)
+        user, first_device = command.account
+        add_user(state, draft, user, NO_PASSWORD, command.at_ms)
+        _enroll(state, draft, user, first_device, command.at_ms)
     state.put_invite(replace(invite, grant=replace(grant, used_by=node), used=1))
     # Record the join in the operator audit log. `key` is empty because no operator certificate was involved.
     parameters = {"invite": invite.id, "invited_by": invite.made_by}

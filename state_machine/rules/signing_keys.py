@@ -1,9 +1,9 @@
-"""Rules for signing keys: the nodes' public keys, which verify sessions and tokens.
+"""Rules for signing keys: the nodes' public keys, which verify tokens.
 
 A node adds its key before it signs anything. The keys of a removed node are retired, and `prune` removes them
 later.
 
-A *session* authenticates a user to any tracker, and a *token* authenticates a peer to other peers. Peers
+Peers
 learn of key changes from the events that these rules emit. Only nodes propose these commands, so the rules
 check no permissions.
 """

@@ -23,8 +23,7 @@ declaration:
 An operation that is also a `Command` is written to the log as it is, so it needs only a rule. Every other
 operation needs a handler.
 
-A *session* is the signed credential of a user or an *access key*, with which servers use one group without an
-account. An *operator* administers the cluster with a client certificate. A *rule* applies a command to the
+A *rule* applies a command to the
 replicated state, and the *revision* counts the changes to that state.
 """
 
@@ -126,7 +125,7 @@ class Access(StrEnum):
     """How the caller of a route is authenticated."""
 
     OPEN = "open"  # Any client that can reach the node.
-    SESSION = "session"  # A signed-in user.
+    LOGIN = "login"  # A device that is logged in to an account, or with an access key.
     OPERATOR = "operator"  # A client with an operator certificate from the cluster's CA.
     INVITE = "invite"  # A device that sends the secret of an invite in the request body.
 
@@ -140,21 +139,19 @@ class Route:
 
     method: Literal["GET", "POST", "PUT", "PATCH", "DELETE"]
     path: str  # A template with {parameters}.
-    access: Access = Access.SESSION
+    access: Access = Access.LOGIN
     _: KW_ONLY
 
     # Authorization
     # The role that the caller needs in {group}, checked before the handler runs. "member" admits every role,
     # including readers. None checks nothing, which suits a command, because its rule checks the role.
     role: Literal["member", "admin"] | None = None
-    own_peer: bool = False  # {peer_id} must be the peer of the caller's session.
-    allows_keys: bool = False  # Sessions of access keys may call the route.
+    own_peer: bool = False  # {peer_id} must be the caller's peer.
+    allows_keys: bool = False  # The devices of access keys may call the route.
     # Cluster nodes may call the route like operators, because they have all data anyway.
     allows_nodes: bool = False
-    # A request that revokes its own session must be retryable with that session. Its handler then makes the
-    # remaining checks. "ignore_revocation" accepts a revoked session, and "signature_only" also an expired
-    # one.
-    session_check: Literal["full", "ignore_revocation", "signature_only"] = "full"
+    # A request that ends its own login must be retryable afterwards. Its handler then checks the login.
+    allows_logged_out: bool = False
 
     # How a request is retried. "key": with an Idempotency-Key; "safe": it is idempotent. A GET is always
     # safe.
@@ -164,10 +161,10 @@ class Route:
     # Limits and preconditions
     body_bytes_max: int = BODY_BYTES_MAX
     counts_as_change: bool = False  # The write rate limit applies, although there is no Idempotency-Key.
-    # Each session has a write rate limit of its own, which a stolen device cannot use up.
-    is_limited_per_session: bool = False
+    # Each device has a write rate limit of its own, which a stolen device cannot use up.
+    is_limited_per_device: bool = False
     counts_as_registration: bool = False  # The registration rate limit of the caller's address applies.
-    # The node's clock must be correct. Routes with a session always require this.
+    # The node's clock must be correct. Routes that need a login always require this.
     needs_clock: bool = False
     needs_quorum: bool = True  # False for an operator's read that describes only the local node.
     is_audited: bool = False  # Record this read in the operator audit log. Writes are always recorded.
@@ -221,7 +218,7 @@ class Route:
     @cached_property
     def query_type(self) -> type[Query]:
         """The type of the query. A user's JSON read also gets `ReadQuery`, and a paged one `cursor`."""
-        is_read = self.method == "GET" and self.access is Access.SESSION and self.response_type is not None
+        is_read = self.method == "GET" and self.access is Access.LOGIN and self.response_type is not None
         fields = self._fields["query"]
         if self.response_type is not None and issubclass(self.response_type, Page):
             fields = [("cursor", _Cursor, ""), *fields]

@@ -16,6 +16,7 @@ from peer.chunks import ChunkList
 from peer.manifest import Manifest
 from peer.swarm.messages import ListsBody, PagesBody
 from state_machine.commands import PublishVersion
+from testkit.logins import peer_of
 from testkit.peers.devices import GROUP, Devices
 from testkit.peers.manifests import Forged
 
@@ -108,9 +109,9 @@ async def _trickle(request: web.Request) -> web.StreamResponse:
 @asynccontextmanager
 async def fake_seeder(devices: Devices, user: str) -> AsyncIterator[FakeSeeder]:
     """Register a member of the test's group, and run its fake seeder."""
-    session = await devices.register(user)
-    peer_id = await devices.trackers.peer(user, session)
-    async with TrackerClient([devices.trackers[0].url], insecure=True, session=session) as trackers:
+    login = await devices.register(user)
+    peer_id = peer_of(login)
+    async with TrackerClient([devices.trackers[0].url], insecure=True, login=login) as trackers:
         seeder, application = FakeSeeder(trackers, peer_id), web.Application()
         application.router.add_route("*", "/v2/swarms/{manifest_id}/{resource:.+}", seeder.answer)
         runner = web.AppRunner(application, access_log=None, shutdown_timeout=0.2)

@@ -18,6 +18,7 @@ from pathlib import Path
 from cluster.api import certificates
 from cluster.api.durable_files import write_durably
 from cluster.client.client import TrackerClient
+from testkit.logins import log_in, make_login
 from testkit.peers.processes import PASSWORD
 
 READ_BYTES = 32 * 1024
@@ -46,8 +47,7 @@ class Member:
     async def sign_up(self) -> None:
         """Register the account, sign in, and save a certificate for the peer key."""
         await self.trackers.register(self.user, PASSWORD)
-        signed_in = await self.trackers.login(self.user, PASSWORD)
-        self.trackers = self.trackers.with_session(signed_in.session)
+        self.trackers = await log_in(self.trackers, self.user, PASSWORD, make_login(self.key))
         response = await self.trackers.put_peer(self.peer_id, certificates.make_peer_csr(self.key))
         write_durably(self.folder / "peer.pem", response.certificate_pem.encode())
 

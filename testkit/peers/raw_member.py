@@ -8,8 +8,10 @@ from urllib.parse import quote
 
 import msgspec
 
+from cluster.api.logins import Login
 from cluster.client.client import TrackerClient
 from peer.swarm.messages import ListsBody
+from testkit.logins import peer_of
 from testkit.peers.devices import GROUP, Device, Devices
 from testkit.peers.piece_requester import WHOLE_PIECE, chunks_in
 from testkit.trackers.in_memory import Reply
@@ -24,7 +26,7 @@ class RawMember:
 
     devices: Devices
     trackers: TrackerClient
-    session: str
+    login: Login
     peer_id: str
     token: str
 
@@ -50,13 +52,13 @@ class RawMember:
         fields = ("kind", "size_bytes", "pieces", "piece_bytes", "manifest_id")
         body = {"replace": True} | {field: getattr(file, field) for field in fields}
         path = f"/v1/groups/{GROUP}/files/{quote(name)}"
-        return await self.devices.trackers.call("PUT", path, body=body, session=self.session)
+        return await self.devices.trackers.call("PUT", path, body=body, login=self.login)
 
 
 async def raw_member(devices: Devices, user: str, group: str = GROUP) -> RawMember:
     """Sign in as an existing member of a group, with a peer id of its own."""
-    session = await devices.trackers.login(user)
-    peer_id = await devices.trackers.peer(f"{user} in {group}", session)
-    client = TrackerClient([devices.trackers[0].url], insecure=True, session=session)
+    login = await devices.trackers.login(user)
+    peer_id = peer_of(login)
+    client = TrackerClient([devices.trackers[0].url], insecure=True, login=login)
     trackers = await devices.cleanup.enter_async_context(client)
-    return RawMember(devices, trackers, session, peer_id, (await trackers.issue_token(group, peer_id)).token)
+    return RawMember(devices, trackers, login, peer_id, (await trackers.issue_token(group, peer_id)).token)

@@ -11,8 +11,10 @@ from typing import Any
 from msgspec.structs import replace
 
 from cluster.api import certificates
-from peer.home.identity import load_sign_in
+from cluster.client.client import TrackerClient
+from peer.home.saved_login import load_login
 from peer.settings import PeerSettings
+from testkit.logins import log_in
 from testkit.peers.devices import FAST, GROUP, Device
 from testkit.trackers.in_memory import PASSWORD
 from testkit.trackers.processes import Trackers
@@ -23,7 +25,7 @@ class TlsDevices:
 
     def __init__(self, trackers: Trackers, directory: Path, cleanup: AsyncExitStack) -> None:
         self.trackers = trackers
-        self.sessions: dict[str, str] = {}  # by user, for direct requests to the trackers
+        self.clients: dict[str, TrackerClient] = {}  # by user, for direct requests to the trackers
         self._directory = directory
         self._cleanup = cleanup
 
@@ -49,19 +51,17 @@ class TlsDevices:
     async def _register(self, user: str) -> None:
         client = self.trackers.client()
         await client.register(user, PASSWORD)
-        session = (await client.login(user, PASSWORD)).session
-        if owner_session := next(iter(self.sessions.values()), None):
-            await client.with_session(session).request_join(GROUP)
-            await client.with_session(owner_session).accept_request(GROUP, user)
+        client = await log_in(client, user, PASSWORD)
+        if owner := next(iter(self.clients.values()), None):
+            await client.request_join(GROUP)
+            await owner.accept_request(GROUP, user)
         else:
-            await client.with_session(session).create_group(GROUP)
-        self.sessions[user] = session
+            await client.create_group(GROUP)
+        self.clients[user] = client
 
     async def token(self, device: Device, *node_ids: str) -> str:
-        """Get a token for `GROUP` with the session in a device's home, from these trackers or from any."""
-        sign_in = load_sign_in(device.home)
-        assert sign_in is not None
-        client = self.trackers.client(*node_ids).with_session(sign_in.session)
+        """Get a token for `GROUP` with the login in a device's home, from these trackers or from any."""
+        client = self.trackers.client(*node_ids).with_login(load_login(device.home))
         return (await client.issue_token(GROUP, device.peer_id)).token
 
     def client_context(self, device: Device) -> ssl.SSLContext:

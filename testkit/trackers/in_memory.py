@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-from base64 import b32encode
 from collections.abc import AsyncIterator, Mapping
 from dataclasses import dataclass, field
 from hashlib import sha256
@@ -15,22 +14,19 @@ import msgspec
 import orjson
 from aiohttp import web
 
+from cluster.api.logins import Login, hash_access_key
 from cluster.client.idempotency import new_idempotency_key
 from cluster.http.server import make_runner
 from cluster.service.service import Service
 from cluster.service.settings import ServiceSettings
 from state_machine.machine import StateMachine
 from state_machine.recovery import begin_new_cluster
+from testkit.logins import login_headers, make_login, peer_key
 from testkit.network.ports import free_ports, release_port
 from testkit.trackers.memory_consensus import MemoryCluster, MemoryConsensus
 from testkit.waiting import until
 
 PASSWORD = "correct horse battery"
-
-
-def peer_id(name: str) -> str:
-    """Return a well-formed peer id derived from a name."""
-    return b32encode(sha256(name.encode()).digest()).decode().rstrip("=").lower()
 
 
 def manifest_id(name: str) -> str:
@@ -95,15 +91,15 @@ class Trackers:
         *,
         body: Any = None,
         data: bytes | None = None,
-        session: str | None = None,
+        login: Login | None = None,
         key: str | None = None,
         node: int = 0,
         headers: Mapping[str, str] | None = None,
     ) -> Reply:
         """Send a request to one node. Writes get a fresh idempotency key unless `key` is given; `key=""` sends none."""
         request_headers = dict(headers or {})
-        if session:
-            request_headers["Authorization"] = f"Bearer {session}"
+        if login:
+            request_headers |= login_headers(login)
         if key is None and method != "GET":
             key = new_idempotency_key()
         if key:
@@ -134,64 +130,55 @@ class Trackers:
                 node.machine.state.signing_keys.put(key_id, key)
             node.service.on_snapshot_restored()
 
-    async def user(self, name: str, *, node: int = 0) -> str:
-        """Register a user, sign in, and return the session."""
+    async def user(self, name: str, *, node: int = 0) -> Login:
+        """Register a user, and log in as the peer `peer_id(name)`."""
         reply = await self.call("POST", "/v1/users", body={"user": name, "password": PASSWORD}, node=node)
         assert reply.status == 200, reply.body
-        return await self.login(name, node=node)
+        return await self.login(name, device=name, node=node)
 
-    async def login(self, name: str, password: str = PASSWORD, *, node: int = 0) -> str:
-        reply = await self.call(
-            "POST", "/v1/sessions", body={"user": name, "password": password}, key="", node=node
-        )
+    async def login(self, name: str, password: str = PASSWORD, *, device: str = "", node: int = 0) -> Login:
+        """Log in as the peer `peer_id(device)`, or as a new peer."""
+        login = make_login(peer_key(device) if device else None)
+        body = {"user": name, "password": password}
+        reply = await self.call("POST", "/v1/logins", body=body, login=login, node=node)
         assert reply.status == 200, reply.body
-        session: str = reply.json["session"]
-        return session
+        return login
 
-    async def group(self, name: str, owner: str, members: Mapping[str, str] | None = None) -> None:
-        """Create a group. `owner` is the owner's session, and `members` maps the users who join to their sessions."""
-        assert (await self.call("POST", "/v1/groups", body={"name": name}, session=owner)).status == 200
-        for user, session in (members or {}).items():
-            reply = await self.call("POST", f"/v1/groups/{name}/join-requests", session=session)
+    async def group(self, name: str, owner: Login, members: Mapping[str, Login] | None = None) -> None:
+        """Create a group. `owner` is the owner's login, and `members` maps the users who join to their logins."""
+        assert (await self.call("POST", "/v1/groups", body={"name": name}, login=owner)).status == 200
+        for user, login in (members or {}).items():
+            reply = await self.call("POST", f"/v1/groups/{name}/join-requests", login=login)
             assert reply.status == 200, reply.body
             await self.member(name, user, "accept", owner)
 
-    async def member(self, group: str, user: str, change: Literal["accept", "promote"], session: str) -> None:
+    async def member(self, group: str, user: str, change: Literal["accept", "promote"], login: Login) -> None:
         collection = "members" if change == "accept" else "admins"
-        reply = await self.call("PUT", f"/v1/groups/{group}/{collection}/{user}", body={}, session=session)
+        reply = await self.call("PUT", f"/v1/groups/{group}/{collection}/{user}", body={}, login=login)
         assert reply.status == 200, reply.body
 
     async def access_key(
-        self, group: str, admin: str, secret: str, *, valid_seconds: int | None = None, **changes: Any
+        self, group: str, admin: Login, secret: str, *, valid_seconds: int | None = None, **changes: Any
     ) -> None:
         body = {
             "grant": {"type": "key", "group": group, "name": "ci"} | changes,
-            "secret_hash": sha256(secret.encode()).hexdigest(),
+            "secret_hash": hash_access_key(secret),
             "valid_seconds": valid_seconds,
         }
-        reply = await self.call("POST", "/v1/invites", body=body, session=admin)
+        reply = await self.call("POST", "/v1/invites", body=body, login=admin)
         assert reply.status == 200, reply.body
 
-    async def login_with_key(self, group: str, secret: str, device: str) -> str:
-        """Sign in with an access key as the peer with this device name, and return the session."""
-        body = {"secret": secret, "peer_id": peer_id(device), "csr_pem": "", "name": device}
-        reply = await self.call("POST", f"/v1/groups/{group}/sessions", body=body, key="")
+    async def login_with_key(self, group: str, secret: str, device: str) -> Login:
+        """Log in with an access key as the peer `peer_id(device)`."""
+        login = make_login(peer_key(device), name=device, access_key=(group, secret))
+        reply = await self.call("GET", "/v1/logins/current", login=login)
         assert reply.status == 200, reply.body
-        session: str = reply.json["session"]
-        return session
+        return login
 
-    async def peer(self, name: str, session: str, *, node: int = 0) -> str:
-        peer = peer_id(name)
-        reply = await self.call(
-            "PUT", f"/v1/peers/{peer}", body={"csr_pem": ""}, session=session, key="", node=node
-        )
-        assert reply.status == 200, reply.body
-        return peer
-
-    async def announce(self, peer: str, session: str, *, node: int = 0, **changes: Any) -> Reply:
+    async def announce(self, peer: str, login: Login, *, node: int = 0, **changes: Any) -> Reply:
         body = {"addresses": ["http://127.0.0.1:9000"], "updates": []} | changes
         path = f"/v1/peers/{peer}/announce"
-        return await self.call("POST", path, body=body, session=session, key="", node=node)
+        return await self.call("POST", path, body=body, login=login, key="", node=node)
 
 
 async def start_node(

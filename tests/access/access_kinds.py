@@ -16,14 +16,14 @@ from access_world import FILE, GROUP, WAIT_SECONDS, ServingPeer, World, is_accep
 from cluster.api import certificates
 from cluster.api import types as t
 from cluster.api.invite_links import hash_secret, new_secret
+from cluster.api.logins import hash_access_key
 from cluster.api.network.addresses import host_and_port
 from cluster.client.client import TrackerClient
 from cluster.client.errors import ApiProblem
-from peer.home.device_invites import new_device_body
-from peer.home.saved_credentials import SavedCredentials
 from peer.swarm.messages import ListsBody, PagesBody
 from state_machine.commands import PublishVersion
 from state_machine.schema.invites import AccountGrant, GroupGrant, KeyGrant
+from testkit.logins import make_login
 from testkit.peers.piece_requester import WHOLE_PIECE, Member
 from testkit.peers.processes import PASSWORD
 from testkit.peers.web_ui import with_loopback_ip
@@ -33,8 +33,8 @@ from trimaran.errors import TrimaranError
 Probe = Callable[[], Awaitable[bool | None]]
 
 
-async def session(world: World) -> Probe:
-    world.revokers.append(world.laptop.trackers.logout)
+async def login(world: World) -> Probe:
+    world.revokers.append(world.laptop.trackers.log_out)
     return lambda: is_accepted(world.laptop.trackers.whoami())
 
 
@@ -84,32 +84,29 @@ async def group_invite(world: World) -> Probe:
     created = await world.laptop.trackers.create_invite(GroupGrant(GROUP, uses=100), hash_secret(secret))
     world.revokers.append(lambda: world.owner.revoke_invite("group", created.invite.id, GROUP))
     return lambda: is_accepted(
-        world.anonymous.register_with_invite(GROUP, secret, f"new{next(numbers)}", PASSWORD)
+        world.anonymous.with_login(make_login()).register_with_invite(GROUP, secret, f"new{next(numbers)}")
     )
 
 
-async def _device_with_key(world: World, name: str) -> tuple[Member, t.KeySessionBody]:
-    """Sign in a device with a new access key of Ben's, and fetch a token. Return the device and its sign-in request."""
+async def _device_with_key(world: World, name: str) -> tuple[Member, str]:
+    """Sign in a device with a new access key of Ben's, and fetch a token. Return the device and the key's secret."""
     secret, pod = new_secret(), Member(name, world.folder / "members", world.laptop.ca, [world.url])
-    await world.laptop.trackers.create_invite(KeyGrant(GROUP, name), hash_secret(secret))
+    await world.laptop.trackers.create_invite(KeyGrant(GROUP, name), hash_access_key(secret))
     world.revokers.append(lambda: world.owner.revoke_invite("key", name, GROUP))
     world.stack.push_async_callback(pod.close)
-    body = t.KeySessionBody(
-        secret=secret, peer_id=pod.peer_id, csr_pem=certificates.make_peer_csr(pod.key), name="pod"
-    )
-    response = await world.anonymous.login_with_key(GROUP, body)
+    pod.trackers = pod.trackers.with_login(make_login(pod.key, access_key=(GROUP, secret)))
+    response = await pod.trackers.put_peer(pod.peer_id, certificates.make_peer_csr(pod.key))
     (pod.folder / "peer.pem").write_text(response.certificate_pem)
-    pod.trackers = world.anonymous.with_session(response.session)
     await pod.renew(GROUP)
-    return pod, body
+    return pod, secret
 
 
 async def access_key(world: World) -> Probe:
-    _, body = await _device_with_key(world, "key")
-    return lambda: is_accepted(world.anonymous.login_with_key(GROUP, body))
+    _, secret = await _device_with_key(world, "key")
+    return lambda: is_accepted(world.anonymous.with_login(make_login(access_key=(GROUP, secret))).whoami())
 
 
-async def key_session(world: World) -> Probe:
+async def key_login(world: World) -> Probe:
     pod, _ = await _device_with_key(world, "session")
     return lambda: is_accepted(pod.trackers.whoami())
 
@@ -154,36 +151,30 @@ async def reorganizing(world: World) -> Probe:
 
 async def _new_device_invite(world: World) -> str:
     secret = new_secret()
-    await world.laptop.trackers.create_invite(
-        t.DeviceGrantBody(peer_id=world.laptop.peer_id), hash_secret(secret)
-    )
+    await world.laptop.trackers.create_invite(t.DeviceGrantBody(), hash_secret(secret))
     return secret
 
 
 async def device_invite(world: World) -> Probe:
     """The probe uses the key of Ana's peer, which causes a conflict and so leaves the invite unused."""
-    body = new_device_body(
-        await _new_device_invite(world),
-        SavedCredentials("ben", new_secret()),
-        certificates.load_or_make_key(world.ana.home / "peer.key"),
-    )
+    secret = await _new_device_invite(world)
+    device = world.anonymous.with_login(make_login(certificates.load_key(world.ana.home / "peer.key")))
     # This must run before the laptop signs out.
     world.revokers.insert(0, lambda: world.laptop.trackers.revoke_invite("device", "all"))
 
     async def probe() -> bool:
         with pytest.raises(ApiProblem) as rejection:
-            await world.anonymous.redeem_device_invite(body)
+            await device.redeem_device_invite("ben", secret)
         return {409: True, 403: False}[rejection.value.status]
 
     return probe
 
 
-async def device_password(world: World) -> Probe:
-    own = SavedCredentials("ben", new_secret())
-    await world.anonymous.redeem_device_invite(
-        new_device_body(await _new_device_invite(world), own, certificates.new_key())
-    )
-    return lambda: is_accepted(world.anonymous.login(own.user, own.password))
+async def login_key(world: World) -> Probe:
+    """An invited device logs in again with its key alone."""
+    device = world.anonymous.with_login(make_login())
+    await device.redeem_device_invite("ben", await _new_device_invite(world))
+    return lambda: is_accepted(device.log_in("ben"))
 
 
 async def tracker_invite(world: World) -> Probe:
@@ -295,17 +286,17 @@ async def _new_operator(world: World, name: str) -> TrackerClient:
 
 
 KINDS: dict[str, Callable[[World], Awaitable[Probe]]] = {
-    "session": session,
+    "login": login,
     "announcing": announcing,
     "token": token,
     "group invite": group_invite,
     "access key": access_key,
-    "key's session": key_session,
+    "key's login": key_login,
     "key's token": key_token,
     "writing": writing,
     "reorganizing": reorganizing,
     "device invite": device_invite,
-    "device password": device_password,
+    "login key": login_key,
     "tracker invite": tracker_invite,
     "account invite": account_invite,
     "public link": public_link,

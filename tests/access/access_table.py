@@ -9,19 +9,33 @@ from __future__ import annotations
 from typing import NamedTuple
 
 MEMBERSHIP = ("kick", "leave", "group deleted")
-SIGN_IN = ("disable", "password change", "password reset", "peer remove", "account recovery")
+SIGN_IN = (
+    "disable",
+    "password change",
+    "password reset",
+    "device lost",
+    "device retired",
+    "account recovery",
+)
+ROTATION = ("CA rotation", "CA stolen")
 ACTIONS = (
     *MEMBERSHIP,
     *SIGN_IN,
     "links off",
     "file removed",
     "rename",
-    "CA rotation",
+    *ROTATION,
     "revoke",
     "made reader",
 )
 # These revoke whatever an admin has created.
-REVOKES_ADMIN_GRANTS = (*MEMBERSHIP, *SIGN_IN, "CA rotation", "revoke", "made reader")
+REVOKES_ADMIN_GRANTS = (
+    *MEMBERSHIP,
+    *(act for act in SIGN_IN if act != "device retired"),
+    "CA stolen",
+    "revoke",
+    "made reader",
+)
 
 # The state of the serving peers at the time of the action.
 STATES = ("running", "off", "signed out")
@@ -35,19 +49,19 @@ class Row(NamedTuple):
 
 
 TABLE = {
-    "session": Row(ends=(*SIGN_IN, "revoke")),
+    "login": Row(ends=(*SIGN_IN, "revoke")),
     "announcing": Row(ends=(*SIGN_IN, "revoke")),
     "token": Row(ends=(*MEMBERSHIP, *SIGN_IN, "revoke"), pauses=("file removed", "signed out")),
-    "group invite": Row(ends=REVOKES_ADMIN_GRANTS),
+    "group invite": Row(ends=(*REVOKES_ADMIN_GRANTS, "CA rotation")),
     "access key": Row(ends=REVOKES_ADMIN_GRANTS),
-    "key's session": Row(ends=REVOKES_ADMIN_GRANTS),
+    "key's login": Row(ends=REVOKES_ADMIN_GRANTS),
     "key's token": Row(ends=REVOKES_ADMIN_GRANTS, pauses=("file removed", "signed out")),
     "writing": Row(ends=(*SIGN_IN, "revoke"), pauses=(*MEMBERSHIP, "made reader")),
     "reorganizing": Row(ends=(*SIGN_IN, "revoke"), pauses=(*MEMBERSHIP, "made reader")),
-    "device invite": Row(ends=(*SIGN_IN, "CA rotation", "revoke")),
-    "device password": Row(ends=SIGN_IN[1:], pauses=("disable",)),
-    "tracker invite": Row(ends=("CA rotation", "revoke")),
-    "account invite": Row(ends=("CA rotation", "revoke")),
+    "device invite": Row(ends=(*SIGN_IN, *ROTATION, "revoke")),
+    "login key": Row(ends=SIGN_IN[1:], pauses=("disable",)),
+    "tracker invite": Row(ends=(*ROTATION, "revoke")),
+    "account invite": Row(ends=(*ROTATION, "revoke")),
     "public link": Row(
         ends=(
             *MEMBERSHIP,

@@ -22,9 +22,10 @@ from cluster.client.client import TrackerClient
 from cluster.client.errors import ApiProblem
 from cluster.node.config import load_config
 from cluster.node.node import open_node
-from peer.home.identity import load_sign_in
+from peer.home.saved_login import load_login
 from peer.settings import PeerSettings, PublicLinkAddress
 from state_machine.commands import PublishVersion
+from testkit.logins import log_in
 from testkit.network.ports import free_ports
 from testkit.peers.devices import Device
 from testkit.peers.piece_requester import Member
@@ -129,13 +130,11 @@ class World:
         await self.owner.publish_file(msgspec.convert(self.file, PublishVersion, from_attributes=True))
 
     def client_of(self, peer: ServingPeer) -> TrackerClient:
-        """Return a tracker client that borrows a peer's session, without the peer's knowledge."""
-        sign_in = load_sign_in(peer.home)
-        assert sign_in is not None
-        return self.anonymous.with_session(sign_in.session)
+        """Return a tracker client that borrows a peer's login, without the peer's knowledge."""
+        return self.anonymous.with_login(load_login(peer.home))
 
     async def act(self, act: str) -> None:
-        bens_phone = self.anonymous.with_session((await self.anonymous.login("ben", PASSWORD)).session)
+        bens_phone = await log_in(self.anonymous, "ben", PASSWORD)
         match act:
             case "kick":
                 await self.owner.remove_member(GROUP, "ben")
@@ -147,13 +146,14 @@ class World:
                 await self.operator.disable_user("ben")
             case "password change":
                 self.ben.password = "one that ben chose"
-                await bens_phone.change_password(PASSWORD, self.ben.password)
+                await bens_phone.change_password(self.ben.password, PASSWORD)
             case "password reset":
                 self.ben.password = "one that an operator chose"
                 await self.operator.reset_password("ben", self.ben.password)
-            case "peer remove":
+            case "device lost" | "device retired":
                 for peer in (await bens_phone.list_peers()).peers:
-                    await bens_phone.remove_peer(peer.peer_id)
+                    if not peer.current:
+                        await bens_phone.remove_peer(peer.peer_id, retire=act == "device retired")
             case "account recovery":
                 await self.operator.recover_user("ben", "0" * 64, 60)
             case "links off":
@@ -162,10 +162,12 @@ class World:
                 await self.owner.remove_file(GROUP, FILE)
             case "rename":
                 await self.owner.rename_file(GROUP, FILE, "keel.bin")
-            case "CA rotation":
+            case "CA rotation" | "CA stolen":
                 key_pem = (await self.operator.next_ca(self.url)).key_pem
                 for publish in (False, True):
-                    await self.operator.use_ca(self.url, key_pem, publish=publish)
+                    await self.operator.use_ca(
+                        self.url, key_pem, publish=publish, planned=act == "CA rotation"
+                    )
             case "revoke":
                 for revoke in self.revokers:
                     await revoke()

@@ -22,6 +22,7 @@ from access_table import ACTIONS, STATES, TABLE, markdown
 from access_world import FILE, GROUP, WAIT_SECONDS, ServingPeer, World, is_accepted
 
 from peer.home.identity import load_sign_in
+from testkit.logins import log_in
 from testkit.peers.piece_requester import PieceRequester
 from testkit.peers.processes import PASSWORD
 from testkit.waiting import until
@@ -80,7 +81,7 @@ async def test_an_action_revokes_exactly_what_the_matrix_says(
         if state == "off":
             await peer.stop()
         elif state == "signed out":
-            await world.client_of(peer).logout()
+            await world.client_of(peer).log_out()
             await world.laptop.renew(GROUP)  # Signing out revokes all of a user's tokens.
     await world.act(act)
     if state == "off":
@@ -130,7 +131,7 @@ async def test_a_disabled_users_peer_aborts_its_running_transfers(world: World) 
 async def test_a_signed_out_peer_serves_nothing_after_starting_without_trackers(world: World) -> None:
     probes = {kind: await KINDS[kind](world) for kind in ("token", "serving", "public link")}
     await expect(probes, set(), "at first")
-    await world.client_of(world.ben).logout()
+    await world.client_of(world.ben).log_out()
     await world.laptop.renew(GROUP)
     await expect(probes, {"serving", "public link"}, "after the sign-out")
     await until(lambda: (sign_in := load_sign_in(world.ben.home)) and sign_in.is_rejected, WAIT_SECONDS)
@@ -203,7 +204,7 @@ async def test_only_peers_listed_as_unconfirmed_of_a_kick_serve_the_member_witho
 
 
 async def test_removing_a_device_lists_the_peers_that_are_unconfirmed_of_it(world: World) -> None:
-    phone = world.anonymous.with_session((await world.anonymous.login("cho", PASSWORD)).session)
+    phone = await log_in(world.anonymous, "cho", PASSWORD)
     await world.ben.stop()
     await phone.remove_peer(world.cho.peer_id)
 

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 import trimaran
+from cluster.api.invite_links import parse_access_key
 from testkit.cli_users import Person
 from testkit.network.ports import free_base_port
 from testkit.processes import wait_until
@@ -105,3 +106,26 @@ def test_a_key_works_on_fresh_devices_until_it_is_revoked(ana: Person, tmp_path:
     assert not [
         log for log in tmp_path.rglob("*.log") if key.split("/")[-2] in log.read_text(errors="replace")
     ]
+
+
+def test_a_server_survives_routine_maintenance_but_not_a_reported_theft(ana: Person, tmp_path: Path) -> None:
+    laptop = Person(tmp_path / "laptop", variables={"TRIMARAN_MACHINE": "old-laptop"})
+    with ExitStack() as stack:
+        stack.callback(laptop.run, "stop")
+        laptop.answer("join", ana.answer("invite", "create", "--device")["link"])
+        key = laptop.answer("key", "create", "crew", "--name", "fleet")["key"]
+        server = Person(tmp_path / "server", variables={"TRIMARAN_KEY": key})
+        stack.callback(server.run, "stop")
+        server.answer("ls", "crew")
+        server.answer("stop")
+        secret = parse_access_key(key).secret.encode()
+        assert not [file for file in server.home.rglob("*") if file.is_file() and secret in file.read_bytes()]
+
+        ana.answer("device", "remove", "old-laptop")
+        for _ in range(2):
+            ana.answer("cluster", "rotate-ca")
+        (server.home / "peer.pem").unlink()  # The server was offline until its peer certificate expired.
+        server.answer("get", "crew/model", "--output", "copy")
+
+        ana.answer("cluster", "rotate-ca", "--stolen")
+        assert server.rejection("ls", "crew") == (Exit.DENIED, "This access key was revoked or has expired.")

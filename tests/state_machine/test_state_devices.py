@@ -13,12 +13,11 @@ from state_machine.errors import Code
 from state_machine.machine import StateMachine
 from state_machine.outcomes import Applied, RuleRejection
 from state_machine.schema.invites import InvitedNode
-from state_machine.state.rows import device_session_id
 from testkit.invites import device_invite, tracker_invite
 from testkit.state_digest import state_digest
 
 A, B, C, D = (letter * 52 for letter in "abcd")
-SECRET, PASSWORD = "1" * 64, "2" * 64
+SECRET = "1" * 64
 LATER_MS = 10**9
 
 
@@ -38,26 +37,20 @@ def rejection(machine: StateMachine, command: c.AnyCommand) -> Code:
 @pytest.fixture
 def machine() -> StateMachine:
     machine = StateMachine()
-    ok(machine, c.RegisterUser("ben", "h", 1), c.PutPeer(A, "ben", 1, "first", "pc"))
+    ok(machine, c.RegisterUser("ben", "h", 1), c.PutPeer(A, "ben", 1, "first", "pc", "h"))
     return machine
 
 
-def link(creator: str = A, *, is_for_copy: bool = False, keeps: bool = False) -> c.CreateInvite:
-    return device_invite(creator, SECRET, 100, is_for_copy, keeps, "ben", 1)
+def link(creator: str = A, *, is_for_copy: bool = False) -> c.CreateInvite:
+    return device_invite(creator, SECRET, 100, is_for_copy, "ben", 1)
 
 
 def use(peer_id: str, at_ms: int = 2) -> c.RedeemDeviceInvite:
-    return c.RedeemDeviceInvite("ben", SECRET, peer_id, "pc", PASSWORD, at_ms, LATER_MS, LATER_MS)
+    return c.RedeemDeviceInvite("ben", SECRET, c.NewDevice(peer_id, "invited", "pc"), at_ms, LATER_MS)
 
 
-def session_of(peer_id: str) -> str:
-    return device_session_id(peer_id, PASSWORD, "random")
-
-
-def is_valid(machine: StateMachine, session_id: str) -> bool:
-    epoch = queries.session_epoch(machine.state, "ben")
-    assert epoch is not None
-    return queries.is_session_valid(machine.state, "ben", session_id, epoch, LATER_MS)
+def is_valid(machine: StateMachine, peer_id: str, login_key: str = "invited") -> bool:
+    return queries.is_logged_in(machine.state, "ben", peer_id, login_key)
 
 
 def names(machine: StateMachine) -> dict[str, str]:
@@ -113,32 +106,15 @@ def test_a_revoked_or_redeemed_tracker_invite_cannot_sign_in(
 
 def test_unused_device_invites_are_limited(machine: StateMachine) -> None:
     for number in range(2 * limits.DEVICE_INVITES_PER_USER_MAX):
-        ok(machine, device_invite(A, f"{number:064x}", number, False, False, "ben", 1))
+        ok(machine, device_invite(A, f"{number:064x}", number, False, "ben", 1))
     assert len(machine.state.invites) == limits.DEVICE_INVITES_PER_USER_MAX
-
-
-@pytest.mark.parametrize("keeps", [True, False])
-def test_removing_the_device_that_stores_the_account_password_revokes_it(
-    machine: StateMachine, keeps: bool
-) -> None:
-    ok(machine, link(keeps=keeps), use(B), link(keeps=False), c.RemovePeer(A, "ben", 3, LATER_MS, LATER_MS))
-    assert is_valid(machine, "one that the thief began with that password") is not keeps
-    assert is_valid(machine, session_of(B))
-    assert rejection(machine, use(C)) == Code.DENIED
-
-
-def test_a_chosen_password_survives_the_removal_of_the_device_that_stored_the_old_one(
-    machine: StateMachine,
-) -> None:
-    ok(machine, link(keeps=True), c.ChangePassword("ben", "chosen", 2), c.RemovePeer(A, "ben", 3, 9, 9))
-    assert queries.password_hash(machine.state, "ben") == "chosen"
 
 
 def test_clones_are_removed_recursively_except_for_the_caller(machine: StateMachine) -> None:
     ok(machine, link(is_for_copy=True), use(B), link(B, is_for_copy=True), use(C))
-    ok(machine, link(is_for_copy=True), use(D), c.PutPeer(D, "ben", 2, session_of(D)))
-    ok(machine, c.RemovePeer(A, "ben", 3, LATER_MS, LATER_MS, session_of(D)))
-    assert [peer for peer in (B, C, D) if is_valid(machine, session_of(peer))] == [D] == list(names(machine))
+    ok(machine, link(is_for_copy=True), use(D))
+    ok(machine, c.RemovePeer(A, "ben", 3, LATER_MS, D))
+    assert [peer for peer in (B, C, D) if is_valid(machine, peer)] == [D] == list(names(machine))
 
 
 def origin(machine: StateMachine, peer_id: str) -> tuple[str, str]:
@@ -150,9 +126,9 @@ def origin(machine: StateMachine, peer_id: str) -> tuple[str, str]:
 def test_neither_a_removal_nor_a_new_invite_hides_the_origin_of_a_device(machine: StateMachine) -> None:
     ok(machine, link(), use(B), link(B), use(C), link(C), use(C), link(C), use(A))
     assert [origin(machine, peer_id) for peer_id in (A, B, C)] == [("", ""), (A, ""), (B, "")]
-    ok(machine, c.RemovePeer(B, "ben", 3, LATER_MS, LATER_MS), link(C), use(B))
+    ok(machine, c.RemovePeer(B, "ben", 3, LATER_MS), link(C), use(B))
     assert origin(machine, C) == (A, "pc-2")
-    ok(machine, c.RemovePeer(A, "ben", 3, LATER_MS, LATER_MS))
+    ok(machine, c.RemovePeer(A, "ben", 3, LATER_MS))
     assert [origin(machine, peer_id) for peer_id in (B, C)] == [(C, ""), ("", "pc")]
 
 
@@ -164,35 +140,27 @@ def test_an_invite_survives_the_eviction_of_the_inviting_device(
     assert origin(machine, B) == ("", "pc")
 
 
-def test_sessions_of_a_removed_device_stay_revoked_when_another_account_binds_its_key(
+def test_the_login_of_a_removed_device_stays_revoked_when_another_account_binds_its_key(
     machine: StateMachine,
 ) -> None:
-    ok(machine, link(), use(B), c.RemovePeer(B, "ben", 3, LATER_MS, LATER_MS))
+    ok(machine, link(), use(B), c.RemovePeer(B, "ben", 3, LATER_MS))
     ok(machine, c.RegisterUser("eve", "h", 1), c.RecoverUser("eve", SECRET, 100, 1, 1))
-    ok(machine, c.RedeemDeviceInvite("eve", SECRET, B, "pc", PASSWORD, 2, LATER_MS))
-    assert not is_valid(machine, session_of(B))
+    ok(machine, c.RedeemDeviceInvite("eve", SECRET, c.NewDevice(B, "invited", "pc"), 2))
+    assert not is_valid(machine, B)
 
 
-def test_an_invite_cannot_hide_a_session_from_removal(machine: StateMachine) -> None:
-    ok(machine, link(), use(A))
-    assert not is_valid(machine, "first")
+@pytest.mark.parametrize("login", [c.PutPeer(A, "ben", 2, "invited", "", "h"), use(A)])
+def test_a_new_login_revokes_the_key_that_it_replaces(machine: StateMachine, login: c.AnyCommand) -> None:
+    ok(machine, link(), login)
+    assert (is_valid(machine, A, "first"), is_valid(machine, A)) == (False, True)
 
 
-def sign_in(session_id: str) -> c.PutPeer:
-    return c.PutPeer(A, "ben", 2, session_id, "", LATER_MS, LATER_MS)
-
-
-def test_a_new_login_revokes_the_session_that_it_replaces(machine: StateMachine) -> None:
-    ok(machine, sign_in("first"))
-    assert is_valid(machine, "first"), "a renewal replaces nothing"
-    ok(machine, sign_in("second"))
-    assert (is_valid(machine, "first"), is_valid(machine, "second")) == (False, True)
-
-
-def test_a_late_renewal_of_a_replaced_session_does_not_sign_the_device_out(machine: StateMachine) -> None:
-    ok(machine, sign_in("second"))
-    assert isinstance(run(machine, sign_in("first")), RuleRejection)
-    assert is_valid(machine, "second")
+def test_only_a_device_that_has_not_used_the_password_resumes_its_login(machine: StateMachine) -> None:
+    ok(machine, link(), use(B), c.EndLogin("ben", A, "first"), c.EndLogin("ben", B, "invited"))
+    assert not is_valid(machine, B)
+    assert rejection(machine, c.ResumeLogin("ben", A, "first")) == Code.CONFLICT
+    ok(machine, c.ResumeLogin("ben", B, "invited"))
+    assert is_valid(machine, B)
 
 
 def test_only_a_run_that_knows_the_latest_run_takes_the_key_back(machine: StateMachine) -> None:
@@ -213,34 +181,26 @@ def test_an_evicted_device_is_signed_out(
 ) -> None:
     monkeypatch.setattr(limits, "PEERS_PER_USER_MAX", 2)
     ok(machine, c.PutPeer(B, "ben", 1, "second"), link(B))
-    ok(machine, use(C) if by_link else c.PutPeer(C, "ben", 2, "third", "", LATER_MS, LATER_MS))
+    ok(machine, use(C) if by_link else c.PutPeer(C, "ben", 2, "third", "", "h", LATER_MS))
     assert names(machine).keys() == {B, C}
-    assert (is_valid(machine, "first"), is_valid(machine, "second")) == (False, True)
+    assert (is_valid(machine, A, "first"), is_valid(machine, B, "second")) == (False, True)
     assert machine.state.users.get("ben").tokens_epoch == machine.revision
 
 
 def test_a_device_invite_that_is_rejected_late_changes_nothing(machine: StateMachine) -> None:
-    """The rule revokes the peer's old session before it finds the name invalid."""
+    """The rule replaces the peer's login when it finds the name invalid."""
     ok(machine, c.PutPeer(B, "ben", 1, "unnamed"), link())
     before = state_digest(machine)
     assert (
-        rejection(machine, c.RedeemDeviceInvite("ben", SECRET, B, "a/b", PASSWORD, 2, LATER_MS))
+        rejection(machine, c.RedeemDeviceInvite("ben", SECRET, c.NewDevice(B, "invited", "a/b"), 2))
         == Code.INVALID
     )
     assert state_digest(machine) == before
-    assert is_valid(machine, "unnamed")
-
-
-def test_a_device_that_never_bound_a_session_can_be_removed_after_a_password_change(
-    machine: StateMachine,
-) -> None:
-    ok(machine, link(), use(B), c.ChangePassword("ben", "new", 3, 0, LATER_MS))
-    ok(machine, c.RemovePeer(B, "ben", 4, LATER_MS, LATER_MS))
-    assert B not in machine.state.peers
+    assert is_valid(machine, B, "unnamed")
 
 
 def removal(peer_id: str) -> c.RemovePeer:
-    return c.RemovePeer(peer_id, "ben", 3, LATER_MS, LATER_MS)
+    return c.RemovePeer(peer_id, "ben", 3, LATER_MS)
 
 
 @pytest.mark.parametrize(
@@ -249,18 +209,19 @@ def removal(peer_id: str) -> c.RemovePeer:
         pytest.param([], id="none"),
         pytest.param([link(), use(A)], id="its own invite"),
         pytest.param([link(), use(B), removal(A), link(B), use(A), removal(B)], id="added again"),
-        pytest.param([link(), use(A), link(is_for_copy=True), use(B), link(B, keeps=True)], id="a clone"),
+        pytest.param([link(), use(A), link(is_for_copy=True), use(B), link(B)], id="a clone"),
     ],
 )
 def test_a_thief_cannot_keep_the_account_password_of_a_lost_device(
     machine: StateMachine, disguise: list[c.AnyCommand]
 ) -> None:
-    ok(machine, *disguise, c.RecoverUser("ben", "3" * 64, 100, 4, LATER_MS, A, LATER_MS))
-    assert not is_valid(machine, "opened with the account's password")
+    thief = c.PutPeer(D, "ben", 2, "with the password", "", "h")
+    ok(machine, *disguise, thief, c.RecoverUser("ben", "3" * 64, 100, 4, LATER_MS, A))
+    assert not is_valid(machine, D, "with the password")
+    assert rejection(machine, thief) == Code.CONFLICT
 
 
-def test_losing_an_invited_device_keeps_the_first_device_logged_in(machine: StateMachine) -> None:
-    ok(machine, link(keeps=True), use(B), c.RecoverUser("ben", SECRET, 100, 4, LATER_MS, B, LATER_MS))
-    assert is_valid(machine, "first")
-    ok(machine, removal(A))
-    assert not is_valid(machine, "opened with the account's password")
+def test_losing_a_device_keeps_the_invited_devices_logged_in(machine: StateMachine) -> None:
+    ok(machine, link(), use(B), link(), c.RecoverUser("ben", "3" * 64, 100, 4, LATER_MS, A))
+    assert is_valid(machine, B)
+    assert rejection(machine, use(C)) == Code.DENIED

@@ -12,7 +12,7 @@ from state_machine import limits, queries
 from state_machine.errors import Error
 from state_machine.machine import StateMachine
 from state_machine.outcomes import Applied, Outcome
-from testkit.invites import access_key, group_invite, key_user_of
+from testkit.invites import access_key, group_invite, key_user_of, new_device
 from testkit.state_digest import state_digest
 
 SECRET = "a" * 64
@@ -52,29 +52,8 @@ def test_many_accounts_cannot_evict_the_audit_entries_of_admins(
     world.ok(c.AssignGroup("g", "two", 9))
     before = logged(world)
     for number in range(30):
-        world.ok(c.RegisterWithInvite(f"user{number}", "h", "g", SECRET, 9))
+        world.ok(c.RegisterWithInvite(f"user{number}", new_device(f"user{number}"), "g", SECRET, 9))
     assert logged(world) == before + [(f"user{number}", "enter") for number in range(18, 30)]
-
-
-def test_revoking_a_session_never_fails_and_no_revoked_session_returns(
-    world: World, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def is_valid(user: str, session_id: str, expires_ms: int) -> bool:
-        epoch = queries.session_epoch(world.state, user) or 0
-        return queries.is_session_valid(world.state, user, session_id, epoch, expires_ms)
-
-    monkeypatch.setattr(limits, "REVOKED_SESSIONS_PER_USER_MAX", 3)
-    for number in range(10):
-        world.ok(c.RevokeSession("mem", f"s{number}", 100 + number, 99))
-    assert len(world.state.revoked_sessions) == 3
-    assert not any(is_valid("mem", f"s{number}", 100 + number) for number in range(10))
-    assert is_valid("mem", "newer", 110)
-    assert is_valid("two", "older", 100)
-
-    for user in ("mem", "two"):
-        world.ok(c.PutPeer(world.peer[user], user, 9, "stolen"))
-        world.ok(c.RemovePeer(world.peer[user], user, 9, 200, 99))
-        assert not is_valid(user, "stolen", 200)
 
 
 def share_and_remove(world: World, user: str, number: int) -> Outcome:

@@ -156,7 +156,7 @@ def test_a_forged_watermark_does_not_block_revocations(
     for number in range(3):
         assert not is_too_old(register("ann"), watermark_ms + number)
     assert is_too_old(register("bob"), NOW - 1000)
-    assert not is_too_old(c.RemovePeer("a" * 52, "ann", NOW, NOW, NOW), NOW - 1001)
+    assert not is_too_old(c.RemovePeer("a" * 52, "ann", NOW, NOW), NOW - 1001)
     assert not is_too_old(c.ChangePassword("ann", "h", NOW), NOW - 1002)
     assert not is_too_old(c.RemoveMember("crew", "mal", "ann", NOW), NOW - 1003)
     assert not is_too_old(c.RevokeInvite("key", "ci", "crew", "ann", NOW), NOW - 1004)
@@ -218,7 +218,7 @@ def test_no_request_is_ever_executed_twice(asked: list[tuple[str, int, bool]]) -
             before = machine.revision
             outcome = run(
                 machine,
-                c.ChangePassword("ann", f"h{number}", NOW),
+                c.ChangePassword("ann", f"h{number}", NOW, token_expiry_ms=NOW),
                 caller=caller,
                 request_id=request_id(number),
                 request_hash=request_hash(str(number)),

@@ -18,6 +18,7 @@ from testkit.invites import (
     device_invite,
     group_invite,
     group_invites_of,
+    new_device,
     tracker_invite,
 )
 
@@ -53,7 +54,9 @@ def test_all_invalid_invites_get_the_same_error(machine: StateMachine) -> None:
     dead = {"used": SECRET, "revoked": OTHER, "expired": "c" * 64, "invented": "d" * 64}
     rejections = [run(machine, c.EnterGroup("g", secret, "cia", 9)) for secret in dead.values()]
     rejections.append(run(machine, c.EnterGroup("no such group", SECRET, "cia", 9)))
-    rejections += [run(machine, c.RegisterWithInvite(name, "h", "g", SECRET, 9)) for name in ("new", "ann")]
+    rejections += [
+        run(machine, c.RegisterWithInvite(name, new_device(name), "g", SECRET, 9)) for name in ("new", "ann")
+    ]
     assert all(isinstance(outcome, RuleRejection) for outcome in rejections)
     assert all(rejection == rejections[0] for rejection in rejections)
 
@@ -66,7 +69,7 @@ def test_a_secret_grants_only_its_own_type(machine: StateMachine) -> None:
     for wrong in (secret_hash, SECRET):
         for command in (
             c.RegisterUser("new", "h", 2, wrong),
-            c.RedeemDeviceInvite("ann", wrong, "b" * 52, "pc", OTHER, 2, 9),
+            c.RedeemDeviceInvite("ann", wrong, new_device("pc"), 2, 9),
             c.RedeemTrackerInvite(wrong, "pin", node, None, "", 2),
         ):
             assert run(machine, command).describe().code == "denied", command
@@ -78,7 +81,7 @@ def test_a_user_manages_no_invites_of_operators_or_of_other_users(machine: State
     for create in (
         account_invite(SECRET, 99),
         tracker_invite(SECRET, 99),
-        device_invite(PEER, SECRET, 99, False, False, "ann", 1),
+        device_invite(PEER, SECRET, 99, False, "ann", 1),
     ):
         assert isinstance(run(machine, replace(create, actor="adm")), RuleRejection)
         assert isinstance(run(machine, create), Applied)
@@ -96,10 +99,10 @@ def test_all_is_an_ordinary_name_for_an_access_key(machine: StateMachine) -> Non
 
 
 def test_a_taken_name_does_not_use_up_the_invite(machine: StateMachine) -> None:
-    taken = run(machine, c.RegisterWithInvite("bob", "h", "g", SECRET, 2))
+    taken = run(machine, c.RegisterWithInvite("bob", new_device("bob"), "g", SECRET, 2))
     assert isinstance(taken, RuleRejection)
     assert taken.describe().code == "conflict"
-    assert isinstance(run(machine, c.RegisterWithInvite("ben", "h", "g", SECRET, 2)), Applied)
+    assert isinstance(run(machine, c.RegisterWithInvite("ben", new_device("ben"), "g", SECRET, 2)), Applied)
     assert queries.membership(machine.state, "g", "ben") is not None
 
 
@@ -131,7 +134,7 @@ def test_the_audit_log_names_the_invite_and_its_creator(machine: StateMachine) -
 
 def test_closing_registration_revokes_no_invite(machine: StateMachine) -> None:
     run(machine, c.SetPolicy("invitation"))
-    assert isinstance(run(machine, c.RegisterWithInvite("ben", "h", "g", SECRET, 2)), Applied)
+    assert isinstance(run(machine, c.RegisterWithInvite("ben", new_device("ben"), "g", SECRET, 2)), Applied)
 
 
 @pytest.mark.parametrize(

@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
-import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from state_worlds import copy_of, derived
-from test_state_access_keys import BOB, World
+from test_state_access_keys import World
 
 from state_machine import commands as c
 from state_machine import queries
 from state_machine.recovery import begin_new_cluster
 from state_machine.restored_access import list_access, revoke_access
 from state_machine.schema.invites import GroupGrant, Invite
-from state_machine.state.rows import Operator, TrackerDevice
+from state_machine.state.rows import Operator
 
 
 @given(st.data())
@@ -22,7 +21,6 @@ def test_any_entries_can_be_revoked_in_any_order(data: st.DataObject) -> None:
     world.key("ci")
     world.key("servers", by="cia")
     world.state.operators.put("a" * 64, Operator("ops", "", 1, 99))
-    world.ok(c.PutSigningKey("n9-key", "n9", bytes(32), 1))
     entries = list_access(world.state)
     assert {entry.partition(":")[0] for entry in entries} == {
         "user",
@@ -30,21 +28,12 @@ def test_any_entries_can_be_revoked_in_any_order(data: st.DataObject) -> None:
         "device",
         "key",
         "operator",
-        "tracker",
     }
     revoked = data.draw(st.lists(st.sampled_from(entries)))
     revoke_access(world.state, revoked, 50)
     begin_new_cluster(world.state, "n1", 99)
     assert set(list_access(world.state)) <= set(entries) - set(revoked)
     assert derived(world.state) == derived(copy_of(world.machine).state)
-
-
-def test_revoking_a_device_ends_the_sessions_that_the_saved_state_does_not_know() -> None:
-    state = World().state
-    epoch = queries.session_epoch(state, "bob")
-    assert epoch is not None and queries.is_session_valid(state, "bob", "later", epoch, 99)
-    revoke_access(state, [entry for entry in list_access(state) if entry.startswith("device:bob/")], 50)
-    assert not any(queries.is_session_valid(state, "bob", "later", epoch + step, 99) for step in range(3))
 
 
 def test_a_group_invite_does_not_survive_a_restore() -> None:
@@ -62,11 +51,8 @@ def test_revoking_a_users_only_device_revokes_the_account_password() -> None:
     assert queries.password_hash(state, "bob") != password_hash
 
 
-@pytest.mark.parametrize("prefix", ["tracker:n9", "device:bob/", "user:bob"])
-def test_revoking_a_tracker_or_its_device_drops_its_signing_keys(prefix: str) -> None:
+def test_no_signing_key_survives_a_restore() -> None:
     world = World()
-    world.ok(*(c.PutSigningKey(f"{node}-key", node, bytes(32), 1) for node in ("n8", "n9")))
-    world.state.tracker_devices.put("n9", TrackerDevice(BOB, "bob", "", 1))
-    begin_new_cluster(world.state, "n1", 99)  # Keys from an earlier restore are covered too.
-    revoke_access(world.state, [entry for entry in list_access(world.state) if entry.startswith(prefix)], 50)
-    assert "n8-key" in world.state.signing_keys and "n9-key" not in world.state.signing_keys
+    world.ok(c.PutSigningKey("n9-key", "n9", bytes(32), 1))
+    begin_new_cluster(world.state, "n1", 99)
+    assert not len(world.state.signing_keys)

@@ -12,7 +12,7 @@ from state_machine.errors import Code
 from state_machine.rollout import is_list_full, sync_statuses
 from state_machine.schema.sync_reports import SyncNote, SyncReport, SyncSpan
 from testkit.invites import access_key, key_user_of
-from testkit.trackers.in_memory import peer_id
+from testkit.logins import peer_id
 
 
 class Followers(Fleet):

@@ -10,6 +10,7 @@ from state_machine import queries
 from state_machine.errors import Error
 from state_machine.schema.invites import DeviceGrant, InvitedNode, Issuer, TrackerGrant
 from state_machine.state.rows import NO_PASSWORD
+from testkit.invites import new_device
 
 REQUEST, RECOVERY = "a" * 64, "b" * 64
 JOIN = c.RedeemTrackerInvite(REQUEST, "pin", InvitedNode("n2", "h:1", "https://h:2", "key"), None, "", 9)
@@ -46,7 +47,7 @@ def test_a_device_is_known_to_have_the_ca_key_until_a_rotation_without_its_node(
     world.ok(approval(world.peer["mem"]))
     world.ok(JOIN)
     world.ok(c.ClaimTracker("n2", "two", False, None, world.peer["two"]))  # The thief blames another device.
-    world.ok(c.RemovePeer(world.peer["mem"], "mem", 9, 99, 99))
+    world.ok(c.RemovePeer(world.peer["mem"], "mem", 9, 99))
     assert removed() == [["n2"]]
     world.ok(c.RevokeAllInvites(99, ("n1", "n2")))
     assert removed() == [["n2"]]
@@ -76,8 +77,8 @@ def test_an_approval_is_void_once_its_device_is_locked_out(
     if is_redeemed:
         world.ok(JOIN)
     commands: dict[str, c.AnyCommand] = {
-        "removed": c.RemovePeer(peer_id, "mem", 9, 99, 99),
-        "lost": c.RecoverUser("mem", RECOVERY, 99, 9, 99, peer_id, 99),
+        "removed": c.RemovePeer(peer_id, "mem", 9, 99),
+        "lost": c.RecoverUser("mem", RECOVERY, 99, 9, 99, peer_id),
         "disabled": c.DisableUser("mem"),
         "left": c.LeaveGroup(group="g", actor="mem"),
     }
@@ -96,24 +97,16 @@ def test_removing_the_replica_rejects_its_request(world: World) -> None:
 
 def test_a_disabled_user_loses_a_device_and_can_replace_it_only_once_enabled(world: World) -> None:
     world.ok(c.DisableUser("mem"))
-    world.ok(c.RecoverUser("mem", RECOVERY, 99, 9, 99, world.peer["mem"], 99))
+    world.ok(c.RecoverUser("mem", RECOVERY, 99, 9, 99, world.peer["mem"]))
     assert world.state.peers.get(world.peer["mem"]) is None
-    redeem = c.RedeemDeviceInvite(
-        user="mem",
-        secret_hash=RECOVERY,
-        peer_id="c" * len(world.peer["mem"]),
-        password_hash="d" * 64,
-        name="spare",
-        at_ms=9,
-        session_expiry_ms=99,
-    )
+    redeem = c.RedeemDeviceInvite("mem", RECOVERY, new_device("spare"), 9)
     assert world.no(redeem).error is Error.USER_DISABLED
     world.ok(c.EnableUser("mem"))
     world.ok(redeem)
 
 
 def test_a_lost_only_device_loses_the_account_password_and_its_replica(world: World) -> None:
-    world.ok(c.RecoverUser("mem", RECOVERY, 99, 9, 99, world.peer["mem"], 99))
+    world.ok(c.RecoverUser("mem", RECOVERY, 99, 9, 99, world.peer["mem"]))
     assert queries.password_hash(world.state, "mem") == NO_PASSWORD
     assert world.state.replicas.get("g", world.peer["mem"]) is None
     assert list(world.state.invites_in_scope(DeviceGrant, "mem")) == [RECOVERY]

@@ -24,7 +24,7 @@ from state_machine.state.rows import (
     swarm_key,
 )
 from testkit.invites import access_key, group_invite
-from testkit.trackers.in_memory import peer_id
+from testkit.logins import peer_id
 
 DAY_MS = 86_400_000
 
@@ -183,7 +183,7 @@ def test_replacing_and_removing_devices_does_not_visit_each_group_for_each_devic
         world.state.peers.put(clone, replace(world.state.peers.get(clone), copy_of=original))
     world.state.replicas.put("g", original, Replica("eve"))
     assert world.cost(c.PutPeer(peer_id("new"), "eve", 0)) < 5_000
-    assert world.cost(c.RemovePeer(original, "eve", 0, session_expiry_ms=9, token_expiry_ms=9)) < 90_000
+    assert world.cost(c.RemovePeer(original, "eve", 0, token_expiry_ms=9)) < 90_000
     assert list(world.state.user_peers("eve")) == [peer_id("new")]
 
 

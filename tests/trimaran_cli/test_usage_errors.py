@@ -148,7 +148,7 @@ def test_the_message_names_the_mistake_and_the_hint_says_what_to_do(
 ) -> None:
     monkeypatch.setenv("TRIMARAN_HOME", str(tmp_path))
     monkeypatch.setenv("TRIMARAN_PASSWORD", "short")
-    (tmp_path / "session.json").write_text('{"user":"ana","session":"x","expires_at":"2100-01-01T00:00:00Z"}')
+    (tmp_path / "login.json").write_text('{"user":"ana"}')
     assert front.dispatch(argv) == Exit.USAGE
     assert capsys.readouterr().err.splitlines() == [f"error: {message}", f"  {hint}"]
 

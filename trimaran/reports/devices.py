@@ -2,7 +2,7 @@
 
 A device is one home (a state directory with its own key and peer id) that is logged in to an account, and the
 daemon is its background process. Trackers are the Raft-replicated servers that store accounts and groups; a
-daemon can host one. A session is the credential from logging in. An access key replaces an account for one
+daemon can host one. An access key replaces an account for one
 group, and an invite is a secret that admits a member, device or tracker.
 
 Field names are public: they appear in `--json` and in the web UI's responses.
@@ -92,8 +92,6 @@ class Trackers(FrozenStruct):
 
 class SavedAccount(FrozenStruct):
     user: str | None  # None if nobody is logged in.
-    # Whether the home stores a random password from `start` or `join`, which the user does not know.
-    has_stored_password: bool
 
 
 class TrackerCount(FrozenStruct):
@@ -117,7 +115,7 @@ class Status(FrozenStruct):
     """
 
     user: str
-    signed_in: bool  # False if the session has expired or was revoked.
+    signed_in: bool  # False if the login has ended.
     peer_id: str
     device: str | None = None  # The name in `devices.list`. None while no tracker is reachable.
     copied_home: str | None = None  # A warning if this home is a copy or has been copied.

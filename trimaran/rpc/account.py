@@ -1,8 +1,7 @@
-"""RPC methods for the user's account and session.
+"""RPC methods for the user's account and login.
 
 `@rpc` methods have no body: a call goes to the daemon, the background process of this device's home (its
-state directory). The trackers store the accounts, and logging in saves a session in the home. `start` and
-`join` also store a random password there. An access key logs a home in to one group without an account.
+state directory). The trackers store the accounts, and logging in saves a login key in the home. An access key logs a home in to one group without an account.
 Docstrings appear in the API reference.
 """
 
@@ -23,15 +22,15 @@ class Account(RpcNamespace):
     def login(
         self, user: str, password: str | None = None, *, on_note: r.OnNote | None = None
     ) -> r.LoginResult:
-        """Log in on this device. Without `password`, use the password that is stored in the home."""
+        """Log in on this device. A device that was set up with `start` or an invite needs no `password`."""
 
     @rpc()
     def use_key(self, key: str) -> None:
-        """Log in with an access key and store it, unless the home already uses it. Fails in a home with a user account."""
+        """Log in with an access key, unless the home already uses it. Fails in a home with a user account."""
 
     @rpc()
-    def _sign_in(self, user: str, password: str) -> r.LoginResult:
-        """Get a session. Unlike `login`, this starts no tracker and resumes nothing."""
+    def _sign_in(self, user: str, password: str | None) -> r.LoginResult:
+        """Only log in. Unlike `login`, this starts no tracker and resumes nothing."""
 
     @rpc()
     def logout(self) -> r.Done:
@@ -39,12 +38,16 @@ class Account(RpcNamespace):
 
     @rpc()
     def whoami(self) -> r.LoginResult:
-        """Return the logged-in user. The session is checked with the trackers if they are reachable."""
+        """Return the logged-in user. The login is checked with the trackers if they are reachable."""
 
     @rpc()
     def saved(self) -> r.SavedAccount:
         """Return the account information that is stored in the home, without contacting a tracker."""
 
     @rpc()
+    def has_password(self) -> bool:
+        """Return whether your account has a password. One that `start` or `join` created has none at first."""
+
+    @rpc()
     def change_password(self, new_password: str, *, password: str | None = None) -> r.Done:
-        """Change your password, and revoke your other sessions. Without `password`, use the one stored in the home."""
+        """Set your password, and log your other devices out. `password` is the current one, if you have one."""

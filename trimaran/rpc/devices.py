@@ -15,9 +15,10 @@ from trimaran.rpc.method import RpcNamespace, rpc
 class Devices(RpcNamespace):
     @rpc(web_ui=True)
     def remove(self, device: str) -> r.Done:
-        """Remove one of your devices, by name or peer id, and revoke your unused invites and your access keys.
+        """Remove a device that you no longer use, by name or peer id. For one that may be stolen, use `lost`.
 
-        The device is locked out at once. So are homes that were copied from it, except this one.
+        The device is locked out at once. So are homes that were copied from it, except this one. Your access keys
+        and group invites stay valid.
         """
 
     @rpc(web_ui=True)

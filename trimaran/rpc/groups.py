@@ -102,7 +102,7 @@ class Keys(RpcNamespace):
         """Create an access key, with which devices download a group's files (admins). The secret is returned only once.
 
         With `write`, the devices may also share files and replace any file. The key is revoked when you stop being an
-        admin, change your password, or remove one of your devices.
+        admin, change your password, or declare one of your devices lost.
         """
 
     @rpc(web_ui=True)

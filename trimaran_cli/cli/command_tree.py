@@ -72,7 +72,7 @@ COMMANDS: dict[str, dict[str, str]] = {
         "register access.accounts:register": "Create an account, and log in on this device.",
         "login access.accounts:login": "Log in on this device, and resume sharing its files.",
         "logout access.accounts:logout": "Log out. This device stops sharing.",
-        "passwd access.accounts:passwd": "Change your password, and revoke all other sessions of your account.",
+        "passwd access.accounts:passwd": "Set your password, and log your other devices out.",
         "device access.device:app": "List and remove the devices on which you are logged in.",
     },
     "Running": {

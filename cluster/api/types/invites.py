@@ -7,12 +7,11 @@ An invite is a secret, and its grant says what the secret allows:
 
 - A group invite makes a user a member, or files a join request.
 - An access key lets many devices use one group without an account.
-- A device invite logs one more device in to an account. That device gets its own random password, so that it
-  can be revoked alone. A device is one home, a state directory with its own peer key.
+- A device invite logs one more device in to an account. A device is one home, a state directory with its own peer key.
 - An account invite allows one registration, and a tracker invite adds a node to the cluster. Both come from
   operators, the cluster's administrators, or with `allows_nodes` from a node.
 
-A route needs a user's session unless its `Access` says otherwise. Docstrings appear in the API reference.
+A route needs a login unless its `Access` says otherwise. Docstrings appear in the API reference.
 """
 
 from __future__ import annotations
@@ -23,12 +22,9 @@ from msgspec import Meta
 
 from state_machine.schema.fields import (
     Address,
-    CertificateRequest,
-    DeviceName,
     InviteGroup,
     InviteSecret,
     NodeId,
-    Password,
     PeerId,
     Sha256,
     UserName,
@@ -39,7 +35,6 @@ from state_machine.schema.structs import FrozenStruct
 from state_machine.schema.views import InvitesRevokedResponse
 
 from .nodes import AddNodeBody
-from .users import SessionResponse
 
 _Lifetime = Annotated[int, Meta(ge=1)] | None
 ClusterInviteType = Literal["account", "tracker"]
@@ -48,11 +43,9 @@ ClusterInviteType = Literal["account", "tracker"]
 class DeviceGrantBody(Body, kw_only=True, tag="device"):
     """Lets one more device sign in as the caller.
 
-    `peer_id` is the inviting device. `is_for_copy` marks an invite that a clone of that device's home redeems
-    to get its own key.
+    `is_for_copy` marks an invite that a clone of the caller's home redeems to get its own key.
     """
 
-    peer_id: PeerId
     is_for_copy: bool = False
 
 
@@ -112,14 +105,13 @@ class InvitesResponse(Page):
 class CreateInvite(Operation[InviteResponse]):
     """Create a group invite, an access key or a device invite.
 
-    For a device invite, `saved_password` is the password that the inviting device stores. If that is the
-    account's password, removing the device also revokes the password.
+    `secret_hash` is the SHA-256 of the secret. For an access key, it is the fingerprint of the key that is derived
+    from the secret. For a device invite, it can be the fingerprint of the only login key that may redeem it.
     """
 
     grant: GroupGrant | KeyGrant | DeviceGrantBody
     secret_hash: Sha256
     valid_seconds: _Lifetime = None
-    saved_password: Password | None = None
 
 
 @Route("GET", "/v1/invites/{invite_type}")
@@ -156,9 +148,9 @@ class RevokeClusterInvite(Operation[InvitesRevokedResponse]):
 
 @Route("POST", "/v1/cluster/users/{user}/recovery", Access.OPERATOR)
 class RecoverUser(Operation[InviteResponse]):
-    """Revoke all passwords and sessions of a user, and create a device invite in their place.
+    """Revoke the password and all logins of a user, and create a device invite in their place.
 
-    With `peer_id`, remove only that device. The account's password is revoked if the device has none of its own.
+    With `peer_id`, remove that device instead, and revoke only the password and the logins that used it.
     """
 
     user: str
@@ -191,56 +183,19 @@ class EnterGroup(Operation[GroupEntryResponse]):
 
 @Route("POST", "/v1/groups/{group}/accounts", Access.OPEN, counts_as_registration=True)
 class RegisterWithInvite(Operation[GroupEntryResponse]):
-    """Create an account and join a group with an invite."""
+    """Create an account and join a group with an invite. The caller's login certificate becomes its first device."""
 
     group: str
     secret: InviteSecret
     user: UserName
-    password: Password
-
-
-class NewDeviceBody(Body, kw_only=True):
-    """A new device. It then signs in with its own password, which must have at least 128 random bits."""
-
-    user: UserName
-    secret: InviteSecret
-    peer_id: PeerId
-    csr_pem: CertificateRequest  # Proves that the caller has the peer's key.
-    name: DeviceName
-    password_hash: Sha256
 
 
 @Route("POST", "/v1/peers", Access.OPEN, counts_as_registration=True)
 class RedeemDeviceInvite(Operation[Done]):
-    """Add a device with a device invite, and give the device its own password."""
+    """Log in with a device invite, and with the key of the login certificate that the caller presents."""
 
-    body: NewDeviceBody
-
-
-class KeySessionBody(Body, kw_only=True):
-    secret: InviteSecret
-    peer_id: PeerId
-    csr_pem: CertificateRequest  # Proves that the caller has the peer's key.
-    name: DeviceName
-
-
-class KeySessionResponse(SessionResponse):
-    """A session that is valid only for this peer, which is now bound to the access key."""
-
-    certificate_pem: str  # The peer's certificate, followed by its issuer's. Empty in an insecure cluster.
-
-
-@Route("POST", "/v1/groups/{group}/sessions", Access.OPEN, retry="safe", needs_clock=True)
-class LoginWithKey(Operation[KeySessionResponse]):
-    """Sign in with an access key, bind a peer to it, and issue the peer's certificate."""
-
-    group: str
-    body: KeySessionBody
-
-
-class NewAccount(Body, kw_only=True):
     user: UserName
-    password: Password
+    secret: InviteSecret | None = None  # None if the invite was created for the caller's login key.
 
 
 class JoinBody(Body, kw_only=True, omit_defaults=True):
@@ -252,7 +207,8 @@ class JoinBody(Body, kw_only=True, omit_defaults=True):
     raft: Address
     csr_pem: str  # The certificate request for the node's own key.
     peer_ca_csr_pem: str  # The certificate request for the node's intermediate CA, which certifies peers.
-    account: NewAccount | None = None  # An account to register atomically with the join.
+    # An account to register atomically with the join. The caller's login certificate becomes its first device.
+    user: UserName | None = None
 
 
 class JoinNodeResponse(ApiResponse):

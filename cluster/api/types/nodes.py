@@ -123,11 +123,13 @@ class NextCa(Operation[CaKeyResponse]):
 class UseCa(Operation[Done]):
     """Reissue this node's certificates from the new CA.
 
-    With `publish`, the node also tells clients to trust only the new CA.
+    With `publish`, the node also tells clients to trust only the new CA, and revokes all invites. Access keys are
+    revoked too, unless the rotation is `planned`.
     """
 
     key_pem: Annotated[str, Meta(max_length=65_536)]
     publish: bool
+    planned: bool = False
 
 
 @Route("GET", "/healthz", Access.OPEN)

@@ -93,7 +93,7 @@ class ShowQuotas(Operation[QuotasResponse]):
 
 @Route("PUT", "/v1/cluster/users/{user}/password", Access.OPERATOR)
 class ResetPassword(Operation[Done]):
-    """Set a new password for a user, and revoke all sessions of the user."""
+    """Set a new password for a user, and revoke all logins of the user."""
 
     user: str
     new_password: Password

@@ -1,6 +1,6 @@
 """API operations on access tokens, their revocations, and the public keys that verify them.
 
-A session authenticates a user to the trackers. A token is a signed, expiring proof of group membership, which
+A token is a signed, expiring proof of group membership, which
 other peers verify offline. Its epoch is the revision (the count of state changes) at which the membership
 began, and a revocation invalidates the tokens with a lower epoch. Peers acknowledge the revocations that they
 have saved, and "unconfirmed" peers are those that have not.
@@ -50,7 +50,7 @@ class SigningKeysResponse(ApiResponse):
 
 @Route("GET", "/v1/keys", allows_keys=True)
 class ListSigningKeys(Operation[SigningKeysResponse]):
-    """List the public keys that verify sessions and tokens."""
+    """List the public keys that verify tokens."""
 
 
 class RevocationView(FrozenStruct):

@@ -1,9 +1,7 @@
-"""API operations on user accounts and sessions.
+"""API operations on user accounts and logins.
 
-The trackers store the accounts. A session is the signed bearer token that `Login` returns, and every route
-needs one unless it is `Access.OPEN`. `needs_clock` rejects the request on a node whose clock is wrong.
-`allows_keys` admits the sessions of access keys, the credentials of devices without an account. Docstrings
-appear in the API reference.
+Every route needs a login unless it is `Access.OPEN`. `needs_clock` rejects the request on a node whose clock is
+wrong. `allows_keys` admits the devices of access keys. Docstrings appear in the API reference.
 """
 
 from __future__ import annotations
@@ -18,47 +16,45 @@ class RegisterResponse(ApiResponse):
 
 @Route("POST", "/v1/users", Access.OPEN, counts_as_registration=True, needs_clock=True)
 class Register(Operation[RegisterResponse]):
-    """Create an account."""
+    """Create an account.
+
+    Without `password`, the caller must present a login certificate, and is logged in as the account's first device.
+    """
 
     user: UserName
-    password: Password
+    password: Password | None = None
     invite: str = ""  # The secret of an account invite.
 
 
-class SessionResponse(ApiResponse):
-    user: str
-    session: str  # The bearer token for the Authorization header.
-    expires_at: str
+@Route("POST", "/v1/logins", Access.OPEN, needs_clock=True)
+class LogIn(Operation[Done]):
+    """Log in with the key of the login certificate that the caller presents.
 
-
-@Route("POST", "/v1/sessions", Access.OPEN, retry="safe", changes_nothing=True, needs_clock=True)
-class Login(Operation[SessionResponse]):
-    """Sign in."""
+    Without `password`, the key must be the one with which the device has joined the account.
+    """
 
     user: UserName
-    password: AnyPassword
+    password: AnyPassword | None = None
 
 
-# A session that appears to be expired must be revoked too, because the node's clock may be wrong.
-@Route("DELETE", "/v1/sessions/current", session_check="signature_only")
-class Logout(Operation[Done]):
-    """Sign out."""
+@Route("DELETE", "/v1/logins/current", allows_logged_out=True)
+class LogOut(Operation[Done]):
+    """Log out."""
 
 
 class WhoamiResponse(ApiResponse):
     user: str
+    has_password: bool
 
 
-@Route("GET", "/v1/sessions/current", allows_keys=True)
+@Route("GET", "/v1/logins/current", allows_keys=True)
 class Whoami(Operation[WhoamiResponse]):
-    """Show the user of the session."""
+    """Show the user that the caller is logged in as."""
 
 
-# This request revokes its own session, but must stay retryable with it. The handler makes the remaining
-# checks.
-@Route("PUT", "/v1/users/me/password", session_check="ignore_revocation")
+@Route("PUT", "/v1/users/me/password", allows_logged_out=True)
 class ChangePassword(Operation[Done]):
-    """Change the password, and revoke all sessions of the user."""
+    """Set the password, and revoke all logins of the user. `password` is the current one, if there is one."""
 
-    password: AnyPassword
     new_password: Password
+    password: AnyPassword | None = None

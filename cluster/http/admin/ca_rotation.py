@@ -6,7 +6,7 @@ with `use_ca`. The key never goes through the Raft log, because snapshots would 
 An *operator* administers the cluster with a client certificate, which the dispatcher has already checked.
 Rotation is the remedy for a leaked CA key. A *tracker invite* hands the CA's key to a joining node, so these
 invites are revoked before the new key exists. The other invites are revoked at the end, because the old key
-could have been used to impersonate a tracker and collect their secrets.
+could have been used to impersonate a tracker and collect their secrets. Access keys survive a planned rotation.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from cluster.service.service import Service
 from state_machine.commands import RevokeAllInvites, RevokeInvite
 from state_machine.schema.invites import ALL, TrackerGrant
 
-# How long running peers have to renew the sessions and tokens that a removed node has signed.
+# How long running peers have to renew the tokens that a removed node has signed.
 RENEWAL_SECONDS: Final = 5
 
 
@@ -33,7 +33,7 @@ RENEWAL_SECONDS: Final = 5
 async def next_ca(service: Service, request: Request, _: t.NextCa) -> t.CaKeyResponse:
     """Revoke all tracker invites, then generate the new CA and return its private key.
 
-    The signing keys of removed nodes expire within seconds, because a stolen one can forge any user's session.
+    The signing keys of removed nodes expire within seconds, because a stolen one can forge tokens for any group.
     """
     with _rotation(service) as rotation:
         if service.state.invites_in_scope(TrackerGrant):
@@ -54,7 +54,7 @@ async def use_ca(service: Service, request: Request, args: t.UseCa) -> t.Done:
         await rotation.use_ca(args.key_pem, publish=args.publish)
     if args.publish:
         await service.write_idempotent(
-            RevokeAllInvites(service.token_expiry_ms(), tuple(sorted(service.members())))
+            RevokeAllInvites(service.token_expiry_ms(), tuple(sorted(service.members())), args.planned)
         )
     return t.Done()
 

@@ -3,7 +3,7 @@
 The CA and /v1/status are public. The other routes are for *operators*, who administer the cluster with a
 client certificate. The dispatcher authenticates an operator, records a change in the audit log, and waits for
 a read barrier before a linearizable read, so the handlers do none of this. Each node has *signing keys* for
-the sessions and tokens that it issues. `service.authority` is None in a cluster without TLS.
+the tokens that it issues. `service.authority` is None in a cluster without TLS.
 """
 
 from __future__ import annotations
@@ -101,7 +101,7 @@ async def _change_membership(change: Awaitable[object]) -> None:
 async def remove_node(service: Service, request: Request, args: t.RemoveNode) -> t.RemoveNodeResponse:
     """Remove a node from the cluster, retire its signing keys, and revoke the operators whose keys it stored.
 
-    Sessions that the node signed become invalid soon afterwards. If an attempt is interrupted after the
+    Tokens that the node signed become invalid soon afterwards. If an attempt is interrupted after the
     membership change, a retry completes the remaining steps.
     """
     node_id = args.id

@@ -26,12 +26,12 @@ from state_machine.rules.content.files import file_view
 
 @handler
 async def reset_password(service: Service, request: Request, args: t.ResetPassword) -> t.Done:
-    """Set a user's password without requiring the current one, and revoke all sessions of the user."""
+    """Set a user's password without requiring the current one, and revoke all logins of the user."""
     user = args.user
     password_hash = await service.passwords.hash(
         args.new_password, owner=request.owner, user=user, request_id=request.request_id
     )
-    # Without a `session_epoch`, the change is unconditional.
+    # Without a device, the change is unconditional.
     command = ChangePassword(
         user, password_hash, service.wall_ms(), token_expiry_ms=service.token_expiry_ms()
     )
@@ -76,8 +76,8 @@ async def export_user(service: Service, request: Request, args: t.ExportUser) ->
     views, cursor = paginate(service, request, rows, key=lambda row: row[0], view=lambda row: row[1])
     is_first_page = cursor_key(request) is None
     asked_to_join = [group.name for group in queries.own_groups(state, name) if group.requested]
-    # An operator has no session, so no peer is marked as the current one.
-    peers = [view for _bound_ms, view in queries.own_peers(state, name, session_id="")]
+    # An operator is not a device, so no peer is marked as the current one.
+    peers = [view for _bound_ms, view in queries.own_peers(state, name, own_id="")]
     return t.UserExportResponse(
         user=user,
         peers=queries.removed_tracker_devices(state, name) + peers if is_first_page else [],

@@ -58,7 +58,7 @@ async def show_file(service: Service, request: Request, args: t.ShowFile) -> t.F
     """Return one version of a file, and the value that authorizes the caller's public links to it, if any."""
     state, group, name = service.state, args.group, args.name
     file = file_view(state, group, name, find_version(state, group, name, args.version))
-    grant = queries.public_link_grant(state, group, name, request.user, request.session.session_id)
+    grant = queries.public_link_grant(state, group, name, request.user, request.login.peer_id)
     return t.FileResponse(file=file, public_link_grant=grant)
 
 

@@ -18,17 +18,13 @@ from msgspec.structs import asdict
 
 from cluster.api import problems as kinds
 from cluster.api import types as t
-from cluster.api.invite_links import hash_secret
 from cluster.http.endpoints.redemption import cluster_authority
-from cluster.http.endpoints.users import check_password, last_session_expiry_ms
 from cluster.http.handlers import execute_command, handler
 from cluster.http.pagination import paginate
-from cluster.service.access import require_own_peer
 from cluster.service.problems import ProblemError
 from cluster.service.request import Request
 from cluster.service.service import Service
 from state_machine import commands as c
-from state_machine import queries
 from state_machine.outcomes import Applied
 from state_machine.rules.invites import expiry_ms, require_invite_permission
 from state_machine.rules.tracker_owners import may_invite_new_users
@@ -50,45 +46,16 @@ from trimaran.hints import command_line
 @handler
 async def create_invite(service: Service, request: Request, args: t.CreateInvite) -> t.InviteResponse:
     """Create a group invite, an access key or a device invite for the calling user."""
-    user, stores_account_password = request.user, False
+    user, peer_id = request.user, request.login.peer_id
     grant: AnyGrant
     if isinstance(args.grant, t.DeviceGrantBody):
-        peer_id = args.grant.peer_id
-        # The new device records this peer as its inviter, so the peer must be the caller's own, on current
-        # state.
-        await service.barrier()
-        await require_own_peer(service, request, peer_id)
-        # True if the inviting device stores the account's password, which its removal must then revoke.
-        stores_account_password = await _is_account_password(service, request, args.saved_password)
         grant = DeviceGrant(user, added_by=peer_id, copy_of=peer_id if args.grant.is_for_copy else "")
     else:
         grant = args.grant
     now_ms = service.wall_ms()
     expires_ms = expiry_ms(grant, now_ms, args.valid_seconds)
-    command = c.CreateInvite(
-        grant,
-        args.secret_hash,
-        expires_ms,
-        actor=user,
-        at_ms=now_ms,
-        stores_account_password=stores_account_password,
-    )
-    # The request hash is written to the Raft log, so it must not depend on the password.
-    outcome = await service.write(request, command, request_hash=request.request_hash({"saved_password": ""}))
-    return _created(service, outcome)
-
-
-async def _is_account_password(service: Service, request: Request, password: str | None) -> bool:
-    """Return whether the password that a device claims to store is the account's password.
-
-    Removing such a device also revokes the account's password, so the claim must be verified. Otherwise a
-    stolen session could be used to revoke the user's chosen password. A device's own random password is not
-    the account's.
-    """
-    state, user = service.state, request.user
-    if password is None or queries.peer_with_password(state, user, hash_secret(password)) is not None:
-        return False
-    return await check_password(service, request, user, password, queries.password_hash(state, user))
+    command = c.CreateInvite(grant, args.secret_hash, expires_ms, actor=user, at_ms=now_ms)
+    return _created(service, await service.write(request, command))
 
 
 @handler
@@ -131,7 +98,6 @@ async def recover_user(service: Service, request: Request, args: t.RecoverUser) 
         now_ms,
         service.token_expiry_ms(),
         args.peer_id or "",
-        last_session_expiry_ms(service, args.user),
     )
     return _created(service, await service.write(request, command))
 

@@ -4,8 +4,7 @@ A token is a signed statement that a peer belongs to a member of a group. Other 
 contacting a tracker, so they also fetch the revocations and acknowledge which ones they have stored.
 
 A token carries an *epoch*: the revision at which the membership began, or at which the user's tokens were
-last revoked. A revocation invalidates the tokens with a lower epoch. A token is not a *session*, which
-authenticates the caller to the trackers. An *access key* lets servers use one group without an account.
+last revoked. A revocation invalidates the tokens with a lower epoch. An *access key* lets servers use one group without an account.
 
 For the routes within a group, the dispatcher has just checked the caller's membership on current state.
 `issue_token` relies on that check, so it must not await before it signs.
@@ -15,35 +14,39 @@ from __future__ import annotations
 
 from jwt.utils import base64url_encode
 
+from cluster.api import problems as kinds
 from cluster.api import types as t
 from cluster.api.tokens import Claims
-from cluster.http.endpoints.users import cap_at_key_expiry, require_signing
 from cluster.http.handlers import handler
 from cluster.http.pagination import paginate
-from cluster.service.access import peer_not_bound_error
+from cluster.service.access import require_own_peer
+from cluster.service.problems import ProblemError
 from cluster.service.request import Request
 from cluster.service.service import Service
 from state_machine import queries
 from state_machine.commands import AcknowledgeRevocations
 from state_machine.rules.permissions import require_admin
 from state_machine.schema.timestamps import rfc3339
-from state_machine.state.rows import peer_of_session, revocation_key
+from state_machine.state.rows import revocation_key
 
 
 @handler
 async def issue_token(service: Service, request: Request, args: t.IssueToken) -> t.TokenResponse:
-    """Sign a token for one of the caller's peers. An access key's session is limited to its own peer."""
-    peer = service.state.peers.get(args.peer_id)
-    if peer is None or peer.user != request.user:
-        raise peer_not_bound_error(args.peer_id)
-    if request.is_access_key and peer_of_session(request.session.session_id) != args.peer_id:
-        raise peer_not_bound_error(args.peer_id)
-    require_signing(service)
+    """Sign a token for the caller's peer."""
+    require_own_peer(service, request, args.peer_id)
+    # Check again, because a node that has just started may have learned its clock skew while the request waited.
+    service.require_correct_clock()
+    if not service.keys.ready:
+        raise ProblemError(
+            kinds.UNAVAILABLE,
+            "This node has just started, and the cluster does not know its signing key yet.",
+            retry_after_seconds=0.5,
+        )
     # Tokens have a resolution of whole seconds.
     issued_at_ms = service.wall_ms() // 1000 * 1000
-    expires_at_ms = cap_at_key_expiry(
-        service, request.user, issued_at_ms + service.group_settings(args.group).token_lifetime_seconds * 1000
-    )
+    expires_at_ms = issued_at_ms + service.group_settings(args.group).token_lifetime_seconds * 1000
+    if key := service.state.access_key(request.user):
+        expires_at_ms = min(expires_at_ms, key.expires_ms)
     epoch = queries.token_epoch(service.state, args.group, request.user)
     group_id = queries.group_id(service.state, args.group)
     claims = Claims(

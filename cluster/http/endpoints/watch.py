@@ -4,8 +4,8 @@ The handler validates the request, registers a `StreamSink` with the `WatchHub`,
 The hub decides which events to write to the sink.
 
 As in etcd, a client watches path prefixes and can resume after a *revision*, the counter of changes to the
-replicated state. The hub also checks who may see each event, and closes the stream when its session is
-revoked. Peers learn of revoked permissions through this stream, so it must not be delayed by buffering.
+replicated state. The hub also checks who may see each event, and closes the stream when its login
+ends. Peers learn of revoked permissions through this stream, so it must not be delayed by buffering.
 """
 
 from __future__ import annotations
@@ -100,7 +100,7 @@ async def watch(service: Service, request: Request, _: t.Watch) -> web.StreamRes
     prefixes = _prefixes(request)
     since = _since(request)
     heartbeat_rounds = _heartbeat_rounds(service, request)
-    # Apply every committed write first, so that the session check below cannot miss a revocation.
+    # Apply every committed write first, so that the login check below cannot miss a revocation.
     await service.barrier()
     # After the read barrier, this node has every committed revision. A higher revision can only come from
     # before the cluster was restored from a backup, so the error tells the client to list the resources again.
@@ -110,8 +110,8 @@ async def watch(service: Service, request: Request, _: t.Watch) -> web.StreamRes
         raise ConnectionResetError("the client has disconnected")
     sink = StreamSink(request.http_request.transport)
     try:
-        service.check_session(request)
-        watcher = service.hub.add(request.session, prefixes, sink, since)
+        service.check_login(request)
+        watcher = service.hub.add(request.login, prefixes, sink, since)
     except HistoryGoneError:
         raise _history_gone(service, since or 0) from None
     watcher.heartbeat_rounds = heartbeat_rounds

@@ -27,7 +27,7 @@ from itertools import pairwise
 from pathlib import Path
 
 from cryptography import x509
-from cryptography.exceptions import InvalidSignature
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 
 from cluster.api import certificates
 from cluster.api.certificate_authority import (
@@ -42,6 +42,7 @@ from cluster.api.certificate_authority import (
 )
 from cluster.api.certificates import CA_NAME, NODE_URI, OPERATOR_URI, CertificateError, SSLInfo
 from cluster.api.durable_files import write_durably
+from cluster.api.logins import PUBLIC_CA
 from cluster.node.data_folder import DataFolder
 from cluster.service.authority import AuthorityError, Operator
 
@@ -208,7 +209,7 @@ def issued_by(certificate: x509.Certificate, authority: x509.Certificate) -> boo
     """Return whether `authority` signed the certificate directly, not through an intermediate CA."""
     try:
         certificate.verify_directly_issued_by(authority)
-    except (ValueError, TypeError, InvalidSignature):
+    except (ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm):
         return False
     return True
 
@@ -230,7 +231,8 @@ def _certified(
 ) -> Operator | None:
     """Return the name and key fingerprint of the remote certificate, if it has an identity under `prefix`.
 
-    The TLS handshake has verified the chain, but the chain may pass through a node's peer CA. One of
+    The TLS handshake has verified the chain, but the chain may end at `PUBLIC_CA`, or pass through a
+    node's peer CA. One of
     `authorities`, the cluster's current and former root CAs, must therefore have signed the certificate
     directly.
     """
@@ -245,7 +247,11 @@ def _certified(
 
 
 def https_context(ca: Path, certificate: Path, key: Path) -> ssl.SSLContext:
-    """Return the server TLS context for the HTTP API. Client certificates are optional; operators use them."""
+    """Return the server TLS context for the HTTP API. Client certificates are optional.
+
+    Anyone can issue a certificate that this context accepts, so a completed handshake proves only that the client
+    has the certificate's key.
+    """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.verify_mode = ssl.CERT_OPTIONAL
@@ -253,6 +259,7 @@ def https_context(ca: Path, certificate: Path, key: Path) -> ssl.SSLContext:
     context.num_tickets = 0  # Peers never resume TLS sessions.
     certificates.load_chain(context, certificate, key)
     certificates.trust_cas(context, ca, certificate)
+    context.load_verify_locations(cadata=PUBLIC_CA.pem)
     return context
 
 

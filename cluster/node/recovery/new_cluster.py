@@ -2,12 +2,11 @@
 
 `recover` uses a surviving node's data folder (like etcd's `--force-new-cluster`), and `restore` uses a saved
 snapshot. The new cluster has a new id, so old nodes cannot connect to it. It keeps the CA, users and
-sessions, so peers continue automatically. Further nodes join with invites as usual.
+logins, so peers continue automatically. Further nodes join with invites as usual.
 
 Both functions write `cluster.json` last, so an interrupted command can be run again.
 
-The state is the trackers' replicated metadata: users, groups, permissions and file lists. A session
-authenticates a user to the trackers. A token lets a peer download from other peers, which verify it offline.
+The state is the trackers' replicated metadata: users, groups, permissions and file lists. A token lets a peer download from other peers, which verify it offline.
 `begin_new_cluster` revokes all tokens, because the old cluster may have removed members after the state was
 saved. An operator is a cluster administrator with a client certificate.
 """
@@ -123,8 +122,6 @@ async def restore(
     )
     folder = config.folder
     check_is_new(folder)
-    if new_ca:  # A thief who has the old CA's key has a node's disk, and so its signing key too.
-        state.machine.state.signing_keys.drop_where(lambda _key_id, _key: True)
     review(state)
     check_is_new(folder)  # The review may have waited for the operator.
     authority = None
@@ -182,7 +179,7 @@ async def _bootstrap(
     tokens_end_ms = round(unix_ms() + (token_seconds + settings.skew_seconds) * 1000)
     # The revocation of the old cluster's tokens is kept until `tokens_end_ms`, when all of them have expired.
     begin_new_cluster(state.machine.state, config.node_id, tokens_end_ms)
-    # The node must not sign with inherited keys.
+    # The node must not publish the old cluster's signing keys again.
     shutil.rmtree(config.data_dir / KEYS_FOLDER, ignore_errors=True)
     try:
         await write_folder(

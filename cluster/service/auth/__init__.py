@@ -1,1 +1,1 @@
-"""Authentication: passwords, sessions, and the keys that sign sessions and tokens."""
+"""Logins, passwords and the keys that sign tokens."""

@@ -1,7 +1,7 @@
-"""The Ed25519 keys that nodes use to sign sessions and tokens, and their rotation.
+"""The Ed25519 keys that nodes use to sign tokens, and their rotation.
 
 Each node has its own private keys (`NodeKeys`), which never leave its data directory. The public keys of all
-nodes are in the replicated state (`KeyRing`), so any node can verify any session. `Service` calls
+nodes are in the replicated state and peers fetch them from there. `Service` calls
 `NodeKeys.update` every few seconds.
 
 Keys rotate with an overlap. A new key is published first, and starts signing `OVERLAP_SECONDS` later, when
@@ -9,8 +9,7 @@ every node and connected peer has received it. Only a node without a current key
 immediately. The old key is then retired: it stops signing, but stays valid for verification until everything
 that it signed has expired.
 
-A *session* authenticates a user to the trackers. A *token* authenticates a peer to other peers, which verify
-it offline with these public keys. The choice of the current key is not saved, so a restarted node signs with
+The choice of the current key is not saved, so a restarted node signs with
 its newest active key at once.
 """
 
@@ -18,7 +17,7 @@ from __future__ import annotations
 
 import logging
 import secrets
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -26,7 +25,7 @@ from typing import Final
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from cluster.api.durable_files import write_durably
-from cluster.api.tokens import Claims, SessionClaims, VerifyingKey, sign_session, sign_token
+from cluster.api.tokens import Claims, sign_token
 from cluster.service.settings import ServiceSettings
 from state_machine.commands import AnyCommand, PutSigningKey, RetireSigningKey
 from state_machine.machine import StateMachine
@@ -38,23 +37,6 @@ KEYS_FOLDER: Final = "signing"
 OVERLAP_SECONDS: Final = 60.0
 
 Propose = Callable[[AnyCommand], Awaitable[bool]]  # Returns whether the command was applied.
-
-
-class KeyRing(Mapping[str, VerifyingKey]):
-    """A live, read-only view of all nodes' public keys in the replicated state, by key id."""
-
-    def __init__(self, machine: StateMachine) -> None:
-        self._machine = machine
-
-    def __getitem__(self, key_id: str) -> VerifyingKey:
-        row = self._machine.state.signing_keys[key_id]
-        return VerifyingKey(key_id, row.public_key, row.valid_until_ms)
-
-    def __iter__(self) -> Iterator[str]:
-        return iter(self._machine.state.signing_keys)
-
-    def __len__(self) -> int:
-        return len(self._machine.state.signing_keys)
 
 
 @dataclass(eq=False)
@@ -82,9 +64,6 @@ class NodeKeys:
         """The id of the current signing key. Requires `ready`."""
         assert self._current is not None
         return self._current
-
-    def sign_session(self, claims: SessionClaims) -> str:
-        return sign_session(claims, self._private[self.key_id], self.key_id)
 
     def sign_token(self, claims: Claims) -> str:
         return sign_token(claims, self._private[self.key_id], self.key_id)
@@ -137,7 +116,7 @@ class NodeKeys:
     async def _retire_others(self, now_ms: int) -> None:
         """Retire this node's other keys, and delete their files. Stops at the first failed proposal."""
         lifetime_seconds = max(
-            self._settings.session_seconds, longest_token_lifetime_seconds(self._machine.state)
+            self._settings.token_seconds, longest_token_lifetime_seconds(self._machine.state)
         )
         until_ms = now_ms + round((lifetime_seconds + self._settings.skew_seconds) * 1000)
         for key_id, row in list(self._machine.state.signing_keys.items()):

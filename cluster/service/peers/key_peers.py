@@ -3,7 +3,7 @@
 The HTTP handlers use `KeyPeers` to bind such peers and to rate-limit their writes. On the leader, `Service`
 periodically expires the leases of revoked keys and deletes the peers that have been offline for too long.
 
-The session id of such a peer contains its peer id and device name. The session stays valid after the peer was
+The login certificate of such a peer proves that it had the key. The certificate stays valid after the peer was
 deleted, so the peer is simply bound again on its next request.
 
 An *access key* is a secret with which any number of devices use one group without an account. `user` is the
@@ -20,6 +20,7 @@ from typing import Final
 
 from cluster.api import problems as kinds
 from cluster.api.batching import batched
+from cluster.api.logins import LoginClaims
 from cluster.service.cleanup import Write
 from cluster.service.peers.leases import EXPIRED_PER_COMMAND_MAX
 from cluster.service.rate_limits import CHANGES_BURST_SECONDS, KeyRateLimit, RateLimit
@@ -34,14 +35,6 @@ _DELETIONS_PER_COMMAND_MAX: Final = 256
 _THROTTLED_MS: Final = 300_000
 # Per creator. A key at its peer limit scans all its peers for each eviction.
 _EVICTIONS_PER_SECOND: Final = 5
-
-
-def key_session_id(peer_id: str, device_name: str) -> str:
-    """Return the session id for a peer of an access key.
-
-    `KeyPeers.bind` splits it at the first dot. A peer id is hexadecimal, so only the name can contain dots.
-    """
-    return f"{peer_id}.{device_name}"
 
 
 class KeyPeers:
@@ -105,12 +98,9 @@ class KeyPeers:
             peer_id: at_ms for peer_id, at_ms in self._throttled_at_ms.items() if self.is_throttled(peer_id)
         }
 
-    async def bind(self, user: str, session_id: str) -> None:
-        """Bind the session's peer to the access key `user`, unless it is already bound.
-
-        Raises `ProblemError`.
-        """
-        peer_id, _, device_name = session_id.partition(".")
+    async def bind(self, login: LoginClaims) -> None:
+        """Bind a peer to the access key that it has logged in with, unless it is bound. Raises `ProblemError`."""
+        peer_id, user = login.peer_id, login.user
         peer = self._machine.state.peers.get(peer_id)
         if peer is None or peer.user != user:
             self.charge_write(user)
@@ -118,7 +108,7 @@ class KeyPeers:
             must_evict_a_peer = eviction_candidates(self._machine.state, user, peer_id) is not None
             if must_evict_a_peer:
                 self._evictions.take(self._creator_of(user), kind=kinds.OVERLOADED)
-            await self._write_for(user, PutKeyPeer(peer_id, user, device_name, self._wall_ms()))
+            await self._write_for(user, PutKeyPeer(peer_id, user, login.name, self._wall_ms()))
 
     async def expire_leases(self) -> None:
         """Expire the leases of all peers whose key was revoked or has expired. Raises `ProblemError`."""

@@ -16,7 +16,7 @@ call of `catch_up` does a bounded amount of work, which is shared fairly between
 
 The hub guarantees the following:
 
-- A removed member sees the removal, but no later event of the group. Revoking a session closes its streams.
+- A removed member sees the removal, but no later event of the group. Ending a login closes its streams.
 - A user sees only the events since the current membership began. This also hides the history of a deleted
   group from a new group with the same name.
 - The total size of the send buffers is bounded. A slow stream is closed only if the client stops reading, the
@@ -39,7 +39,7 @@ from typing import Final, Literal, NamedTuple, Protocol
 
 import orjson
 
-from cluster.api.tokens import SessionClaims
+from cluster.api.logins import LoginClaims
 from cluster.service.rate_limits import resolve_quota_owner
 from cluster.service.settings import ServiceSettings
 from cluster.service.watch.fair_queue import FairQueue
@@ -47,19 +47,18 @@ from cluster.service.watch.frames import Batch, encode_frame
 from cluster.service.watch.history import HistoryGoneError, WatchHistory
 from cluster.service.watch.swarm_rate import SwarmEventLimiter
 from cluster.service.watch.views import Scope, audience_path, path_prefixes
-from state_machine import queries
 from state_machine.events import Change
 from state_machine.machine import StateMachine
 
 log = logging.getLogger("cluster.service")
 
 # The reasons for which the hub closes a stream.
-CloseReason = Literal["slow", "session-ended", "history-lost", "diverged", "stopping"]
+CloseReason = Literal["slow", "login-ended", "history-lost", "diverged", "stopping"]
 
 _HINTS: Final[dict[CloseReason, str]] = {
     "slow": "This stream was read too slowly. Watch again from the last revision. If the response is 410, list "
     "the resources again first.",
-    "session-ended": "The session has expired or was revoked. Sign in again.",
+    "login-ended": "This device is no longer logged in.",
     "history-lost": "This node loaded a snapshot, and no longer has the earlier events. List the resources "
     "again, then watch.",
     "diverged": "This node's state diverged, so its recent revisions are invalid. List the resources again, "
@@ -99,7 +98,7 @@ class Sink(Protocol):
 class Watcher:
     """One open watch stream, and its position in the sequence of revisions."""
 
-    session: SessionClaims
+    login: LoginClaims
     owner: str  # The quota owner. See `resolve_quota_owner`.
     prefixes: frozenset[str]
     sink: Sink
@@ -116,7 +115,7 @@ class Watcher:
 
     @property
     def user(self) -> str:
-        return self.session.user
+        return self.login.user
 
 
 class _Topic(NamedTuple):
@@ -141,8 +140,10 @@ class WatchHub:
         self,
         machine: StateMachine,
         settings: ServiceSettings,
+        is_logged_in: Callable[[LoginClaims], bool],
         monotonic: Callable[[], float] = time.monotonic,
     ) -> None:
+        self._is_logged_in = is_logged_in
         self._machine = machine
         self._settings = settings
         self._history = WatchHistory(settings, machine.revision)
@@ -204,9 +205,7 @@ class WatchHub:
 
     # --- watchers -------------------------------------------------------------------------------
 
-    def add(
-        self, session: SessionClaims, prefixes: Collection[str], sink: Sink, since: int | None
-    ) -> Watcher:
+    def add(self, login: LoginClaims, prefixes: Collection[str], sink: Sink, since: int | None) -> Watcher:
         """Open a stream of the events after revision `since`, which defaults to the current revision.
 
         The node must already have applied `since`. The first batch of missed events is written immediately,
@@ -220,8 +219,8 @@ class WatchHub:
         if since < self._history.floor:
             raise HistoryGoneError
         watcher = Watcher(
-            session,
-            resolve_quota_owner(self._machine.state, session.user),
+            login,
+            resolve_quota_owner(self._machine.state, login.user),
             frozenset(prefixes),
             sink,
             revision=since,
@@ -323,11 +322,11 @@ class WatchHub:
             if self._unsent_bytes <= self._settings.watch_unsent_bytes_max // 2:
                 return
 
-    async def close_inactive_sessions(self, now_ms: int, is_valid: Callable[[SessionClaims], bool]) -> None:
-        """Close the streams whose session has expired or was revoked."""
+    async def close_logged_out(self) -> None:
+        """Close the streams whose login has ended without an event, because its access key has expired."""
         async for watcher in self._open_watchers():
-            if now_ms >= watcher.session.expires_at_ms or not is_valid(watcher.session):
-                self.end_stream(watcher, "session-ended")
+            if not self._is_logged_in(watcher.login):
+                self.end_stream(watcher, "login-ended")
 
     def end_all_streams(self, reason: CloseReason) -> None:
         """End every stream, and tell its client why."""
@@ -430,7 +429,7 @@ class WatchHub:
         return work + batch.take_work()
 
     def _deliver(self, change: Change) -> None:
-        """Write a new change to the synced watchers, and close the streams of any sessions that it revokes."""
+        """Write a new change to the synced watchers, and close the streams of any logins that it ends."""
         if self._immediate_budget <= 0:
             for watcher in list(self._synced):
                 self._mark_lagging(watcher, change)
@@ -442,11 +441,11 @@ class WatchHub:
             elif self._write(watcher, data):
                 watcher.revision = change.revision
         for event in change.events:
-            if event.type in ("user.sessions_voided", "session.revoked"):
-                user = event.path.split("/")[2]  # The path is /users/{user}/sessions.
+            if event.type == "logins.revoked":
+                user = event.path.split("/")[2]  # The path is /users/{user}/logins.
                 for watcher in list(self._by_user.get(user, ())):
-                    if not self._is_valid(watcher.session):
-                        self.end_stream(watcher, "session-ended")
+                    if not self._is_logged_in(watcher.login):
+                        self.end_stream(watcher, "login-ended")
 
     def _mark_lagging(self, watcher: Watcher, change: Change) -> None:
         """Leave `change` and all later changes to `catch_up`.
@@ -508,11 +507,6 @@ class WatchHub:
                     topic = _Topic(prefix, audience_path(event.path), event.former_members)
                     indexes_by_topic[topic].append(index)
         return indexes_by_topic
-
-    def _is_valid(self, session: SessionClaims) -> bool:
-        return queries.is_session_valid(
-            self._machine.state, session.user, session.session_id, session.epoch, session.expires_at_ms
-        )
 
 
 def _discard(index: dict[str, set[Watcher]], key: str, watcher: Watcher) -> None:

@@ -8,7 +8,7 @@ contains the tracker addresses and a pin of the cluster's CA, so a new home need
 - A device logs in with the key's text as the password. The user name `ANY_KEY` is a placeholder: the trackers
   return the key's actual pseudo-user.
 - The *home* is the directory with the device's credentials. It belongs to one cluster, and to either a person
-  or access keys. The secret must be sent only to a tracker whose CA matches the pin.
+  or access keys. The secret is neither sent nor saved: it only signs the device's login key.
 """
 
 from __future__ import annotations
@@ -16,7 +16,6 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 from dataclasses import replace
-from datetime import UTC, datetime
 from pathlib import Path
 
 import msgspec
@@ -28,12 +27,13 @@ from cluster.api.invite_links import (
     LinkError,
     parse_access_key,
 )
+from cluster.api.logins import hash_access_key, verify_login
 from cluster.client.errors import TrackerError, Unavailable
 from cluster.client.pinned_ca import WrongClusterError, fetch_ca, first_reachable_url
 from peer.home.account import tracker_client
 from peer.home.home import check_home_account_type, has_signed_in
 from peer.home.identity import load_sign_in
-from peer.home.saved_credentials import saved_credentials
+from peer.home.saved_login import saved_login
 from peer.home.settings_file import save_new_addresses, save_trackers
 from peer.rpc.admin import invites
 from peer.rpc.admin.daemon import TRACKER_SECONDS_MAX
@@ -81,7 +81,7 @@ async def use_key(host: Host, key: str) -> None:
 
 
 async def _sign_in_again(host: Host, link: InviteLink) -> None:
-    """Log in on a home that already belongs to a cluster. The key is sent only if it pins the home's CA."""
+    """Log in on a home that already belongs to a cluster. The key is used only if it pins the home's CA."""
     options, home = host.options, host.home.folder
     if await asyncio.to_thread(_is_signed_in_with, home, link):
         return
@@ -105,11 +105,11 @@ async def _sign_in_again(host: Host, link: InviteLink) -> None:
 
 
 def _is_signed_in_with(home: Path, key: InviteLink) -> bool:
-    """Return whether the home has a session from this key that has neither expired nor been rejected."""
-    account, sign_in = saved_credentials(home), load_sign_in(home)
-    if account is None or sign_in is None or (account.user, account.password) != (sign_in.user, str(key)):
+    """Return whether the home has logged in with this key. Its CA may have been rotated since."""
+    saved = saved_login(home)
+    if saved is None or load_sign_in(home) is None:
         return False
-    return not sign_in.is_rejected and datetime.fromisoformat(sign_in.expires_at) > datetime.now(UTC)
+    return verify_login(saved.login.der).access_key_hash == hash_access_key(key.secret)
 
 
 async def _sign_in_first(host: Host, key: InviteLink) -> None:

@@ -1,11 +1,7 @@
 """RPC handlers for the user's account: registration, login, logout and password changes.
 
-An account that `start` or `join` created has a random password, which is saved in the home. The handlers use the
-saved password when the caller passes none, and delete it once the user has a password of their own.
-
-The *home* is the directory with this device's credentials and settings. The trackers store the accounts, and
-may include a tracker that runs inside this home. `host.session()` is the open home, which performs the
-operations and restarts file transfers after a login. It is not the session token that a login returns.
+An account that `start` or `join` created has no password until its user sets one. `host.session()` is the open home,
+which performs the operations and restarts file transfers after a login.
 """
 
 from __future__ import annotations
@@ -15,12 +11,12 @@ import logging
 from cluster.api import types as t
 from cluster.api.invite_links import hash_secret
 from cluster.node.errors import NodeError
-from peer.errors import not_signed_in_error
-from peer.home.account import signed_in, signed_in_user, stored_sign_in
-from peer.home.saved_credentials import delete_credentials, saved_credentials
+from peer.home.account import signed_in, signed_in_user
+from peer.home.home import home_cluster
+from peer.home.saved_login import saved_login
 from peer.home.settings_file import save_new_addresses, save_trackers
 from peer.rpc.host import Host, handles
-from trimaran.errors import TrimaranError, usage_error
+from trimaran.errors import ConflictError, TrimaranError, usage_error
 from trimaran.reports import Done, LoginResult, OnNote, SavedAccount
 from trimaran.rpc.account import Account
 from trimaran.settings import HomeOptions, is_cluster_of_home
@@ -30,6 +26,7 @@ log = logging.getLogger("trimaran.peer")
 
 @handles(Account.register)
 async def register(host: Host, user: str, password: str, invite: str, on_note: OnNote) -> LoginResult:
+    _check_cluster(host.options)
     session = await host.session()
     await session.register(user, password, invite)
     try:
@@ -43,20 +40,31 @@ async def register(host: Host, user: str, password: str, invite: str, on_note: O
 
 @handles(Account.login)
 async def login(host: Host, user: str, password: str | None, on_note: OnNote) -> LoginResult:
-    home = host.settings.home
-    saved_password = load_saved_password(host.options, user)
-    password = _given_or_saved(password, saved_password)
+    if password is None and saved_login(host.settings.home) is None:
+        raise usage_error(
+            "This device needs a password to log in.", "Pass it as `password`.", code="password-needed"
+        )
+    _check_cluster(host.options)
     await run_tracker_for_sign_in(host)
     report = await (await host.session()).login(user, password)
-    if saved_password not in (None, password):  # The user knows a password, so the saved one is obsolete.
-        delete_credentials(home)
     _save_cluster(host.options, on_note)
-    await host.resume()  # Resuming may have failed earlier because there was no session.
+    await host.resume()  # Resuming may have failed earlier because there was no login.
     return report
 
 
+def _check_cluster(options: HomeOptions) -> None:
+    """Raise `ConflictError` if a login would replace the home's key for another cluster, which may have no substitute."""
+    home = options.home_folder
+    if saved_login(home) and not (is_cluster_of_home(options) or home_cluster(home, options.tracker_urls)):
+        raise ConflictError(
+            "These trackers belong to a different cluster than this home. Nothing was sent.",
+            code="other-cluster",
+            hint="Use a separate home for each cluster, with --home DIR or TRIMARAN_HOME.",
+        )
+
+
 async def run_tracker_for_sign_in(host: Host) -> None:
-    """Run the home's own tracker even after `stop`, because only a tracker can issue a session."""
+    """Run the home's own tracker even after `stop`, because only a tracker can log a device in."""
     try:
         await host.run_tracker()
     except NodeError as error:  # It may already run in another process, or other trackers may be online.
@@ -64,8 +72,8 @@ async def run_tracker_for_sign_in(host: Host) -> None:
 
 
 @handles(Account._sign_in)
-async def sign_in(host: Host, user: str, password: str) -> LoginResult:
-    """Only log in. Unlike `login`, this changes neither the saved password nor the settings file."""
+async def sign_in(host: Host, user: str, password: str | None) -> LoginResult:
+    """Only log in. Unlike `login`, this does not change the settings file."""
     return await (await host.session()).login(user, password)
 
 
@@ -81,42 +89,17 @@ async def whoami(host: Host) -> LoginResult:
 
 @handles(Account.saved)
 async def saved(host: Host) -> SavedAccount:
-    user = signed_in_user(host.options.home_folder)
-    return SavedAccount(
-        user=user,
-        has_stored_password=user is not None and load_saved_password(host.options, user) is not None,
-    )
+    return SavedAccount(user=signed_in_user(host.options.home_folder))
+
+
+@handles(Account.has_password)
+async def has_password(host: Host) -> bool:
+    return (await host.read(t.Whoami())).has_password
 
 
 @handles(Account.change_password)
 async def change_password(host: Host, new_password: str, password: str | None) -> Done:
-    saved_password = load_saved_password(host.options, stored_sign_in(host.options).user)
-    revision = await (await host.session()).change_password(
-        _given_or_saved(password, saved_password), new_password
-    )
-    if saved_password is not None:
-        delete_credentials(host.options.home_folder)  # From now on, only the user knows the password.
-    return Done(revision=revision)
-
-
-def load_saved_password(options: HomeOptions, user: str) -> str | None:
-    """Return the password that the home has saved for `user`, or None.
-
-    The result is also None if `options` point to a different cluster, which must never receive the password.
-    """
-    account = saved_credentials(options.home_folder)
-    if account is None or account.user != user or not is_cluster_of_home(options):
-        return None
-    return account.password
-
-
-def _given_or_saved(given: str | None, saved_password: str | None) -> str:
-    password = saved_password if given is None else given
-    if password is None:
-        raise usage_error(
-            "This home has no saved password for that user.", "Pass it as `password`.", code="password-needed"
-        )
-    return password
+    return Done(revision=await (await host.session()).change_password(password, new_password))
 
 
 def _save_cluster(options: HomeOptions, on_note: OnNote) -> None:
@@ -134,10 +117,6 @@ async def add_device_grant(options: HomeOptions, secret: str) -> str:
     user's name. Raises `TrimaranError` and `TrackerError`.
     """
     async with signed_in(options) as account:
-        peers = (await account.trackers.list_peers()).peers
-        if (own := next((peer for peer in peers if peer.current), None)) is None:
-            raise not_signed_in_error()
-        grant, password = t.DeviceGrantBody(peer_id=own.peer_id), load_saved_password(options, account.user)
         # The trackers replace this lifetime of one second with that of the tracker invite.
-        await account.trackers.create_invite(grant, hash_secret(secret), 1, password)
+        await account.trackers.create_invite(t.DeviceGrantBody(), hash_secret(secret), 1)
     return account.user

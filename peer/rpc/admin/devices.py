@@ -52,7 +52,7 @@ async def remove(host: Host, device: str) -> t.Done:
     if not is_peer_id(device):
         hint = f"To list your devices: {command_line('device list')}"
         device = find_device(await list_devices(host, ""), device, hint).peer_id
-    return await host.write(t.RemovePeer(device))
+    return await host.write(t.RemovePeer(device, retire=True))
 
 
 @handles(Devices.residual_access)

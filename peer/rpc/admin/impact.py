@@ -78,11 +78,11 @@ async def impact_of_group_action(host: Host, group: str, action: r.DryRunAction,
 
 @handles(Devices.impact)
 async def impact_of_device_removal(host: Host, peer_id: str) -> r.Impact:
-    """Return the impact of removing one of the user's devices. Without `peer_id`, no copies are counted."""
+    """Return the impact of removing one of the user's devices or, without `peer_id`, of changing the password."""
     user = (await accounts.saved(host)).user
     links, keys, last = 0, [], []
     for group in await groups.list_groups(host, own=True):
-        if group.role in ("owner", "admin"):
+        if group.role in ("owner", "admin") and not peer_id:
             links += sum(
                 invite.made_by == user
                 for invite in await invites.list_invites(host, group.name, device=False)

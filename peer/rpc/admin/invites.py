@@ -5,8 +5,7 @@ The secret of an invite is generated on this device. The trackers store only its
 A *grant* says what an invite allows: joining a group (`GroupGrant`), adding a device to the caller's account
 (`DeviceGrantBody`), or using a group without an account (`KeyGrant`, an access key). A `link` is an invite's
 text, with the secret, the tracker addresses and a hash of the cluster's CA. A `valid_seconds` of None selects
-the trackers' default for the grant. Invites are created through `host.account`, not `host.write`, which would
-save the request, including a password, on the disk.
+the trackers' default for the grant.
 """
 
 from __future__ import annotations
@@ -15,8 +14,8 @@ import msgspec
 
 from cluster.api import types as t
 from cluster.api.invite_links import hash_secret
+from cluster.api.logins import hash_access_key
 from cluster.client.link_addresses import new_invite_link, reachability_warning
-from peer.rpc.admin.accounts import load_saved_password
 from peer.rpc.host import Host, handles
 from state_machine.commands import RevokeInvite
 from state_machine.schema.invites import GroupGrant, KeyGrant, UserInviteType
@@ -39,15 +38,12 @@ async def issue(
             )
         if isinstance(grant, t.DeviceGrantBody):
             link = await new_invite_link(account.trackers, "device", account.user)
-            password = load_saved_password(host.options, account.user)
         else:
             link = await new_invite_link(
                 account.trackers, "key" if isinstance(grant, KeyGrant) else "group", grant.group
             )
-            password = None
-        answer = await account.trackers.create_invite(
-            grant, hash_secret(link.secret), valid_seconds, password
-        )
+        secret_hash = (hash_access_key if isinstance(grant, KeyGrant) else hash_secret)(link.secret)
+        answer = await account.trackers.create_invite(grant, secret_hash, valid_seconds)
     details = {
         "link": str(link),
         "warning": reachability_warning(link),
@@ -79,7 +75,7 @@ async def create(
     elif uses != 1 or ask or read_only:
         raise usage_error("A device invite works once, and grants all permissions of your account.")
     else:
-        grant = t.DeviceGrantBody(peer_id=(await host.session()).identity.peer_id)
+        grant = t.DeviceGrantBody()
     return msgspec.convert(await issue(host, grant, valid_seconds), r.Invite)
 
 

@@ -3,7 +3,7 @@
 The device is treated as stolen. If it ran a tracker, it has the private key of the cluster's CA, so the order matters:
 
 1. Its tracker is removed, so that it does not receive the next CA.
-2. The CA is rotated, which revokes every invite.
+2. The CA is rotated, which revokes every invite and access key.
 3. The device is removed with its credentials and replicas, and the invite is created.
 
 Step 3 runs even if the others fail. The trackers list the device until a rotation has succeeded, so the call can be
@@ -115,7 +115,7 @@ async def _evict_trackers(host: Host, node_ids: list[str]) -> None:
         # The node list comes from this device's own node, and the new key goes only to the keys in it.
         nodes = (await operator.list_nodes()).nodes
         await operator.pin([node.key_fingerprint for node in nodes if node.id not in node_ids])
-        await rotate_ca(operator, lambda note: None)
+        await rotate_ca(operator, lambda note: None, is_planned=False)
 
 
 async def _who_has_control(host: Host) -> str:
@@ -156,7 +156,7 @@ async def _remove_and_invite(
     """Remove a device unless it is removed already. Return the invite for its replacement, and its expiry."""
     if user == signed_in_user(host.options.home_folder):
         if not device.is_removed:
-            await devices.remove(host, device.peer_id)
+            await host.write(t.RemovePeer(device.peer_id))
         invite = await invites.create(
             host, group="", device=True, uses=1, valid_seconds=INVITE_SECONDS, ask=None, read_only=False
         )

@@ -1,17 +1,17 @@
-"""Redeems an invite at the trackers, creating an account, a device password or a tracker node as needed.
+"""Redeems an invite at the trackers, creating an account, a device or a tracker node as needed.
 
 Anyone can forge an invite, so its address, its CA and the new account are saved in the home only after the trackers
 have accepted it. Until the outcome is known, the credentials stay in the staging folder `HOME/joining-PIN`, from
-which a repeated command resumes. The password is thus only ever sent to the cluster whose CA matches the pin.
+which a repeated command resumes.
 
 - The *home* is the directory with this device's keys and account. The trackers store accounts and groups.
 - `link` is the parsed invite. A group invite admits a user to the group `subject`. A device invite adds this
-  device, with a password of its own, to the account `subject`. A tracker invite adds a Raft node in this
+  device to the account `subject`. A tracker invite adds a Raft node in this
   home.
 - The *pin* is a hash of the cluster's CA certificate.
 - `candidate` holds the options with the invite's address, which are not saved yet. The helpers that send
   requests receive it as `options`. Falling back to the original options discards the address.
-- An error whose `outcome` is "definite" had no effect, so only then may the staged password be deleted.
+- An error whose `outcome` is "definite" had no effect, so only then may the staged login key be deleted.
 """
 
 from __future__ import annotations
@@ -23,25 +23,20 @@ from dataclasses import replace
 from pathlib import Path
 
 from cluster.api import certificates
+from cluster.api.device import device_name
 from cluster.api.durable_files import write_durably
 from cluster.api.invite_links import InviteLink, ca_pin_from_pem
-from cluster.api.types import GroupEntryResponse, NewAccount
+from cluster.api.logins import new_login
+from cluster.api.types import GroupEntryResponse
 from cluster.client.errors import ApiProblem, TrackerError
 from cluster.client.pinned_ca import WrongClusterError, fetch_ca, first_reachable_url
 from cluster.node.errors import ConfigError
 from peer.embedded_tracker.node import join_as_tracker
 from peer.errors import translate_tracker_error
 from peer.home.account import signed_in, tracker_client
-from peer.home.device_invites import new_device_body
 from peer.home.home import KEY_FILE, check_home_owner
 from peer.home.identity import load_sign_in
-from peer.home.saved_credentials import (
-    SavedCredentials,
-    delete_credentials,
-    generate_credentials,
-    save_credentials,
-    saved_credentials,
-)
+from peer.home.saved_login import SavedLogin, delete_login, save_pending_login, saved_login
 from peer.home.settings_file import replace_trackers, save_trackers
 from peer.rpc.admin.daemon import TRACKER_SECONDS_MAX, name_required_error
 from peer.rpc.host import call_daemon
@@ -90,10 +85,10 @@ async def redeem_invite(
             asked = answer.asked
         if save_trackers(candidate) is None:  # The home already lists trackers.
             replace_trackers(candidate)
-        delete_credentials(staging)  # This lets `_staging_folder` remove the folder.
+        delete_login(staging)  # This lets `_staging_folder` remove the folder.
     options = replace(options, trackers=candidate.trackers)
     if account is not None:
-        await call_daemon(options, lambda client: client.account._sign_in(account.user, account.password))
+        await call_daemon(options, lambda client: client.account._sign_in(account.user, None))
     return options, asked
 
 
@@ -106,7 +101,7 @@ def _staging_folder(folder: Path) -> Iterator[Path]:
     try:
         yield folder
     finally:
-        if saved_credentials(folder) is None:
+        if saved_login(folder) is None:
             shutil.rmtree(folder, ignore_errors=True)
             for path in made:
                 with suppress(OSError):  # The folder is no longer empty.
@@ -120,10 +115,8 @@ async def _with_cluster_of(options: HomeOptions, link: InviteLink, staging: Path
     tracker, checked against the pin, and staged. Raises `TrimaranError` if either belongs to another cluster.
     """
     if options.tracker_urls:
-        # An account in the invite's cluster would overwrite the only copy of the home's password.
-        would_lose_account = saved_credentials(options.home_folder) is not None and not is_cluster_of_home(
-            options
-        )
+        # An account in the invite's cluster would overwrite the home's login key.
+        would_lose_account = saved_login(options.home_folder) is not None and not is_cluster_of_home(options)
         if matches_ca_pin(options, link) and not would_lose_account:
             return await _with_address_of(options, link)
         other = "this home" if matches_ca_pin(options, link) else "the configured trackers"
@@ -182,8 +175,8 @@ def _drop_address_if_void(
 
 async def _add_device(
     options: HomeOptions, link: InviteLink, staging: Path, on_note: OnNote
-) -> SavedCredentials | None:
-    """Redeem a device invite and save the device's password in the home. Return None if already logged in."""
+) -> SavedLogin | None:
+    """Redeem a device invite and save the login key in the home. Return None if already logged in."""
     home = options.home_folder
     check_home_owner(home, options.tracker_urls, link.subject)
     if await _is_signed_in(options):
@@ -194,29 +187,34 @@ async def _add_device(
     return account
 
 
-async def _redeem_device_invite(options: HomeOptions, link: InviteLink, staging: Path) -> SavedCredentials:
-    """Register a password for this device. It is staged, together with a new device key if the home has none."""
-    home = options.home_folder
-    key_file = home / KEY_FILE if (home / KEY_FILE).exists() else staging / KEY_FILE
-    account = saved_credentials(staging)  # An interrupted command may have redeemed the invite already.
-    if account is None or account.user != link.subject or await _session_of(options, account) is None:
-        account = generate_credentials(staging, link.subject)
-        body = new_device_body(link.secret, account, certificates.load_or_make_key(key_file))
+async def _redeem_device_invite(options: HomeOptions, link: InviteLink, staging: Path) -> SavedLogin:
+    """Enroll a staged login key with a device invite."""
+    account = saved_login(staging)  # An interrupted command may have redeemed the invite already.
+    if account is None or account.user != link.subject or not await _can_log_in(options, account):
+        account = _stage_login(options.home_folder, staging, link.subject)
         try:
             async with tracker_client(options) as client:
-                await client.redeem_device_invite(body)
+                await client.with_login(account.login).redeem_device_invite(link.subject, link.secret)
         except TrackerError as error:
             if error.outcome == "definite":
-                delete_credentials(staging)
+                delete_login(staging)
             raise
     return account
 
 
-def _move_into_home(home: Path, staging: Path, account: SavedCredentials) -> None:
+def _stage_login(home: Path, staging: Path, user: str) -> SavedLogin:
+    """Stage a new login key, together with a new peer key if the home has none."""
+    key_file = home / KEY_FILE if (home / KEY_FILE).exists() else staging / KEY_FILE
+    return save_pending_login(
+        staging, user, new_login(certificates.load_or_make_key(key_file), device_name())
+    )
+
+
+def _move_into_home(home: Path, staging: Path, account: SavedLogin) -> None:
     """Move the staged device key and account into the home."""
     if (staging / KEY_FILE).exists() and not (home / KEY_FILE).exists():
         (staging / KEY_FILE).replace(home / KEY_FILE)
-    save_credentials(home, account)
+    save_pending_login(home, account.user, account.login.file.read_bytes())
 
 
 async def _is_signed_in(options: HomeOptions) -> bool:
@@ -240,7 +238,7 @@ async def _redeem_signed_out(
     port: int | None,
     staging: Path,
     on_note: OnNote,
-) -> tuple[HomeOptions, SavedCredentials, bool]:
+) -> tuple[HomeOptions, SavedLogin, bool]:
     """Redeem the invite with the home's saved account in this cluster, or else with a new account.
 
     `link` is a group invite or a tracker invite. `before` holds the options without the invite's address.
@@ -249,18 +247,16 @@ async def _redeem_signed_out(
     """
     home = options.home_folder
 
-    # Case 1: a saved account still works. One staged by an interrupted command comes first. The home's own
-    # password is tried only with the home's own CA, so that it is never sent to another cluster.
-    is_own_cluster = options.ca_file == saved_ca_path(home)
-    account = saved_credentials(staging) or (saved_credentials(home) if is_own_cluster else None)
-    if account is not None and (session := await _session_of(options, account)) is not None:
+    # Case 1: a saved account still works. One staged by an interrupted command comes first.
+    account = saved_login(staging) or saved_login(home)
+    if account is not None and await _can_log_in(options, account):
         if link.type == "tracker":
             return await join_as_tracker(options, link, account=None, port=port), account, False
         async with tracker_client(options) as client:
-            trackers = client.with_session(session)
+            trackers = client.with_login(account.login)
             own_groups = (await trackers.list_own_groups()).groups
             has_asked = any(group.name == link.subject and group.requested for group in own_groups)
-            if has_asked and saved_credentials(staging):
+            if has_asked and saved_login(staging):
                 return options, account, True  # An interrupted command has redeemed the invite already.
             answer = await trackers.enter_group(link.subject, link.secret)
             return _drop_address_if_void(before, options, answer, on_note), account, answer.asked
@@ -273,22 +269,23 @@ async def _redeem_signed_out(
         account = await _redeem_device_invite(options, link, staging)
         return await join_as_tracker(options, link, account=None, port=port), account, False
 
-    # Case 3: register a new account and redeem the invite in one request. The password is staged first, so
+    # Case 3: register a new account and redeem the invite in one request. The login key is staged first, so
     # that case 1 finds it if the response is lost.
     if name is None:
         raise name_required_error(f"Add it: {command_line('join', name='NAME')}")
     check_home_owner(home, options.tracker_urls, name)
-    account = generate_credentials(staging, name)
+    account = _stage_login(home, staging, name)
     try:
         if link.type == "tracker":
-            new = NewAccount(user=name, password=account.password)
-            return await join_as_tracker(options, link, new, port), account, False
+            return await join_as_tracker(options, link, account, port), account, False
         async with tracker_client(options) as client:
-            answer = await client.register_with_invite(link.subject, link.secret, name, account.password)
+            answer = await client.with_login(account.login).register_with_invite(
+                link.subject, link.secret, name
+            )
         return options, account, answer.asked
     except (ConfigError, TrackerError) as error:
         if isinstance(error, ConfigError) or error.outcome == "definite":
-            delete_credentials(staging)
+            delete_login(staging)
         if isinstance(error, ApiProblem) and (error.code, error.problem.field) == ("conflict", "user"):
             taken = translate_tracker_error(error)
             taken.hint = f"Choose another name. If the account is yours, you need a device invite. {DEVICE_INVITE_HINT}"
@@ -298,12 +295,13 @@ async def _redeem_signed_out(
         raise
 
 
-async def _session_of(options: HomeOptions, account: SavedCredentials) -> str | None:
-    """Log in and return the session token, or None if the trackers reject the credentials."""
+async def _can_log_in(options: HomeOptions, account: SavedLogin) -> bool:
+    """Log in with a saved login key. Return False if the trackers do not list it."""
     try:
         async with tracker_client(options) as client:
-            return (await client.login(account.user, account.password)).session
+            await client.with_login(account.login).log_in(account.user)
     except TrackerError as error:
         if error.code != "bad-credentials":
             raise
-        return None
+        return False
+    return True

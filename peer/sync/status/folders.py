@@ -196,7 +196,7 @@ class FolderReports:
             )
         if view.lost_reason:
             return Status(SyncState.BLOCKED, "access-lost", view.lost_reason)
-        if self._agent.credentials.session_error is not None:
+        if self._agent.credentials.login_error is not None:
             return Status(SyncState.BLOCKED, "session-ended", "the session has ended; log in again")
         # During an outage, the saved view is good enough to list the local changes.
         if not view.is_listed and not self._agent.is_outage_confirmed:

@@ -124,7 +124,7 @@ class TransferReports:
             return "", f"not seeding: {rejection}"
         if row.state is not State.COMPLETE:
             return None
-        if self._agent.credentials.session_error is not None:
+        if self._agent.credentials.login_error is not None:
             return "session-ended", "not seeding: the session has ended; log in again"
         return None
 

@@ -13,7 +13,6 @@ import { SecretDialog } from "/links.js";
 import {
   List,
   confirmAction,
-  describeImpact,
   describeUnconfirmedPeers,
   useActionWithOutcome,
 } from "/lists.js";
@@ -32,17 +31,14 @@ async function removeDevice({ peer_id, node_ids }, name, showOutcome) {
   const text = [
     "It is locked out immediately, along with any copy of its home folder. Your unused device invites are revoked.",
     "Files that it has downloaded remain on its disk.",
+    "Your access keys and group invites stay valid. If it may be stolen, choose “This device is lost” instead.",
     trackerWarning,
   ];
   if (!(await confirmAction({ title: `Remove the device ${name}?`, yes: "Remove", text, impact }))) {
     return null;
   }
   await callAction("devices.remove", { device: peer_id });
-  const messages = [
-    `Removed the device ${name}.`,
-    describeImpact("This revoked", impact),
-    "If it was stolen, also remove every device that was added after the theft, even if you recognize its name.",
-  ];
+  const messages = [`Removed the device ${name}.`];
   showOutcome(messages);
   const followUp = await callAction("devices.residual_access", {}).catch(() => null);
   return [...messages, describeUnconfirmedPeers(followUp?.unconfirmed, name), trackerWarning];
@@ -53,6 +49,7 @@ const nameOf = (device) => device.name || device.peer_id.slice(0, 12);
 /** Confirm that a device of `user` is lost, lock it out, and show the invite for its replacement. */
 async function declareLost(user, device) {
   const text = html`It is locked out permanently, and its replicas no longer count. The files on its disk stay readable.
+    ${" "}The access keys and unused invites of ${user} are revoked.
     ${
       device.node_ids.length > 0 &&
       html` <strong>It ran a tracker, so it has the cluster's CA key. The tracker is removed and the key is replaced,

@@ -125,7 +125,7 @@ function NewKeyDialog({ group, onClose }) {
     <p>Set it as the environment variable <code>TRIMARAN_KEY</code> on any device, and run:${" "}
       <code>trimaran ls ${shellQuote(group)}</code></p>
     <p class="quiet">The key is revoked if you stop being an admin, change your password,
-      ${" "}or remove one of your devices.</p>`;
+      ${" "}or declare one of your devices lost.</p>`;
   return html`<${SecretDialog} title=${`New access key to ${group}`} yes="Create key" create=${create} renderResult=${renderResult} onClose=${onClose}>
     <label>Name<input name="name" required autofocus maxlength="32" autocomplete="off" placeholder="servers"/></label>
     <div class="fields"><${Select} name="access" label="Permissions" options=${[["read", "Read"], ["write", "Read and write"]]}/>

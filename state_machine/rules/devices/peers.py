@@ -8,11 +8,8 @@ A lease is stored as a renewal counter: the revision of the latest renewal. Revi
 value never repeats, even across leases. `ExpirePeers` carries the value that the leader saw, like a
 compare-and-swap, and therefore cannot expire a lease that was renewed in the meantime.
 
-Removing a peer is how a user locks out a stolen device, so it revokes everything that the device has:
-
-- its *session*, which authenticates to the trackers, and the user's *tokens*, which authenticate to peers;
-- its own random device password (`password_hash`), and the account password if the device stores that;
-- its *clones*: peers whose home directory, with its credentials, was copied from this peer's (`copy_of`).
+Removing a peer is how a user locks out a stolen device. Its login ends with its row. The user's tokens are revoked,
+and its clones are removed: the peers whose home directory was copied from this peer's (`copy_of`).
 
 A rule that raises `RuleError` is rolled back.
 """
@@ -35,73 +32,65 @@ from state_machine.commands import (
 )
 from state_machine.draft import Draft
 from state_machine.errors import Error, RuleError
-from state_machine.rules.permissions import revoke_tokens_of_user
+from state_machine.rules.permissions import emit_logins_revoked, revoke_tokens_of_user
 from state_machine.rules.registry import rule
 from state_machine.rules.swarms import end_lease, forget_peer
-from state_machine.rules.users import add_session_revocation, find_user
+from state_machine.rules.users import find_user, require_enabled_user
 from state_machine.rules.validation import check_name, check_peer_id
 from state_machine.schema.invites import DeviceGrant
-from state_machine.state.rows import NO_PASSWORD, Peer
+from state_machine.state.rows import Peer
 from state_machine.state.state import State
 
 
 @rule
 def put_peer(state: State, command: PutPeer, draft: Draft) -> None:
-    """Bind a peer to a user and a session, and revoke the session that this replaces.
-
-    At the limit, evict and sign out the user's oldest evictable peer.
-    """
-    peer_id, user, session_id = command.peer_id, command.user, command.session_id
+    """Log a peer in with a new key. At the limit, evict the user's oldest evictable peer."""
+    peer_id, user = command.peer_id, command.user
     check_peer_id(peer_id)
-    find_user(state, user)
-    # A renewal that was in flight during a new login must not replace, and so revoke, the new session.
-    if state.revoked_sessions.get(user, session_id) is not None:
-        raise RuleError(Error.SESSION_REVOKED)
-    existing = state.peers.get(peer_id)
-    if existing is not None and existing.user != user:
-        raise RuleError(Error.PEER_OF_OTHER_USER, peer_id=peer_id)
-    if existing is not None and existing.session_id not in ("", session_id):
-        # The row is about to lose this session id, so removing the device could not revoke the session later.
-        # The session's tokens can stay valid, because a removal revokes all tokens of the user.
-        add_session_revocation(state, draft, user, existing.session_id, command.session_expiry_ms)
-    # A device keeps its name, so that an attacker cannot disguise a stolen device as another.
-    name = (existing and existing.name) or _unique_name(state, user, command.name)
-    if existing is not None:
-        # The user has signed in again, which ends an operator's lockout of this peer.
-        state.peers.put(peer_id, replace(existing, session_id=session_id, name=name, is_locked_out=False))
-        return
-    users_peers = state.peers_by_user.get(user, ())
-    if len(users_peers) >= limits.PEERS_PER_USER_MAX:
-        oldest_first = sorted(users_peers, key=lambda other: (state.peers[other].bound_revision, other))
-        unused = next((other for other in oldest_first if _is_evictable(state, other)), None)
-        if unused is None:
-            raise RuleError(Error.TOO_MANY_PEERS, user=user, limit=limits.PEERS_PER_USER_MAX)
-        _evict_peer(state, draft, unused, command)
-    state.peers.put(
-        peer_id,
-        Peer(
+    account = require_enabled_user(state, user)
+    if command.password_hash not in ("", account.password_hash):
+        raise RuleError(Error.PASSWORD_CHANGED)
+    peer = state.peers.get(peer_id)
+    if peer is None:
+        _make_room(state, draft, command)
+        peer = Peer(
             user,
             addresses=(),
             has_full_announcement=False,
             bound_ms=command.at_ms,
             bound_revision=draft.revision,
-            session_id=session_id,
-            name=name,
-        ),
+        )
+    elif peer.user != user:
+        raise RuleError(Error.PEER_OF_OTHER_USER, peer_id=peer_id)
+    else:
+        emit_logins_revoked(draft, user)
+    logged_in = replace(
+        peer,
+        login_key=command.login_key,
+        login_revision=draft.revision,
+        used_password=bool(command.password_hash),
+        # A device keeps its name, so that an attacker cannot disguise a stolen device as another.
+        name=peer.name or _unique_name(state, user, command.name),
+        is_locked_out=False,
     )
+    state.peers.put(peer_id, logged_in)
 
 
-def _evict_peer(state: State, draft: Draft, peer_id: str, command: PutPeer) -> None:
-    """Remove a peer to stay within the limit.
-
-    Revoke its session now, because it cannot be revoked by device later.
-    """
-    peer = find_own_peer(state, peer_id, command.user)
-    if peer.session_id and command.session_expiry_ms:
-        add_session_revocation(state, draft, peer.user, peer.session_id, command.session_expiry_ms)
-        revoke_tokens_of_user(state, draft, peer.user, command.token_expiry_ms, is_logout=True)
+def _make_room(state: State, draft: Draft, command: PutPeer) -> None:
+    """Evict a peer if the user is at the limit. Raises `RuleError` if none can be evicted."""
+    user = command.user
+    users_peers = state.peers_by_user.get(user, ())
+    if len(users_peers) < limits.PEERS_PER_USER_MAX:
+        return
+    oldest_first = sorted(users_peers, key=lambda other: (state.peers[other].bound_revision, other))
+    peer_id = next((other for other in oldest_first if _is_evictable(state, other)), None)
+    if peer_id is None:
+        raise RuleError(Error.TOO_MANY_PEERS, user=user, limit=limits.PEERS_PER_USER_MAX)
+    peer = state.peers[peer_id]
     forget_peer(state, draft, peer_id)
     _reparent_children(state, peer_id, peer)
+    if peer.login_key:
+        revoke_tokens_of_user(state, draft, user, command.token_expiry_ms, may_be_stolen=False)
 
 
 def _reparent_children(state: State, peer_id: str, peer: Peer) -> None:
@@ -141,32 +130,25 @@ def find_own_peer(state: State, peer_id: str, user: str) -> Peer:
 def remove_peer(state: State, command: RemovePeer, draft: Draft) -> None:
     peer_id, user = command.peer_id, command.actor
     find_user(state, user)  # An access key has peers too, but is not a user.
-    peer = find_own_peer(state, peer_id, user)
-    if peer.session_id:
-        add_session_revocation(state, draft, user, peer.session_id, command.session_expiry_ms)
+    find_own_peer(state, peer_id, user)
     _remove_with_clones(state, draft, peer_id, command)
     # All device invites are revoked, because an attacker can create one in the name of another device.
     state.invites.drop_all(DeviceGrant.scope(user))
-    revoke_tokens_of_user(state, draft, user, command.token_expiry_ms)
+    revoke_tokens_of_user(state, draft, user, command.token_expiry_ms, may_be_stolen=not command.is_retired)
 
 
 def _remove_with_clones(state: State, draft: Draft, peer_id: str, command: RemovePeer) -> None:
-    """Remove a peer and, recursively, its clones. Revoking a password that they store also revokes its sessions."""
-    peer, user = state.peers[peer_id], state.users[command.actor]
+    """Remove a peer and, recursively, its clones."""
+    peer = state.peers[peer_id]
     forget_peer(state, draft, peer_id)
     _reparent_children(state, peer_id, peer)
-    if peer.stores_account_password:
-        state.users.put(peer.user, replace(user, password_hash=NO_PASSWORD))
     for clone_id, clone in state.user_peers(peer.user).items():
         if clone.copy_of != peer_id:
             continue
-        if clone.session_id and clone.session_id == command.session_id:
-            # This clone is the caller's own device, so it stays.
-            state.peers.put(clone_id, replace(clone, copy_of=""))
-            continue
-        if clone.session_id:
-            add_session_revocation(state, draft, peer.user, clone.session_id, command.session_expiry_ms)
-        _remove_with_clones(state, draft, clone_id, command)
+        if clone_id == command.caller_peer_id:
+            state.peers.put(clone_id, replace(state.peers[clone_id], copy_of=""))
+        else:
+            _remove_with_clones(state, draft, clone_id, command)
 
 
 @rule
@@ -202,12 +184,9 @@ def claim_run(state: State, command: ClaimRun, draft: Draft) -> int:
 
 
 def _is_evictable(state: State, peer_id: str) -> bool:
-    """Return whether a peer is offline, is not a replica, and stores no password.
-
-    A device with a password must stay listed, so that its user can remove it after a theft.
-    """
+    """Return whether a peer is offline, is not a replica, and loses no login that only an invite could replace."""
     peer = state.peers[peer_id]
-    if peer_id in state.leases or peer.password_hash or peer.stores_account_password:
+    if peer_id in state.leases or (peer.login_key and not peer.used_password):
         return False
     # The index lists the groups in which the peer is a replica or reports a sync status.
     return not any(state.replicas.get(group, peer_id) for group in state.role_groups_by_peer.get(peer_id, ()))

@@ -214,29 +214,24 @@ def test_a_removal_is_repeated_before_the_restored_cluster_starts(nodes: Nodes, 
     assert ben.run("ls", "crew").error["code"] == "denied"
 
 
-@pytest.mark.parametrize("replacement", ["--new-ca", "rotate-ca"])
-def test_replacing_the_ca_ends_the_old_trackers_signatures(
-    nodes: Nodes, tmp_path: Path, replacement: str
-) -> None:
+def test_a_login_survives_a_restore_with_a_new_ca(nodes: Nodes, tmp_path: Path) -> None:
     ana = nodes.person("ana")
     ana.environment.pop("TRIMARAN_CA")  # The home has its own copy.
     ana.ok("group", "create", "crew")
-    ana.ok("stop")  # A running daemon would renew the session.
+    ana.ok("stop")
     snapshot, folder = str(tmp_path / "night.snapshot"), nodes.folder("n1")
     secret = {"TRIMARAN_SNAPSHOT_PASSPHRASE": "a long passphrase"}
     nodes.ok("cluster", "snapshot", snapshot, "--with-keys", "--operator", str(folder), **secret)
     nodes.kill(*nodes.running)
     shutil.rmtree(folder)
     argv = ["tracker", "restore", snapshot, "--yes", "--data-dir", str(folder), "--http", nodes.url("n1")]
-    argv += ["--raft", f"127.0.0.1:{nodes.port + 100}", *([replacement] if replacement == "--new-ca" else [])]
+    argv += ["--raft", f"127.0.0.1:{nodes.port + 100}", "--new-ca"]
     nodes.ok(*argv, **secret)
     for directory in (nodes.data, ana.home):
         shutil.copy(folder / "ca.pem", directory)
     nodes.start("n1")
     nodes.wait_for_quorum("n1")
-    if replacement == "rotate-ca":
-        nodes.ok("cluster", "rotate-ca", "--operator", str(folder))
-    assert ana.run("group", "create", "other").error["code"] == "unauthenticated"
+    ana.ok("group", "create", "other")
 
 
 async def test_a_restore_checks_its_preconditions_again_after_the_confirmation(

@@ -12,16 +12,17 @@ from pathlib import Path
 from chaos_tests.trackers.tracker_cluster import PROGRAM
 from cluster.api.network.descriptors import raise_descriptor_limit
 from cluster.api.network.http_connection import MEMORY_BYTES_PER_CONNECTION
+from testkit.logins import log_in, make_login
 from testkit.peers.processes import PASSWORD
 from testkit.trackers.processes import Trackers
 from testkit.waiting import until
 
 MEMORY_BYTES = 512 << 20
 CONNECTIONS = 400  # More than fit into `MEMORY_BYTES`.
-GET = b"GET /v1/sessions/current HTTP/1.1\r\nHost: x\r\n"
+GET = b"GET /v1/logins/current HTTP/1.1\r\nHost: x\r\n"
 
 
-def authenticated_connection(port: int, tls: ssl.SSLContext, session: str) -> ssl.SSLSocket:
+def authenticated_connection(port: int, tls: ssl.SSLContext) -> ssl.SSLSocket:
     opened = socket.socket()
     # With small buffers in the kernel, few unread responses suffice to block the connection.
     opened.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1024)
@@ -29,7 +30,7 @@ def authenticated_connection(port: int, tls: ssl.SSLContext, session: str) -> ss
     opened.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     opened.connect(("127.0.0.1", port))
     connection = tls.wrap_socket(opened)
-    connection.sendall(GET + f"Authorization: Bearer {session}\r\n\r\n".encode())
+    connection.sendall(GET + b"\r\n")
     assert connection.recv(4096).startswith(b"HTTP/1.1 200")
     connection.setblocking(False)
     return connection
@@ -60,15 +61,16 @@ async def test_other_users_are_served_during_a_flood_on_a_small_machine(tmp_path
         }
         node.start(os.environ | small_machine)
         await trackers.until_ready("n1")
-        client, sessions = trackers.client().with_timeout(120), {}
+        client, logins = trackers.client().with_timeout(120), {"ana": make_login(), "mal": make_login()}
         for user in ("ana", "mal"):
             await client.register(user, PASSWORD)
-            sessions[user] = (await client.login(user, PASSWORD)).session
+            await log_in(client, user, PASSWORD, logins[user])
 
         tls = ssl.create_default_context(cafile=trackers.ca)
         tls.check_hostname = False
+        tls.load_cert_chain(logins["mal"].file)
         connections = [
-            stack.enter_context(authenticated_connection(node.config.http_listen.port, tls, sessions["mal"]))
+            stack.enter_context(authenticated_connection(node.config.http_listen.port, tls))
             for _ in range(CONNECTIONS)
         ]
         assert node.process is not None
@@ -76,7 +78,7 @@ async def test_other_users_are_served_during_a_flood_on_a_small_machine(tmp_path
         assert 200 < len(list(descriptors.iterdir())) < MEMORY_BYTES / MEMORY_BYTES_PER_CONNECTION
 
         await asyncio.to_thread(flood, connections)
-        await client.with_session(sessions["ana"]).create_group("crew")
+        await client.with_login(logins["ana"]).create_group("crew")
         await until(lambda: len(list(descriptors.iterdir())) < 50, 60, "the flood's connections are closed")
         assert "MemoryError" not in node.process.output()
         assert node.process.peak_bytes() < MEMORY_BYTES / 3

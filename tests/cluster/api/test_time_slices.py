@@ -12,7 +12,6 @@ from aiohttp import web
 
 from cluster.api.network.time_slices import SLICE_SECONDS, TimeSlices
 from cluster.http import dispatcher
-from cluster.service.auth.sessions import Sessions
 from testkit.trackers.in_memory import running
 from testkit.waiting import until
 
@@ -91,9 +90,9 @@ async def test_small_reads_of_one_user_are_sliced(tmp_path: Path, monkeypatch: p
 
     monkeypatch.setitem(dispatcher.HANDLERS, "whoami", slow_read)
     async with running(tmp_path) as trackers:
-        session = await trackers.user("mal")
+        login = await trackers.user("mal")
         path = dispatcher.BY_NAME["whoami"].path
-        replies = asyncio.gather(*(trackers.call("GET", path, session=session) for _ in range(10)))
+        replies = asyncio.gather(*(trackers.call("GET", path, login=login) for _ in range(10)))
         await until(lambda: len(waiting) == 10)
         loop = Loop()
         barrier.set()
@@ -104,7 +103,10 @@ async def test_small_reads_of_one_user_are_sliced(tmp_path: Path, monkeypatch: p
 
 @pytest.mark.parametrize(
     ("path", "owner", "step", "status"),
-    [("/v1/unknown", web.UrlDispatcher, "resolve", 404), ("/v1/sessions/current", Sessions, "read", 401)],
+    [
+        ("/v1/unknown", web.UrlDispatcher, "resolve", 404),
+        ("/v1/logins/current", dispatcher, "presented_login", 401),
+    ],
 )
 async def test_routing_and_authentication_of_unauthenticated_clients_are_sliced(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, path: str, owner: type, step: str, status: int

@@ -16,13 +16,10 @@ from hypothesis import strategies as st
 from cluster.api.tokens import (
     Claims,
     Revocations,
-    SessionClaims,
     TokenError,
     TokenFault,
     VerifyingKey,
-    sign_session,
     sign_token,
-    verify_session,
     verify_token,
 )
 
@@ -94,23 +91,6 @@ def test_header_cannot_select_the_algorithm() -> None:
         TokenFault.KEY_UNKNOWN,
         TokenFault.MALFORMED,
     )
-
-
-def test_sessions_and_tokens_are_not_interchangeable() -> None:
-    session = SessionClaims(
-        user="anna",
-        session_id="s",
-        epoch=1,
-        issued_at_ms=NOW_MS,
-        expires_at_ms=NOW_MS + 1_000,
-        key_id="n1-a",
-    )
-    signed = sign_session(session, KEY, "n1-a")
-    assert verify_session(signed, KEYS, NOW_MS) == session
-    assert fault(signed) is TokenFault.PURPOSE
-    with pytest.raises(TokenError) as caught:
-        verify_session(TOKEN, KEYS, NOW_MS)
-    assert caught.value.fault is TokenFault.PURPOSE
 
 
 @pytest.mark.parametrize(

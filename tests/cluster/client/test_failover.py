@@ -182,7 +182,7 @@ async def test_an_indefinite_problem_stays_indefinite(tracker: StartTracker, cli
         await client(await tracker(unsure), await tracker(no_leader)).with_timeout(2.5).create_group("g")
 
 
-async def test_session_rejection_after_a_lost_response_leaves_the_outcome_unknown(
+async def test_login_rejection_after_a_lost_response_leaves_the_outcome_unknown(
     tracker: StartTracker, client: MakeClient
 ) -> None:
     """Signing out revokes the session, so the retry is rejected because the first attempt succeeded."""
@@ -191,7 +191,7 @@ async def test_session_rejection_after_a_lost_response_leaves_the_outcome_unknow
         return problem(401, "session-unknown")
 
     with pytest.raises(UnknownOutcome):
-        await client(await tracker(drop), await tracker(signed_out)).logout()
+        await client(await tracker(drop), await tracker(signed_out)).log_out()
 
 
 async def test_a_read_that_failed_is_definite(tracker: StartTracker, client: MakeClient) -> None:

@@ -34,9 +34,7 @@ async def cluster_of(tracker: StartTracker, *behaviours: Behaviour) -> list[Smal
     return trackers
 
 
-async def test_second_node_must_confirm_a_session_rejection(
-    tracker: StartTracker, client: MakeClient
-) -> None:
+async def test_second_node_must_confirm_a_login_rejection(tracker: StartTracker, client: MakeClient) -> None:
     wrong, right = await cluster_of(tracker, expired("n1"), done)
     trackers = client(wrong, right)
     assert (await trackers.create_group("g")).revision == 7
@@ -87,7 +85,7 @@ async def test_rejection_of_a_future_idempotency_key_needs_confirmation(
     assert (await client(wrong, right).create_group("g")).revision == 7
 
 
-async def test_event_stream_fails_over_after_a_session_rejection(
+async def test_event_stream_fails_over_after_a_login_rejection(
     tracker: StartTracker, client: MakeClient
 ) -> None:
     wrong, right = await cluster_of(tracker, expired("n1"), beating)

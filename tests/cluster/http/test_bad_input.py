@@ -21,7 +21,8 @@ from cluster.api.routes import ROUTES
 from cluster.http.dispatcher import decode_body
 from cluster.service.problems import ProblemError
 from state_machine import limits
-from testkit.trackers.in_memory import PASSWORD, Reply, Trackers, file_body, peer_id, running
+from testkit.logins import login_headers, make_login, peer_id, peer_of
+from testkit.trackers.in_memory import PASSWORD, Reply, Trackers, file_body, running
 from testkit.waiting import until
 
 
@@ -60,15 +61,15 @@ GROUPS = "/v1/groups"
     ],
 )
 async def test_invalid_bodies_are_rejected(trackers: Trackers, data: bytes, field: str) -> None:
-    reply = await trackers.call("POST", GROUPS, data=data, session=trackers.anna)
+    reply = await trackers.call("POST", GROUPS, data=data, login=trackers.anna)
     assert (reply.status, reply.code, reply.json["outcome"]) == (400, "invalid", "definite"), reply.body
     assert reply.json["field"] == field
 
 
 async def test_length_errors_are_readable(trackers: Trackers) -> None:
-    long = await trackers.call("POST", GROUPS, data=orjson.dumps({"name": "x" * 65}), session=trackers.anna)
+    long = await trackers.call("POST", GROUPS, data=orjson.dumps({"name": "x" * 65}), login=trackers.anna)
     assert long.json["detail"] == "name: at most 64 characters."
-    none = await trackers.call("POST", GROUPS, data=b'{"name": ""}', session=trackers.anna)
+    none = await trackers.call("POST", GROUPS, data=b'{"name": ""}', login=trackers.anna)
     assert none.json["detail"] == "name: at least 1 character."
 
 
@@ -78,7 +79,7 @@ async def test_non_json_bodies_are_rejected(trackers: Trackers) -> None:
             "POST",
             GROUPS,
             data=b'{"name": "a"}',
-            session=trackers.anna,
+            login=trackers.anna,
             headers={"Content-Type": content_type},
         )
         assert (reply.status, reply.code) == (415, "unsupported-media-type"), content_type
@@ -86,7 +87,7 @@ async def test_non_json_bodies_are_rejected(trackers: Trackers) -> None:
         "POST",
         GROUPS,
         data=b"\x1f\x8b bomb",
-        session=trackers.anna,
+        login=trackers.anna,
         headers={"Content-Encoding": "gzip"},
     )
     assert (reply.status, reply.code, reply.json["field"]) == (
@@ -95,33 +96,33 @@ async def test_non_json_bodies_are_rejected(trackers: Trackers) -> None:
         "Content-Encoding",
     )
     charset = {"Content-Type": "application/json; charset=utf-8"}
-    reply = await trackers.call("POST", GROUPS, body={"name": "ok"}, session=trackers.anna, headers=charset)
+    reply = await trackers.call("POST", GROUPS, body={"name": "ok"}, login=trackers.anna, headers=charset)
     assert reply.status == 200
 
 
 async def test_bodies_are_bounded_and_need_a_length(trackers: Trackers) -> None:
     large = b'{"name": "' + b"x" * 300_000 + b'"}'
-    reply = await trackers.call("POST", GROUPS, data=large, session=trackers.anna)
+    reply = await trackers.call("POST", GROUPS, data=large, login=trackers.anna)
     assert (reply.status, reply.code) == (413, "too-large")
 
     async def parts() -> AsyncIterator[bytes]:
         for _ in range(100):
             yield b"x" * 10_000
 
-    reply = await trackers.call("POST", GROUPS, data=parts(), session=trackers.anna)  # type: ignore[arg-type]
+    reply = await trackers.call("POST", GROUPS, data=parts(), login=trackers.anna)  # type: ignore[arg-type]
     assert (reply.status, reply.json["field"]) == (400, "Content-Length")
     reply = await trackers.call(
-        "POST", f"{GROUPS}/boats/join-requests", data=b"x" * 1_000, session=trackers.anna
+        "POST", f"{GROUPS}/boats/join-requests", data=b"x" * 1_000, login=trackers.anna
     )
     assert (reply.status, reply.code) == (413, "too-large")
-    reply = await trackers.call("POST", f"{GROUPS}/boats/join-requests", data=b"[1]", session=trackers.anna)
+    reply = await trackers.call("POST", f"{GROUPS}/boats/join-requests", data=b"[1]", login=trackers.anna)
     assert (reply.status, reply.json["field"]) == (400, "body")
 
 
 async def test_an_incomplete_body_times_out(trackers: Trackers) -> None:
     reader, writer = await asyncio.open_connection("127.0.0.1", trackers[0].port)
     writer.write(
-        b"POST /v1/sessions HTTP/1.1\r\nHost: x\r\nContent-Type: application/json\r\n"
+        b"POST /v1/cluster/joins HTTP/1.1\r\nHost: x\r\nContent-Type: application/json\r\n"
         b'Content-Length: 50\r\n\r\n{"user": '
     )
     async with asyncio.timeout(5):
@@ -154,9 +155,9 @@ async def test_silent_connections_are_closed_and_count_towards_the_limit(tmp_pat
         b"GET / HTTP/1.1\r\nHost: x\r\nX: " + b"y" * 20_000 + b"\r\n\r\n",
         b"GET /" + b"y" * 20_000 + b" HTTP/1.1\r\nHost: x\r\n\r\n",
         b"GET / HTTP/1.1\r\n" + b"".join(b"H%d: x\r\n" % n for n in range(500)) + b"\r\n",
-        b"POST /v1/sessions HTTP/1.1\r\nHost: x\r\nContent-Length: -1\r\n\r\n",
-        b"POST /v1/sessions HTTP/1.1\r\nHost: x\r\nContent-Length: 5\r\nTransfer-Encoding: chunked\r\n\r\n",
-        b"POST /v1/sessions HTTP/1.1\r\nHost: x\r\nContent-Type: application/json\r\n"
+        b"POST /v1/cluster/joins HTTP/1.1\r\nHost: x\r\nContent-Length: -1\r\n\r\n",
+        b"POST /v1/cluster/joins HTTP/1.1\r\nHost: x\r\nContent-Length: 5\r\nTransfer-Encoding: chunked\r\n\r\n",
+        b"POST /v1/cluster/joins HTTP/1.1\r\nHost: x\r\nContent-Type: application/json\r\n"
         b"Transfer-Encoding: chunked\r\n\r\nzz\r\n",
         b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03",
         b"GET / HTTP/1.1\r\nHost: x\r\nA: \x00\r\n\r\n",
@@ -201,14 +202,14 @@ async def test_paths_and_parameters(trackers: Trackers, path: str, status: int) 
     from yarl import URL
 
     url = URL(trackers[0].url + path, encoded=True)
-    async with trackers.http.get(url, headers={"Authorization": f"Bearer {trackers.anna}"}) as response:
+    async with trackers.http.get(url, headers=login_headers(trackers.anna)) as response:
         body = await response.read()
         assert response.status == status, body
         assert orjson.loads(body)["outcome"] == "definite"
 
 
 async def test_a_405_lists_the_allowed_methods(trackers: Trackers) -> None:
-    reply = await trackers.call("PATCH", GROUPS, session=trackers.anna)
+    reply = await trackers.call("PATCH", GROUPS, login=trackers.anna)
     assert (reply.status, reply.code, reply.headers["Allow"]) == (405, "method-not-allowed", "GET, POST")
 
 
@@ -219,7 +220,7 @@ async def test_an_unexpected_exception_does_not_leak_details(
         raise RuntimeError("the secret is 1234")
 
     monkeypatch.setattr(trackers[0].service, "barrier", raise_error)
-    reply = await trackers.call("GET", GROUPS, session=trackers.anna)
+    reply = await trackers.call("GET", GROUPS, login=trackers.anna)
     assert (reply.status, reply.code, reply.json["outcome"]) == (500, "internal", "indefinite")
     assert b"1234" not in reply.body
     assert b"Traceback" not in reply.body
@@ -227,7 +228,7 @@ async def test_an_unexpected_exception_does_not_leak_details(
 
 async def test_failed_proposals_report_whether_they_may_have_taken_effect(trackers: Trackers) -> None:
     async def create(name: str, key: str | None = None) -> Any:
-        return await trackers.call("POST", GROUPS, body={"name": name}, session=trackers.anna, key=key)
+        return await trackers.call("POST", GROUPS, body={"name": name}, login=trackers.anna, key=key)
 
     cluster, consensus = trackers.cluster, trackers[0].consensus
     cluster.disk_full = True
@@ -255,7 +256,7 @@ async def test_failed_proposals_report_whether_they_may_have_taken_effect(tracke
     again = await create("b", key)
     assert again.status == 200, again.body
     names = [
-        group["name"] for group in (await trackers.call("GET", GROUPS, session=trackers.anna)).json["groups"]
+        group["name"] for group in (await trackers.call("GET", GROUPS, login=trackers.anna)).json["groups"]
     ]
     assert names == ["b", "boats"]
 
@@ -263,7 +264,7 @@ async def test_failed_proposals_report_whether_they_may_have_taken_effect(tracke
 async def test_too_many_concurrent_requests_are_rejected(trackers: Trackers) -> None:
     trackers[0].consensus.drop_results = True
     calls = [
-        asyncio.create_task(trackers.call("POST", GROUPS, body={"name": f"g{n}"}, session=trackers.anna))
+        asyncio.create_task(trackers.call("POST", GROUPS, body={"name": f"g{n}"}, login=trackers.anna))
         for n in range(70)
     ]
     done, _ = await asyncio.wait(calls)
@@ -272,8 +273,8 @@ async def test_too_many_concurrent_requests_are_rejected(trackers: Trackers) -> 
 
 
 async def test_an_announcement_with_thousands_of_facts_is_accepted(trackers: Trackers) -> None:
-    peer = await trackers.peer("p", trackers.anna)
-    reply = await trackers.call("PUT", f"{GROUPS}/boats/files/hull", body=file_body(), session=trackers.anna)
+    peer = peer_of(trackers.anna)
+    reply = await trackers.call("PUT", f"{GROUPS}/boats/files/hull", body=file_body(), login=trackers.anna)
     assert reply.status == 200
     fact = {"group": "boats", "name": "hull", "manifest_id": file_body()["manifest_id"], "complete": True}
     unknown = [
@@ -291,7 +292,7 @@ async def test_an_announcement_with_thousands_of_facts_is_accepted(trackers: Tra
         assert reply.status == 200, reply.body[:500]
         assert len(reply.json["dropped"]) == 3_000
         assert not reply.json["needs_full_announcement"]
-    swarm = await trackers.call("GET", f"{GROUPS}/boats/files/hull/swarm", session=trackers.anna)
+    swarm = await trackers.call("GET", f"{GROUPS}/boats/files/hull/swarm", login=trackers.anna)
     assert [peer["complete"] for peer in swarm.json["peers"]] == [True]
     too_many = [fact] * (limits.UPDATES_PER_ANNOUNCE_MAX + 1)
     reply = await trackers.announce(peer, trackers.anna, updates=too_many)
@@ -307,14 +308,16 @@ async def test_the_longest_announcement_fits_into_a_body(trackers: Trackers) -> 
         "gone": False,
         "is_in_replica": False,
     }
-    peer = await trackers.peer("p", trackers.anna)
+    peer = peer_of(trackers.anna)
     reply = await trackers.announce(peer, trackers.anna, updates=[fact] * limits.UPDATES_PER_ANNOUNCE_MAX)
     assert reply.status == 200
 
 
 async def test_failed_sign_ins_are_limited_by_account_and_address(trackers: Trackers) -> None:
     async def sign_in(user: str, password: str) -> Any:
-        return await trackers.call("POST", "/v1/sessions", body={"user": user, "password": password}, key="")
+        return await trackers.call(
+            "POST", "/v1/logins", body={"user": user, "password": password}, login=make_login()
+        )
 
     attempts_max = trackers[0].service.settings.attempts_per_account
     for _ in range(attempts_max - 1):
@@ -338,14 +341,16 @@ async def test_an_unchecked_password_does_not_count_as_a_failed_sign_in(
 
     consensus.cut_off = True
     for _ in range(attempts_max):
-        assert (await trackers.call("POST", "/v1/sessions", body=body, key="")).code == "unavailable"
+        assert (
+            await trackers.call("POST", "/v1/logins", body=body, login=make_login())
+        ).code == "unavailable"
     consensus.cut_off = False
     await trackers.login("anna")
 
     monkeypatch.setattr(service.passwords._queue, "size", 0)
     for _ in range(attempts_max):
-        assert (await trackers.call("POST", "/v1/sessions", body=body, key="")).code == "overloaded"
-        reply = await trackers.call("PUT", "/v1/users/me/password", body=change, session=trackers.anna)
+        assert (await trackers.call("POST", "/v1/logins", body=body, login=make_login())).code == "overloaded"
+        reply = await trackers.call("PUT", "/v1/users/me/password", body=change, login=trackers.anna)
         assert reply.code == "overloaded"
     monkeypatch.undo()
     await trackers.login("anna")
@@ -404,8 +409,8 @@ def test_any_json_either_decodes_or_names_the_invalid_field(
 
 async def test_a_trailing_newline_does_not_match_a_pattern(trackers: Trackers) -> None:
     path = f"/v1/peers/{peer_id('laptop')}%0A"
-    peer = await trackers.call("PUT", path, body={"csr_pem": ""}, session=trackers.anna)
-    page = await trackers.call("GET", f"{GROUPS}?cursor=%0A", session=trackers.anna)
+    peer = await trackers.call("PUT", path, body={"csr_pem": ""}, login=trackers.anna)
+    page = await trackers.call("GET", f"{GROUPS}?cursor=%0A", login=trackers.anna)
     assert (peer.code, page.code) == ("invalid", "invalid")
 
 

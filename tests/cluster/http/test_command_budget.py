@@ -9,10 +9,13 @@ from pathlib import Path
 
 import pytest
 
+from cluster.api import types as t
+from cluster.api.logins import Login
 from cluster.api.routes import BY_NAME
 from state_machine import commands as c
 from state_machine.state.rows import Peer, RemovedFile, SwarmEntry, swarm_key
-from testkit.trackers.in_memory import Reply, Trackers, peer_id, running
+from testkit.logins import peer_id, peer_of
+from testkit.trackers.in_memory import Reply, Trackers, running
 from testkit.waiting import until
 
 MANIFEST = "a" * 64
@@ -38,9 +41,9 @@ async def trackers(tmp_path: Path) -> AsyncIterator[Trackers]:
         yield started
 
 
-async def rename(trackers: Trackers, name: str, new_name: str, session: str, node: int = 0) -> Reply:
+async def rename(trackers: Trackers, name: str, new_name: str, login: Login, node: int = 0) -> Reply:
     path = f"/v1/groups/crew/files/{name}/rename"
-    return await trackers.call("POST", path, body={"new_name": new_name}, session=session, node=node)
+    return await trackers.call("POST", path, body={"new_name": new_name}, login=login, node=node)
 
 
 async def test_debt_applies_on_every_node_but_only_to_that_caller_and_command_type(
@@ -51,7 +54,7 @@ async def test_debt_applies_on_every_node_but_only_to_that_caller_and_command_ty
     for node in (0, 1):
         assert (await rename(trackers, "f", "g", trackers.eve, node)).code == "overloaded"
     assert (await rename(trackers, "of-ben", "other", trackers.ben)).status == 200
-    kick = await trackers.call("DELETE", "/v1/groups/crew/members/ben", session=trackers.eve)
+    kick = await trackers.call("DELETE", "/v1/groups/crew/members/ben", login=trackers.eve)
     assert kick.status == 200
 
 
@@ -63,7 +66,7 @@ async def test_a_burst_of_rejected_commands_stops_at_the_debt(trackers: Trackers
             state.removed_files.put("crew", str(revision), removed)
     path = BY_NAME["restore_file"].path.format(group="crew", name="missing")
     replies = await asyncio.gather(
-        *(trackers.call("POST", path, body={}, session=trackers.eve) for _ in range(30))
+        *(trackers.call("POST", path, body={}, login=trackers.eve) for _ in range(30))
     )
     assert Counter(reply.code for reply in replies) == {"not-found": 2, "overloaded": 28}
 
@@ -71,7 +74,7 @@ async def test_a_burst_of_rejected_commands_stops_at_the_debt(trackers: Trackers
 async def test_unwritten_announcements_are_charged_but_heartbeats_still_pass(
     trackers: Trackers,
 ) -> None:
-    peer = await trackers.peer("laptop", trackers.eve)
+    peer = peer_of(trackers.eve)
     updates = [{"group": "crew", "name": "gone", "manifest_id": MANIFEST, "complete": True}] * 150
     assert (await trackers.announce(peer, trackers.eve)).status == 200
     logged = trackers[0].service.announcer.logged
@@ -83,16 +86,22 @@ async def test_unwritten_announcements_are_charged_but_heartbeats_still_pass(
     assert trackers[0].service.announcer.logged == logged
 
 
-async def test_a_queued_command_is_rejected_if_its_session_is_revoked_meanwhile(trackers: Trackers) -> None:
-    service, peer = trackers[0].service, peer_id("late")
-    async with service.command_budget.wait_for_turn("ben", c.PutPeer, is_small=False):
+async def test_a_queued_command_is_rejected_if_its_login_is_revoked_meanwhile(trackers: Trackers) -> None:
+    service, peer = trackers[0].service, peer_of(trackers.ben)
+    async with service.command_budget.wait_for_turn("ben", c.AcknowledgeRevocations, is_small=False):
         queued = asyncio.create_task(
-            trackers.call("PUT", f"/v1/peers/{peer}", body={"csr_pem": ""}, session=trackers.ben, key="")
+            trackers.call(
+                t.AcknowledgeRevocations.route.method,
+                f"/v1/peers/{peer}/heard",
+                body={"epoch": 1},
+                login=trackers.ben,
+                key="",
+            )
         )
         await until(lambda: any(queue._waiters for queue in service.command_budget._queues.values()))
         await service.write_idempotent(c.ChangePassword("ben", "new hash", 0))
     assert (await queued).status == 401
-    assert peer not in service.machine.state.peers
+    assert peer not in service.machine.state.acknowledged_epochs
 
 
 async def test_small_publishes_of_one_caller_share_log_entries(trackers: Trackers) -> None:
@@ -100,7 +109,7 @@ async def test_small_publishes_of_one_caller_share_log_entries(trackers: Tracker
     route, before = BY_NAME["publish_version"], len(trackers.cluster.log)
     paths = [route.path.format(group="crew", name=f"n{number}") for number in range(30)]
     replies = await asyncio.gather(
-        *(trackers.call(route.method, path, body=body, session=trackers.eve) for path in paths)
+        *(trackers.call(route.method, path, body=body, login=trackers.eve) for path in paths)
     )
     assert {reply.status for reply in replies} == {200}
     assert len(trackers.cluster.log) - before < len(paths)

@@ -11,15 +11,17 @@ from pathlib import Path
 import orjson
 import pytest
 
+from cluster.api.logins import Login
 from cluster.client.idempotency import new_idempotency_key
-from testkit.trackers.in_memory import PASSWORD, Trackers, peer_id, running
+from testkit.logins import header_line, peer_id, peer_of
+from testkit.trackers.in_memory import PASSWORD, Trackers, running
 from testkit.waiting import until
 
 MIB = 1 << 20
 
 
 async def key_sessions(trackers: Trackers, creator: str, count: int) -> list[str]:
-    """Create a group with `count` access keys. Return a session for each key, whose peer is `peer_id(f"pod{number}")`."""
+    """Create a group with `count` access keys. Return a login for each key, whose peer is `peer_id(f"pod{number}")`."""
     await trackers.group("fleet", creator)
     sessions = []
     for number in range(count):
@@ -29,12 +31,12 @@ async def key_sessions(trackers: Trackers, creator: str, count: int) -> list[str
 
 
 async def connect(
-    trackers: Trackers, stack: AsyncExitStack, line: str, session: str, *headers: str
+    trackers: Trackers, stack: AsyncExitStack, line: str, login: Login, *headers: str
 ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
     """Open a new connection, and send the request line and headers."""
     reader, writer = await asyncio.open_connection("127.0.0.1", trackers[0].port)
     stack.callback(writer.close)
-    head = [f"{line} HTTP/1.1", "Host: x", f"Authorization: Bearer {session}", *headers]
+    head = [f"{line} HTTP/1.1", "Host: x", header_line(login), *headers]
     writer.write("\r\n".join([*head, "", ""]).encode())
     return reader, writer
 
@@ -47,10 +49,10 @@ async def test_a_body_of_the_wrong_shape_is_rejected_without_building_it(tmp_pat
     nested = b'{"updates":[' + b"[[[[[[[[]]]]]]]]," * (MIB // 17) + b"[]]}"
     async with running(tmp_path) as trackers:
         ana = await trackers.user("ana")
-        path = f"/v1/peers/{await trackers.peer('laptop', ana)}/announce"
+        path = f"/v1/peers/{peer_of(ana)}/announce"
         tracemalloc.start()
         try:
-            reply = await trackers.call("POST", path, data=nested, session=ana)
+            reply = await trackers.call("POST", path, data=nested, login=ana)
             _, peak_bytes = tracemalloc.get_traced_memory()
         finally:
             tracemalloc.stop()
@@ -65,38 +67,38 @@ async def test_invalid_bodies_use_up_the_quota_of_their_sender(tmp_path: Path, c
         ana, ben = await trackers.user("ana"), await trackers.user("ben")
         (key,) = await key_sessions(trackers, ana, 1)
         announce = f"/v1/peers/{peer_id('pod0')}/announce"
-        path, session = {
+        path, login = {
             "user": (announce, ana),
             "key": (announce, key),
-            "anonymous": ("/v1/sessions", None),
+            "anonymous": ("/v1/logins", None),
         }[caller]
         garbage = b"[" + b" " * 32_000 + b"]"
-        codes = [(await trackers.call("POST", path, data=garbage, session=session)).code for _ in range(6)]
+        codes = [(await trackers.call("POST", path, data=garbage, login=login)).code for _ in range(6)]
         assert codes == ["invalid"] * 4 + ["overloaded"] * 2
-        assert (await trackers.call("POST", announce, data=garbage, session=ben)).code == "invalid"
+        assert (await trackers.call("POST", announce, data=garbage, login=ben)).code == "invalid"
         await trackers.login("ana")  # Small requests are not affected.
 
 
 async def test_the_keys_of_one_creator_cannot_exhaust_the_body_memory(tmp_path: Path) -> None:
     async with running(tmp_path, changes={"bodies_bytes_max": MIB}) as trackers, AsyncExitStack() as stack:
         ana = await trackers.user("ana")
-        for number, session in enumerate(await key_sessions(trackers, ana, 8)):
+        for number, login in enumerate(await key_sessions(trackers, ana, 8)):
             line = f"POST /v1/peers/{peer_id(f'pod{number}')}/announce"
             headers = "Content-Type: application/json", f"Content-Length: {MIB // 4}"
-            _, writer = await connect(trackers, stack, line, session, *headers)
+            _, writer = await connect(trackers, stack, line, login, *headers)
             writer.write(b" " * (MIB // 4 - 1))
             await writer.drain()
-        path = f"/v1/peers/{await trackers.peer('laptop', ana)}/announce"
+        path = f"/v1/peers/{peer_of(ana)}/announce"
         padded = orjson.dumps({"addresses": [], "updates": []}) + b" " * (MIB // 5)
-        assert (await trackers.call("POST", path, data=padded, session=ana)).status == 200
+        assert (await trackers.call("POST", path, data=padded, login=ana)).status == 200
 
 
 async def test_the_keys_of_one_creator_cannot_evict_user_connections(tmp_path: Path) -> None:
     async with running(tmp_path, changes={"connections_max": 32}) as trackers, AsyncExitStack() as stack:
         ana = await trackers.user("ana")
         sessions = await key_sessions(trackers, ana, 30)
-        for session in [ana, ana, ana, *sessions]:
-            reader, _ = await connect(trackers, stack, "GET /v1/watch", session)
+        for login in [ana, ana, ana, *sessions]:
+            reader, _ = await connect(trackers, stack, "GET /v1/watch", login)
             assert await status_of(reader) == 200
         await until(lambda: len(trackers[0].service.hub) <= 20)  # This is the number of user slots.
         assert len(trackers[0].service.hub._by_user.get("ana", ())) == 3
@@ -105,8 +107,8 @@ async def test_the_keys_of_one_creator_cannot_evict_user_connections(tmp_path: P
 async def test_a_few_accounts_cannot_take_the_last_watches(tmp_path: Path) -> None:
     changes = {"watchers_max": 16, "user_watchers_max": 8}
     async with running(tmp_path, changes=changes) as trackers, AsyncExitStack() as stack:
-        for session in [await trackers.user("eve"), await trackers.user("mal")] * 8:
-            reader, _ = await connect(trackers, stack, "GET /v1/watch", session)
+        for login in [await trackers.user("eve"), await trackers.user("mal")] * 8:
+            reader, _ = await connect(trackers, stack, "GET /v1/watch", login)
             await status_of(reader)
         reader, _ = await connect(trackers, stack, "GET /v1/watch", await trackers.user("ana"))
         assert await status_of(reader) == 200
@@ -121,9 +123,7 @@ async def test_one_user_cannot_fill_the_queue_for_password_checks(tmp_path: Path
         body = {"password": "a guess", "new_password": PASSWORD}
         changes = [
             asyncio.create_task(
-                trackers.call(
-                    "PUT", "/v1/users/me/password", body=body, session=eve, key=new_idempotency_key()
-                )
+                trackers.call("PUT", "/v1/users/me/password", body=body, login=eve, key=new_idempotency_key())
             )
             for _ in range(5)
         ]
@@ -137,10 +137,11 @@ async def test_one_user_cannot_fill_the_queue_for_password_checks(tmp_path: Path
 
 
 async def test_the_keys_of_one_creator_share_one_relay_quota(tmp_path: Path) -> None:
-    async with running(tmp_path, changes={"insecure": False}) as trackers, AsyncExitStack() as stack:
+    async with running(tmp_path) as trackers, AsyncExitStack() as stack:
+        trackers[0].service.relay._is_enabled = True  # It is off without TLS.
         sessions = await key_sessions(trackers, await trackers.user("ana"), 2)
-        for number, session in enumerate(sessions):
+        for number, login in enumerate(sessions):
             line = f"POST /v1/peers/{peer_id(f'pod{number}')}/relay"
-            reader, _ = await connect(trackers, stack, line, session)
+            reader, _ = await connect(trackers, stack, line, login)
             assert await status_of(reader) == 200
         assert len(trackers[0].service.relay._users) == 1

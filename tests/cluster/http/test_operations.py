@@ -38,30 +38,29 @@ def test_every_group_setting_can_be_updated() -> None:
 
 async def test_a_client_cannot_choose_the_actor(trackers: Trackers) -> None:
     body = {"editors": "all", "actor": "ana"}
-    reply = await trackers.call("PATCH", SETTINGS, body=body, session=trackers.ben)
+    reply = await trackers.call("PATCH", SETTINGS, body=body, login=trackers.ben)
     assert (reply.status, reply.json["field"]) == (400, "actor")
-    reply = await trackers.call("DELETE", "/v1/groups/boats?actor=ana", session=trackers.ben)
+    reply = await trackers.call("DELETE", "/v1/groups/boats?actor=ana", login=trackers.ben)
     assert (reply.status, reply.json["reason"]) == (403, "owner_required")
 
 
 async def test_an_idempotency_key_cannot_be_reused_with_another_query(trackers: Trackers) -> None:
     path, key = "/v1/groups/boats/removed/hull?file_id=", new_idempotency_key()
     codes = [
-        (await trackers.call("DELETE", path + file_id, session=trackers.ana, key=key)).code
-        for file_id in "112"
+        (await trackers.call("DELETE", path + file_id, login=trackers.ana, key=key)).code for file_id in "112"
     ]
     assert codes == ["not-found", "not-found", "request-mismatch"]
 
 
 async def test_settings_change_together_or_not_at_all(trackers: Trackers) -> None:
     async def settings() -> dict[str, object]:
-        return (await trackers.call("GET", SETTINGS, session=trackers.ben)).json["settings"]
+        return (await trackers.call("GET", SETTINGS, login=trackers.ben)).json["settings"]
 
     before, changes = await settings(), {"replication_factor": 3, "editors": "all"}
-    assert (await trackers.call("PATCH", SETTINGS, body=changes, session=trackers.ben)).status == 403
+    assert (await trackers.call("PATCH", SETTINGS, body=changes, login=trackers.ben)).status == 403
     assert await settings() == before
-    assert (await trackers.call("PATCH", SETTINGS, body=changes, session=trackers.ana)).status == 200
+    assert (await trackers.call("PATCH", SETTINGS, body=changes, login=trackers.ana)).status == 200
     assert await settings() == before | changes
-    reply = await trackers.call("PATCH", SETTINGS, body={"replication_factor": 1}, session=trackers.ben)
+    reply = await trackers.call("PATCH", SETTINGS, body={"replication_factor": 1}, login=trackers.ben)
     assert reply.status == 200
     assert await settings() == before | changes | {"replication_factor": 1}

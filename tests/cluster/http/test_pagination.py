@@ -16,7 +16,8 @@ from state_machine import codec
 from state_machine import commands as c
 from state_machine.state.meter import METER
 from state_machine.state.rows import Peer, SwarmEntry, swarm_key
-from testkit.trackers.in_memory import Trackers, file_body, manifest_id, peer_id, running
+from testkit.logins import peer_id, peer_of
+from testkit.trackers.in_memory import Trackers, file_body, manifest_id, running
 
 FILES = "/v1/groups/boats/files"
 # These routes need no pagination, because a limit in the state or the handler keeps their lists short.
@@ -38,7 +39,7 @@ async def trackers(tmp_path: Path) -> AsyncIterator[Trackers]:
 
 @pytest.fixture
 async def client(trackers: Trackers) -> AsyncIterator[TrackerClient]:
-    async with TrackerClient([trackers[0].url], insecure=True, session=trackers.ana) as opened:
+    async with TrackerClient([trackers[0].url], insecure=True, login=trackers.ana) as opened:
         yield opened
 
 
@@ -69,7 +70,7 @@ def test_every_list_that_can_grow_is_paginated() -> None:
 async def test_a_page_is_bounded_in_bytes(trackers: Trackers, client: TrackerClient) -> None:
     names = ['"' * 250 + f"{number:04}" for number in range(1500)]
     publish(trackers, names[::-1], message="\N{ROCKET}" * 200)
-    assert len((await trackers.call("GET", FILES, session=trackers.ana)).body) < 1.01 * (1 << 20)
+    assert len((await trackers.call("GET", FILES, login=trackers.ana)).body) < 1.01 * (1 << 20)
     assert [file.name for file in (await client.list_files("boats")).files] == names
 
 
@@ -79,13 +80,13 @@ async def test_pages_of_any_size_add_up_to_the_same_lists(
     publish(trackers, ["hull", "mast", "gone", "lost"])
     await client.publish_file(c.PublishVersion("boats", "hull", **file_body("second", replace=True)))
     for name in ("ben", "cy", "dan", "eve"):
-        session = await trackers.user(name)
-        await trackers.group(f"{name}s", session)
-        await trackers.call("POST", "/v1/groups/boats/join-requests", session=session)
+        login = await trackers.user(name)
+        await trackers.group(f"{name}s", login)
+        await trackers.call("POST", "/v1/groups/boats/join-requests", login=login)
         await client.request_join(f"{name}s")
     for name in ("laptop", "desktop"):
-        session = await trackers.login("ana")
-        peer = await trackers.peer(name, session)
+        login = await trackers.login("ana", device=name)
+        peer = peer_of(login)
         updates = [
             {
                 "group": "boats",
@@ -96,10 +97,10 @@ async def test_pages_of_any_size_add_up_to_the_same_lists(
             }
             for file in ("mast", "gone", "lost")
         ]
-        await trackers.announce(peer, session, updates=updates)
-        await client.with_session(session).put_replica("boats", peer)
+        await trackers.announce(peer, login, updates=updates)
+        await client.with_login(login).put_replica("boats", peer)
         claims = (("gone", 1), ("lost", 1))
-        await client.with_session(session).change_claims("boats", peer, claims)
+        await client.with_login(login).change_claims("boats", peer, claims)
     for user, file in (("ben", "gone"), ("cy", "lost")):
         await client.accept_request("boats", user)
         await client.remove_file("boats", file)
@@ -144,13 +145,13 @@ async def test_a_file_that_is_renamed_between_two_pages_is_listed_once(
 ) -> None:
     monkeypatch.setattr("cluster.http.pagination.PAGE_ROWS_MAX", 2)
     publish(trackers, ["b", "c", "x", "y"])
-    first = (await trackers.call("GET", FILES, session=trackers.ana)).json
+    first = (await trackers.call("GET", FILES, login=trackers.ana)).json
     await client.rename_file("boats", "y", "a")
     await client.rename_file("boats", "b", "z")
-    second = (await trackers.call("GET", f"{FILES}?cursor={first['next']}", session=trackers.ana)).json
+    second = (await trackers.call("GET", f"{FILES}?cursor={first['next']}", login=trackers.ana)).json
     assert [file["name"] for file in first["files"] + second["files"]] == ["b", "c", "x", "a"]
     assert not second["next"]
-    assert (await trackers.call("GET", f"{FILES}?cursor=x", session=trackers.ana)).json["field"] == "cursor"
+    assert (await trackers.call("GET", f"{FILES}?cursor=x", login=trackers.ana)).json["field"] == "cursor"
 
 
 async def test_revocations_are_listed_although_the_quota_is_used_up(
@@ -160,7 +161,7 @@ async def test_revocations_are_listed_although_the_quota_is_used_up(
     publish(trackers, names)
     removals = [c.RemoveFile("boats", name, "ana", 0, 1 << 50) for name in names[:600]]
     trackers[0].machine.apply([codec.encode(command) for command in removals])
-    while (await trackers.call("GET", FILES, session=trackers.ana)).status == 200:
+    while (await trackers.call("GET", FILES, login=trackers.ana)).status == 200:
         pass
     assert len((await client.list_revocations("boats")).revocations) == 600
 
@@ -174,11 +175,11 @@ async def test_counting_seeders_ends_a_page_early_and_is_charged(trackers: Track
         for name in names:
             state.swarm_entries.put(swarm_key("boats", name, manifest_id(name)), peer, SwarmEntry(True))
     before = METER.accesses
-    first = await trackers.call("GET", FILES, session=trackers.ana)
+    first = await trackers.call("GET", FILES, login=trackers.ana)
     assert METER.accesses - before < 110_000
-    second = await trackers.call("GET", f"{FILES}?cursor={first.json['next']}", session=trackers.ana)
+    second = await trackers.call("GET", f"{FILES}?cursor={first.json['next']}", login=trackers.ana)
     files = first.json["files"] + second.json["files"]
     assert [(file["name"], file["seeders"]) for file in files] == [
         (name, 1000) for name in names[: len(files)]
     ]
-    assert (await trackers.call("GET", f"{FILES}?copies=true", session=trackers.ana)).code == "overloaded"
+    assert (await trackers.call("GET", f"{FILES}?copies=true", login=trackers.ana)).code == "overloaded"

@@ -12,10 +12,11 @@ import pytest
 from aiohttp import web
 
 from cluster.service.peers import dial_back
+from testkit.logins import peer_id
 from testkit.network.ports import free_ports
-from testkit.trackers.in_memory import Trackers, peer_id, running
+from testkit.trackers.in_memory import Trackers, running
 
-ME = peer_id("me")
+ME = peer_id("ada")
 
 
 @pytest.fixture(autouse=True)
@@ -30,10 +31,9 @@ async def trackers(tmp_path: Path) -> AsyncIterator[Trackers]:
 
 
 async def checked(trackers: Trackers, address: str) -> tuple[str, str]:
-    session = await trackers.user("ada")
-    await trackers.peer("me", session)
+    login = await trackers.user("ada")
     reply = await trackers.call(
-        "POST", f"/v1/peers/{ME}/check", body={"addresses": [address]}, session=session, key=""
+        "POST", f"/v1/peers/{ME}/check", body={"addresses": [address]}, login=login, key=""
     )
     assert reply.status == 200, reply.body
     assert abs(reply.json["now_ms"] - time.time() * 1000) < 60_000
@@ -64,15 +64,14 @@ async def test_all_failures_have_the_same_reason_and_duration(trackers: Trackers
     other_program = await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.1", 0)
     silent = await asyncio.start_server(lambda _, __: None, "127.0.0.1", 0)
     open_ports = [server.sockets[0].getsockname()[1] for server in (other_program, silent)]
-    session = await trackers.user("ada")
-    await trackers.peer("me", session)
+    login = await trackers.user("ada")
     for port in (*open_ports, *free_ports(1)):
         begin = time.monotonic()
         reply = await trackers.call(
             "POST",
             f"/v1/peers/{ME}/check",
             body={"addresses": [f"http://127.0.0.1:{port}"]},
-            session=session,
+            login=login,
             key="",
         )
         assert reply.json["addresses"][0]["reason"] == dial_back.NO_RESPONSE
@@ -94,12 +93,11 @@ async def test_other_hosts_are_never_dialled(
 
 
 async def test_too_many_concurrent_checks_are_rejected(trackers: Trackers) -> None:
-    session = await trackers.user("ada")
-    await trackers.peer("me", session)
+    login = await trackers.user("ada")
     body = {"addresses": [f"http://127.0.0.1:{free_ports(1)[0]}"]}
     replies = await asyncio.gather(
         *(
-            trackers.call("POST", f"/v1/peers/{ME}/check", body=body, session=session, key="")
+            trackers.call("POST", f"/v1/peers/{ME}/check", body=body, login=login, key="")
             for _ in range(dial_back.RUNNING_PER_NETWORK_MAX + 2)
         )
     )
@@ -107,7 +105,7 @@ async def test_too_many_concurrent_checks_are_rejected(trackers: Trackers) -> No
 
 
 async def test_only_the_owner_of_a_peer_can_have_it_dialled(trackers: Trackers) -> None:
-    await trackers.peer("me", await trackers.user("ada"))
+    await trackers.user("ada")
     ben = await trackers.user("ben")
-    reply = await trackers.call("POST", f"/v1/peers/{ME}/check", body={"addresses": []}, session=ben, key="")
+    reply = await trackers.call("POST", f"/v1/peers/{ME}/check", body={"addresses": []}, login=ben, key="")
     assert reply.status == 403

@@ -98,7 +98,7 @@ async def test_metrics_parse_as_prometheus_text(tmp_path: Path) -> None:
     async with running(tmp_path) as trackers:
         anna = await trackers.user("anna")
         await trackers.group("boats", anna)
-        await trackers.call("GET", "/v1/groups", session=None)
+        await trackers.call("GET", "/v1/groups", login=None)
         text = (await trackers.call("GET", "/metrics")).body.decode()
         samples = {
             (sample.name, *sorted(sample.labels.values())): sample.value

@@ -13,19 +13,20 @@ import pytest
 
 from state_machine import commands as c
 from testkit.invites import group_invite
-from testkit.trackers.in_memory import Trackers, peer_id, running
+from testkit.logins import login_headers, peer_id, peer_of
+from testkit.trackers.in_memory import Trackers, running
 
-PEER = peer_id("ben's")
+PEER = peer_id("ben")
 RELAY = f"/v1/peers/{PEER}/relay"
 LATER_MS = 1 << 60
 
 
 @pytest.fixture
 async def trackers(tmp_path: Path) -> AsyncIterator[Trackers]:
-    async with running(tmp_path, changes={"insecure": False, "relay_user_bytes_per_day": 1000}) as started:
+    async with running(tmp_path, changes={"relay_user_bytes_per_day": 1000}) as started:
+        started[0].service.relay._is_enabled = True  # It is off without TLS.
         started.ben = await started.user("ben")
         await started.group("crew", await started.user("ana"), {"ben": started.ben})
-        await started.peer("ben's", started.ben)
         yield started
 
 
@@ -43,9 +44,7 @@ async def relayed(trackers: Trackers) -> AsyncIterator[tuple[asyncio.StreamWrite
         return reader, writer
 
     greeting = b"\x16\3\1\0\x3d\0\0\0\x39\0\x37\0\0\x34" + PEER.encode()
-    async with trackers.http.post(
-        trackers[0].url + RELAY, headers={"Authorization": f"Bearer {trackers.ben}"}
-    ) as waiting:
+    async with trackers.http.post(trackers[0].url + RELAY, headers=login_headers(trackers.ben)) as waiting:
         _, caller = await connect(greeting)
         while not (ticket := orjson.loads(await waiting.content.readline()).get("ticket")):
             pass
@@ -66,7 +65,7 @@ async def relayed(trackers: Trackers) -> AsyncIterator[tuple[asyncio.StreamWrite
         c.DisableUser("ben", 1, LATER_MS),
         c.DeleteUser("ben", 1, LATER_MS),
         c.ChangePassword("ben", "h", 1),
-        c.RemovePeer(PEER, "ben", 1, LATER_MS, LATER_MS),
+        c.RemovePeer(PEER, "ben", 1, LATER_MS),
         c.RemoveMember("crew", "ben", "ana", 1, LATER_MS),
     ],
     ids=lambda command: type(command).__name__,
@@ -77,7 +76,7 @@ async def test_a_connection_is_closed_when_the_permission_is_revoked(
     async with relayed(trackers) as (_, reader):
         await trackers[0].service.write_idempotent(command)
         assert await reader.read() == b""
-        assert (await trackers.call("POST", RELAY, session=trackers.ben)).status >= 400
+        assert (await trackers.call("POST", RELAY, login=trackers.ben)).status >= 400
 
 
 async def test_a_connection_is_closed_at_the_quota(trackers: Trackers) -> None:
@@ -89,16 +88,14 @@ async def test_a_connection_is_closed_at_the_quota(trackers: Trackers) -> None:
 async def test_an_outsider_with_an_old_account_cannot_use_the_relay_or_see_groups(trackers: Trackers) -> None:
     mal = await trackers.user("mal")
     await trackers.group("own", mal)
-    peer = await trackers.peer("mal's", mal)
+    peer = peer_of(mal)
     await trackers[0].service.write_idempotent(c.ClaimTracker("n1", "ana", True, None))
-    rejected = await trackers.call("POST", f"/v1/peers/{peer}/relay", session=mal)
+    rejected = await trackers.call("POST", f"/v1/peers/{peer}/relay", login=mal)
     assert rejected.status == 403 and "owner for a group invite" in rejected.json["hint"]
     for method, path in (("GET", "/v1/groups/{}"), ("POST", "/v1/groups/{}/join-requests")):
-        real, none = [
-            await trackers.call(method, path.format(name), session=mal) for name in ("crew", "none")
-        ]
+        real, none = [await trackers.call(method, path.format(name), login=mal) for name in ("crew", "none")]
         assert (real.status, real.json["detail"]) == (404, none.json["detail"].replace("none", "crew"))
-    listed = await trackers.call("GET", "/v1/groups", session=mal)
+    listed = await trackers.call("GET", "/v1/groups", login=mal)
     assert [group["name"] for group in listed.json["groups"]] == ["own"]
 
     for command in (
@@ -106,6 +103,6 @@ async def test_an_outsider_with_an_old_account_cannot_use_the_relay_or_see_group
         c.EnterGroup("crew", "a" * 64, "mal", 1),
     ):
         await trackers[0].service.write_idempotent(command)
-    headers = {"Authorization": f"Bearer {mal}"}
+    headers = login_headers(mal)
     async with trackers.http.post(f"{trackers[0].url}/v1/peers/{peer}/relay", headers=headers) as waiting:
         assert waiting.status == 200, "following the hint grants access"

@@ -12,7 +12,8 @@ from cluster.api.routes import BY_NAME
 from cluster.client.idempotency import new_idempotency_key
 from cluster.http.admin import operators
 from state_machine import limits
-from testkit.trackers.in_memory import PASSWORD, peer_id, running
+from testkit.logins import make_login
+from testkit.trackers.in_memory import PASSWORD, running
 
 
 @pytest.mark.parametrize(
@@ -20,7 +21,7 @@ from testkit.trackers.in_memory import PASSWORD, peer_id, running
     [
         ("/v1/invites", {"grant": {"type": "group", "group": "boats"}}),
         ("/v1/invites", {"grant": {"type": "key", "group": "boats", "name": "ci"}}),
-        ("/v1/invites", {"grant": {"type": "device", "peer_id": peer_id("laptop")}}),
+        ("/v1/invites", {"grant": {"type": "device"}}),
         ("/v1/cluster/users/ana/recovery", {}),
         ("/v1/cluster/invites", {"grant": {"type": "account"}}),
         ("/v1/cluster/invites", {"grant": {"type": "tracker"}}),
@@ -34,16 +35,15 @@ async def test_a_repeated_request_reports_the_stored_expiry(
     async with running(tmp_path, wall_ms=lambda: time.time_ns() // 1_000_000 + ahead_ms) as trackers:
         ana = await trackers.user("ana")
         await trackers.group("boats", ana)
-        await trackers.peer("laptop", ana)
         # A tracker invite needs a CA, and with a CA the operator would need a certificate, so mock both.
         authority = Mock(signing_pin=AsyncMock(return_value="pin"), published_new_ca=lambda: None)
         monkeypatch.setattr(trackers[0].service, "authority", authority)
         monkeypatch.setattr(operators, "check_operator", AsyncMock(return_value=operators.LOCAL_PROGRAM))
         body, key = {"secret_hash": "0" * 64, "valid_seconds": 3600} | fields, new_idempotency_key()
-        first = await trackers.call("POST", path, body=body, session=ana, key=key)
+        first = await trackers.call("POST", path, body=body, login=ana, key=key)
         assert first.status == 200, first.body
         ahead_ms = 30_000
-        second = await trackers.call("POST", path, body=body, session=ana, key=key)
+        second = await trackers.call("POST", path, body=body, login=ana, key=key)
         assert second.json == first.json
 
 
@@ -57,22 +57,15 @@ async def test_an_attacker_without_the_secret_cannot_make_a_redemption_too_old(
 
         async def redeem(secret: str, ahead_ms: int) -> str:
             account = {"user": "ana", "password": PASSWORD}
-            device = {
-                "user": "ana",
-                "peer_id": peer_id("new"),
-                "csr_pem": "",
-                "name": "new",
-                "password_hash": "0" * 64,
-            }
             route, body = {
                 "account": ("register", account | {"invite": secret}),
-                "group": ("register_with_invite", account | {"secret": secret}),
-                "device": ("redeem_device_invite", device | {"secret": secret}),
+                "group": ("register_with_invite", {"user": "ana", "secret": secret}),
+                "device": ("redeem_device_invite", {"user": "ana", "secret": secret}),
             }[kind]
             minted = f"{time.time_ns() // 1_000_000 + ahead_ms:012x}"
             key = f"{minted[:8]}-{minted[8:]}{new_idempotency_key()[13:]}"
             path = BY_NAME[route].path.format(group="boats")
-            return (await trackers.call("POST", path, body=body, key=key)).code
+            return (await trackers.call("POST", path, body=body, key=key, login=make_login())).code
 
         assert await redeem("a guess", ahead_ms=500_000) != "invalid"
         await trackers.user("mal")

@@ -10,7 +10,9 @@ from pathlib import Path
 import pytest
 
 from cluster.api.invite_links import hash_secret, new_secret
+from cluster.api.logins import Login
 from state_machine import limits
+from testkit.logins import peer_of
 from testkit.trackers.in_memory import Trackers, running
 from testkit.waiting import until
 
@@ -56,25 +58,24 @@ async def an_hour_ahead_by(days: int, trackers: Trackers, clock: Clock) -> None:
     await next_pruning(trackers, clock)
     clock.skipped_seconds += 3600
     await next_pruning(trackers, clock)
-    assert not len(trackers[0].machine.state.revoked_sessions)
     clock.ahead_days = 0
 
 
-async def is_accepted(trackers: Trackers, session: str) -> bool:
-    return (await trackers.call("GET", "/v1/sessions/current", session=session)).status == 200
+async def is_accepted(trackers: Trackers, login: Login) -> bool:
+    return (await trackers.call("GET", "/v1/logins/current", login=login)).status == 200
 
 
 @pytest.mark.parametrize("end", ["logout", "peer remove", "user deleted"])
-async def test_a_revoked_session_stays_revoked_after_a_clock_jump_and_others_still_work(
+async def test_a_revoked_login_stays_revoked_after_a_clock_jump_and_others_still_work(
     trackers: Trackers, clock: Clock, end: str
 ) -> None:
     ben, ended = await trackers.user("ben"), await trackers.user("ada")
-    path, session = {
-        "logout": ("/v1/sessions/current", ended),
-        "peer remove": (f"/v1/peers/{await trackers.peer('stolen', ended)}", await trackers.login("ada")),
+    path, login = {
+        "logout": ("/v1/logins/current", ended),
+        "peer remove": (f"/v1/peers/{peer_of(ended)}", await trackers.login("ada")),
         "user deleted": ("/v1/cluster/users/ada", None),
     }[end]
-    assert (await trackers.call("DELETE", path, session=session)).status == 200
+    assert (await trackers.call("DELETE", path, login=login)).status == 200
 
     await an_hour_ahead_by(40, trackers, clock)
 
@@ -82,62 +83,15 @@ async def test_a_revoked_session_stays_revoked_after_a_clock_jump_and_others_sti
     assert [await is_accepted(trackers, candidate) for candidate in (ended, new, ben)] == [False, True, True]
 
 
-async def test_sign_out_revokes_a_session_that_appears_expired(trackers: Trackers, clock: Clock) -> None:
-    ended = await trackers.user("ada")
-    clock.ahead_days = 40
-    await trackers.call("DELETE", "/v1/sessions/current", session=ended)
-    clock.ahead_days = 0
-    assert not await is_accepted(trackers, ended)
-
-    await an_hour_ahead_by(400, trackers, clock)
-    assert not await is_accepted(trackers, ended)
-    assert await is_accepted(trackers, await trackers.login("ada"))
-
-
-async def test_a_peer_removed_while_the_clock_was_behind_stays_revoked(
-    trackers: Trackers, clock: Clock
-) -> None:
-    await trackers.user("ada")
-    clock.ahead_days = 2  # This is the correct time in this test.
-    stolen = await trackers.login("ada")
-    peer = await trackers.peer("stolen", stolen)
-    clock.ahead_days = 0
-    assert (
-        await trackers.call("DELETE", f"/v1/peers/{peer}", session=await trackers.login("ada"))
-    ).status == 200
-    clock.ahead_days = 2
-    await next_pruning(trackers, clock)
-    clock.skipped_seconds += 29 * DAY_SECONDS
-    await next_pruning(trackers, clock)
-    assert not await is_accepted(trackers, stolen)
-
-
-async def test_a_sign_out_while_the_clock_was_behind_revokes_a_later_renewal(
-    trackers: Trackers, clock: Clock
-) -> None:
-    first = await trackers.user("ada")
-    peer = await trackers.peer("laptop", first)
-    clock.ahead_days = 2  # This is the correct time in this test.
-    bound = await trackers.call("PUT", f"/v1/peers/{peer}", body={"csr_pem": ""}, session=first, key="")
-    renewed = bound.json["session"]
-    clock.ahead_days = 0
-    assert (await trackers.call("DELETE", "/v1/sessions/current", session=first)).status == 200
-    clock.ahead_days = 2
-    await next_pruning(trackers, clock)
-    clock.skipped_seconds += 29 * DAY_SECONDS
-    await next_pruning(trackers, clock)
-    assert not await is_accepted(trackers, renewed)
-
-
 async def test_token_revocations_are_kept_until_the_lifetime_has_really_elapsed(
     trackers: Trackers, clock: Clock
 ) -> None:
     ada = await trackers.user("ada")
     await trackers.group("crew", ada, {"ben": await trackers.user("ben")})
-    await trackers.call("DELETE", "/v1/groups/crew/members/ben", session=ada)
+    await trackers.call("DELETE", "/v1/groups/crew/members/ben", login=ada)
 
     async def revoked() -> list[str]:
-        reply = await trackers.call("GET", "/v1/groups/crew/revocations", session=ada)
+        reply = await trackers.call("GET", "/v1/groups/crew/revocations", login=ada)
         return [row["user"] for row in reply.json["revocations"]]
 
     clock.ahead_days = 1
@@ -169,10 +123,10 @@ async def test_a_clock_that_is_ahead_for_a_day_does_not_revive_long_lived_tokens
     ada = await trackers.user("ada")
     await trackers.group("boats", ada, {"ben": await trackers.user("ben")})
     reply = await trackers.call(
-        "PATCH", "/v1/groups/boats/settings", body={"token_lifetime_seconds": 3 * DAY_SECONDS}, session=ada
+        "PATCH", "/v1/groups/boats/settings", body={"token_lifetime_seconds": 3 * DAY_SECONDS}, login=ada
     )
     assert reply.status == 200
-    assert (await trackers.call("DELETE", "/v1/groups/boats/members/ben", session=ada)).status == 200
+    assert (await trackers.call("DELETE", "/v1/groups/boats/members/ben", login=ada)).status == 200
     clock.ahead_days = 10
     await next_pruning(trackers, clock)
     for days, kept in ((1, 1), (3, 0)):

@@ -17,10 +17,12 @@ import pytest
 
 from cluster.api.network.acceptor import HandshakeRateLimiter
 from cluster.api.tasks import cancel_and_wait
+from cluster.client.idempotency import new_idempotency_key
 from cluster.http.server import LimitedSite, connections_max
 from cluster.node.certificates.authority import ClusterAuthority, https_context
 from state_machine.commands import PublishVersion
-from testkit.trackers.in_memory import PASSWORD, Trackers, peer_id, running
+from testkit.logins import login_headers, make_login, peer_id, peer_of
+from testkit.trackers.in_memory import PASSWORD, Trackers, running
 from testkit.trackers.node_credentials import Credentials
 from testkit.waiting import until
 
@@ -65,7 +67,7 @@ async def test_new_accounts_from_one_address_are_limited(tmp_path: Path) -> None
         rejected = await trackers.call("POST", "/v1/users", body=body)
         assert (rejected.status, rejected.code) == (429, "rate-limited")
         assert 0 < rejected.json["retry_after_seconds"] <= 100
-        assert (await trackers.call("GET", "/v1/groups", session=sessions[0])).status == 200
+        assert (await trackers.call("GET", "/v1/groups", login=sessions[0])).status == 200
         await trackers.login("ann")
 
 
@@ -73,18 +75,17 @@ async def test_large_requests_of_one_user_are_limited_and_small_ones_are_not(tmp
     async with running(tmp_path, changes={"user_rows_per_second": 1}) as trackers:
         ann = await trackers.user("ann")
         await trackers.group("boats", ann)
-        await trackers.peer("anns", ann)
         for number in range(300):
             await trackers[0].service.write_idempotent(
                 PublishVersion("boats", f"f{number}", "file", 1, 1, 16384, "a" * 64, True, "ann", 0, 0)
             )
         for expected in (200, 503):
-            assert (await trackers.call("GET", "/v1/groups/boats/files", session=ann)).status == expected
+            assert (await trackers.call("GET", "/v1/groups/boats/files", login=ann)).status == expected
         fact = {"group": "boats", "name": "f0", "manifest_id": "a" * 64, "complete": True}
         for count, expected in ((300, 503), (3, 200)):
             body = {"addresses": [], "updates": [fact] * count}
             announced = await trackers.call(
-                "POST", f"/v1/peers/{peer_id('anns')}/announce", body=body, session=ann
+                "POST", f"/v1/peers/{peer_id('anns')}/announce", body=body, login=ann
             )
             assert announced.status == expected
 
@@ -95,12 +96,12 @@ async def test_a_write_flood_by_one_user_is_rejected_without_affecting_others(
     async with running(tmp_path, changes={"user_changes_per_second": 1}) as trackers:
         ann, bob = await trackers.user("ann"), await trackers.user("bob")
         replies = [
-            await trackers.call("POST", "/v1/groups", body={"name": f"g{number}"}, session=ann)
+            await trackers.call("POST", "/v1/groups", body={"name": f"g{number}"}, login=ann)
             for number in range(60)
         ]
         assert [reply.status for reply in replies[:40]] == [200] * 40
         assert replies[-1].status == 429
-        assert (await trackers.call("POST", "/v1/groups", body={"name": "bobs"}, session=bob)).status == 200
+        assert (await trackers.call("POST", "/v1/groups", body={"name": "bobs"}, login=bob)).status == 200
 
 
 async def test_silent_connections_do_not_block_users(tmp_path: Path) -> None:
@@ -161,7 +162,7 @@ async def test_handshakes_are_limited_however_many_networks_connect(
 
 
 @pytest.mark.parametrize(
-    "request_start", [b"", b"POST /v1/sessions HTTP/1.1\r\nHost: x\r\nContent-Length: 50\r\n\r\n{"]
+    "request_start", [b"", b"POST /v1/cluster/joins HTTP/1.1\r\nHost: x\r\nContent-Length: 50\r\n\r\n{"]
 )
 async def test_unauthenticated_clients_cannot_take_user_connection_slots(
     tmp_path: Path, request_start: bytes
@@ -177,12 +178,13 @@ async def test_unauthenticated_clients_cannot_take_user_connection_slots(
                 with suppress(ConnectionError):  # Some connections were already evicted.
                     connection.send(request_start)
             await until(lambda: len(trackers[0].runner.server.connections) <= 20 + users_connections)  # type: ignore[union-attr]
-            assert (await trackers.call("GET", "/v1/sessions/current", session=ana)).status == 200
+            assert (await trackers.call("GET", "/v1/logins/current", login=ana)).status == 200
             async with aiohttp.ClientSession() as newcomer:
                 body = json.dumps({"user": "ana", "password": PASSWORD})
-                headers = {"Content-Type": "application/json"}
+                headers = {"Content-Type": "application/json", "Idempotency-Key": new_idempotency_key()}
+                headers |= login_headers(make_login())
                 async with newcomer.post(
-                    f"{trackers[0].url}/v1/sessions", data=body, headers=headers
+                    f"{trackers[0].url}/v1/logins", data=body, headers=headers
                 ) as response:
                     assert response.status == 200
         finally:
@@ -202,7 +204,7 @@ async def test_the_connection_limit_stays_below_the_file_descriptor_limit(tmp_pa
 async def test_only_valid_peer_addresses_can_be_announced(tmp_path: Path, address: str) -> None:
     async with running(tmp_path) as trackers:  # Without TLS, the scheme must be http.
         ana = await trackers.user("ana")
-        reply = await trackers.announce(await trackers.peer("p", ana), ana, addresses=[address])
+        reply = await trackers.announce(peer_of(ana), ana, addresses=[address])
         assert (reply.status, reply.json["field"]) == (400, "addresses")
 
 
@@ -211,14 +213,12 @@ async def test_one_user_cannot_take_all_watches(tmp_path: Path) -> None:
         ana, ben = await trackers.user("ana"), await trackers.user("ben")
         hub = trackers[0].service.hub
         async with (
-            trackers.http.get(f"{trackers[0].url}/v1/watch", headers={"Authorization": f"Bearer {ana}"}),
-            trackers.http.get(f"{trackers[0].url}/v1/watch", headers={"Authorization": f"Bearer {ana}"}),
+            trackers.http.get(f"{trackers[0].url}/v1/watch", headers=login_headers(ana)),
+            trackers.http.get(f"{trackers[0].url}/v1/watch", headers=login_headers(ana)),
         ):
             await until(lambda: len(hub) == 2)
-            assert (await trackers.call("GET", "/v1/watch", session=ana)).code == "overloaded"
-            async with trackers.http.get(
-                f"{trackers[0].url}/v1/watch", headers={"Authorization": f"Bearer {ben}"}
-            ) as bens:
+            assert (await trackers.call("GET", "/v1/watch", login=ana)).code == "overloaded"
+            async with trackers.http.get(f"{trackers[0].url}/v1/watch", headers=login_headers(ben)) as bens:
                 assert bens.status == 200
 
 
@@ -238,9 +238,9 @@ async def test_failures_of_others_at_the_same_address_do_not_block_a_sign_in(tmp
         await trackers.user("ana")
         for number in range(5):
             body = {"user": f"invented{number}", "password": "wrong"}
-            await trackers.call("POST", "/v1/sessions", body=body, key="")
+            await trackers.call("POST", "/v1/logins", body=body, login=make_login())
         reply = await trackers.call(
-            "POST", "/v1/sessions", body={"user": "invented", "password": "wrong"}, key=""
+            "POST", "/v1/logins", body={"user": "invented", "password": "wrong"}, login=make_login()
         )
         assert reply.code == "rate-limited"
         await trackers.login("ana")
@@ -252,7 +252,7 @@ async def test_incomplete_requests_do_not_take_request_slots(tmp_path: Path) -> 
         try:
             for connection in opened:
                 connection.send(
-                    b"POST /v1/sessions HTTP/1.1\r\nHost: x\r\nContent-Type: application/json\r\n"
+                    b"POST /v1/cluster/joins HTTP/1.1\r\nHost: x\r\nContent-Type: application/json\r\n"
                     b"Content-Length: 50\r\n\r\n{"
                 )
             await trackers.user("ana")

@@ -16,6 +16,7 @@ from cluster.api import types as t
 from cluster.api.certificates import tracker_context
 from cluster.api.network.addresses import host_and_port
 from state_machine.commands import PublishVersion
+from testkit.logins import log_in, make_login
 from testkit.trackers.in_memory import PASSWORD
 from testkit.trackers.processes import Trackers
 
@@ -34,8 +35,8 @@ async def test_unread_responses_use_bounded_memory_and_read_responses_are_comple
     try:
         await trackers.until_ready("n1")
         await trackers.client().register("ada", PASSWORD)
-        session = (await trackers.client().login("ada", PASSWORD)).session
-        ada = trackers.client().with_session(session)
+        login = make_login()
+        ada = await log_in(trackers.client(), "ada", PASSWORD, login)
         since = (await ada.create_group("boats")).revision
         names = ['"' * 250 + f"{number:04}" for number in range(FILES)]  # Quotes double in size in JSON.
         content = {"kind": "file", "size_bytes": 1, "pieces": 1, "piece_bytes": MIB, "manifest_id": "a" * 64}
@@ -55,10 +56,8 @@ async def test_unread_responses_use_bounded_memory_and_read_responses_are_comple
                     unseen.remove(item.events[0].path.rpartition("/")[2])
 
         assert node.process is not None
-        before, tls = node.process.peak_bytes(), tracker_context(trackers.ca)
-        request = (
-            f"GET {path.format(since=since)} HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {session}\r\n\r\n"
-        )
+        before, tls = node.process.peak_bytes(), tracker_context(trackers.ca, (login.file, login.file))
+        request = f"GET {path.format(since=since)} HTTP/1.1\r\nHost: x\r\n\r\n"
         with ExitStack() as held:
             for _ in range(100):
                 connection = held.enter_context(tls.wrap_socket(socket.socket(), server_hostname="127.0.0.1"))

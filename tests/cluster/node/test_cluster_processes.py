@@ -22,6 +22,7 @@ from cluster.node.init import init_join
 from cluster.node.process import EXIT_CONFLICT
 from cluster.service.authority import AuthorityError
 from testkit.invites import new_tracker_invite
+from testkit.logins import log_in
 from testkit.network.ports import free_base_port, free_ports
 from testkit.trackers.processes import Tracker, Trackers
 from testkit.waiting import until
@@ -42,7 +43,7 @@ async def trackers(tmp_path: Path) -> AsyncIterator[Trackers]:
 
 async def sign_in(client: TrackerClient, user: str = "ada") -> TrackerClient:
     await client.register(user, PASSWORD)
-    return client.with_session((await client.login(user, PASSWORD)).session)
+    return await log_in(client, user, PASSWORD)
 
 
 async def group_names(client: TrackerClient) -> set[str]:
@@ -89,12 +90,12 @@ class Writer:
 async def test_nothing_acknowledged_is_lost(trackers: Trackers) -> None:
     me = await sign_in(trackers.client("n1"))
     # A write through one node is immediately visible on another.
-    elsewhere = trackers.client("n2").with_session(me._session)
+    elsewhere = trackers.client("n2").with_login(me._login)
     await elsewhere.create_group("hulls")
-    assert "hulls" in await group_names(trackers.client("n3").with_session(me._session))
+    assert "hulls" in await group_names(trackers.client("n3").with_login(me._login))
 
     # Kill the leader during writes.
-    writer = Writer(trackers.client().with_session(me._session))
+    writer = Writer(trackers.client().with_login(me._login))
     await writer.more(30)
     leader = await trackers.leader()
     trackers.kill(leader)
@@ -108,7 +109,7 @@ async def test_nothing_acknowledged_is_lost(trackers: Trackers) -> None:
     await writer.more(10)
     names = await writer.stop()
     for node_id in trackers.nodes:
-        assert await group_names(trackers.client(node_id).with_session(me._session)) >= names | {"hulls"}
+        assert await group_names(trackers.client(node_id).with_login(me._login)) >= names | {"hulls"}
 
     # Kill all nodes at once.
     trackers.kill()
@@ -116,7 +117,7 @@ async def test_nothing_acknowledged_is_lost(trackers: Trackers) -> None:
         await me.with_timeout(0.5).whoami()
     await trackers.start()
     for node_id in trackers.nodes:
-        again = trackers.client(node_id).with_session(me._session)
+        again = trackers.client(node_id).with_login(me._login)
         assert (await again.whoami()).user == "ada", "sessions outlive the cluster's restart"
         assert await group_names(again) >= names | {"hulls"}
 
@@ -171,7 +172,7 @@ async def test_a_fourth_node_joins_by_invite_and_is_removed(trackers: Trackers, 
 
     trackers.nodes["n4"] = Tracker(load_config(folder, environment={}))
     await trackers.start("n4")
-    new = trackers.client("n4").with_session(me._session)
+    new = trackers.client("n4").with_login(me._login)
     assert "before" in await group_names(new)
     await new.create_group("through-n4")
 
@@ -184,7 +185,7 @@ async def test_a_fourth_node_joins_by_invite_and_is_removed(trackers: Trackers, 
     await until(counted, DEADLINE_SECONDS, "n4 counts")
     # The new node votes: with one of the first three down, three of four still form a majority.
     trackers.kill("n1")
-    await trackers.client("n2", "n3", "n4").with_session(me._session).create_group("without-n1")
+    await trackers.client("n2", "n3", "n4").with_login(me._login).create_group("without-n1")
     await trackers.start("n1")
 
     await operator.with_timeout(30).remove_node("n4")
@@ -195,7 +196,7 @@ async def test_a_fourth_node_joins_by_invite_and_is_removed(trackers: Trackers, 
     assert "removed" in removed.log.read_text().splitlines()[-1], "it says why it ended"
     status = await trackers.client("n1", "n2", "n3").status()
     assert sorted(node.id for node in status.nodes) == ["n1", "n2", "n3"]
-    assert await group_names(trackers.client().with_session(me._session)) >= {
+    assert await group_names(trackers.client().with_login(me._login)) >= {
         "before",
         "through-n4",
         "without-n1",
@@ -210,7 +211,7 @@ async def test_lagging_node_does_not_reject_valid_requests(trackers: Trackers) -
         await me.create_group(f"g{number}")
     trackers.nodes["n3"].start()
     await until(lambda: trackers.nodes["n3"].is_serving, DEADLINE_SECONDS, "n3 serves")
-    late = trackers.client("n3").with_session(me._session)
+    late = trackers.client("n3").with_login(me._login)
     assert (await late.whoami()).user == "ada"
     assert len(await group_names(late)) == 200
 

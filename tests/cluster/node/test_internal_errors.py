@@ -20,6 +20,7 @@ from cluster.raft.recovery.stopped_folder import read_folder
 from cluster.raft.storage.journal_format import Identity
 from state_machine.commands import CreateGroup
 from state_machine.machine import RULES, StateMachine
+from testkit.logins import log_in
 from testkit.state_digest import state_digest
 from testkit.trackers.faulty_rule import FAULTY, plant_bug
 from testkit.trackers.processes import PROGRAM, Tracker, Trackers
@@ -47,7 +48,7 @@ async def start_with_bugs(trackers: Trackers, bugs: dict[str, str]) -> None:
 
 async def signed_in(trackers: Trackers, node_id: str) -> TrackerClient:
     client = trackers.client(node_id)
-    return client.with_session((await client.login("ana", PASSWORD)).session)
+    return await log_in(client, "ana", PASSWORD)
 
 
 async def metric(trackers: Trackers, node_id: str, name: str) -> float:

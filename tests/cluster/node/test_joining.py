@@ -37,6 +37,7 @@ from cluster.service.authority import AuthorityError
 from cluster.service.service import Service
 from state_machine import commands as c
 from state_machine.schema.invites import Issuer, TrackerGrant
+from testkit.logins import make_login
 from testkit.network.ports import free_ports
 from testkit.trackers.in_memory import running
 from testkit.waiting import until
@@ -121,8 +122,9 @@ async def inviter(authority: NodeAuthority, tmp_path: Path) -> AsyncIterator[Inv
 async def test_invite_admits_one_key_and_allows_retries(inviter: Inviter) -> None:
     invite, key = await inviter.invite(), certs.new_key()
     for user in ("ben", "cho"):
-        account = t.NewAccount(user=user, password="any-password")
-        answer = await inviter.client.join_node(join_body(invite, key=key, account=account))
+        answer = await inviter.client.with_login(make_login()).join_node(
+            join_body(invite, key=key, user=user)
+        )
         certificate = certs.parse_certificate(answer.certificate_pem)
         assert certs.identity_in_certificate(certificate, certs.NODE_URI) == "n2"
         assert certs.spki(certificate.public_key()) == certs.spki(key.public_key())

@@ -12,6 +12,7 @@ import pytest
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
 from state_machine.cluster_version import CLUSTER_VERSION_MAX, UnsupportedClusterVersionError
+from testkit.logins import log_in
 from testkit.trackers.next_version import NEW_COMMAND_PREFIX, NEXT_LEVEL, as_next_version
 from testkit.trackers.processes import PROGRAM, READY_SECONDS, Trackers
 from testkit.waiting import eventually, until
@@ -32,9 +33,7 @@ async def trackers(tmp_path: Path) -> AsyncIterator[Trackers]:
 
 
 async def signed_in(trackers: Trackers, *node_ids: str) -> TrackerClient:
-    client = trackers.client(*node_ids)
-    client.replace_session((await client.login("ana", PASSWORD)).session)
-    return client
+    return await log_in(trackers.client(*node_ids), "ana", PASSWORD)
 
 
 async def upgrade(trackers: Trackers, node_id: str) -> None:

@@ -16,11 +16,12 @@ from urllib.parse import quote
 
 import pytest
 
-from cluster.api import certificates
+from cluster.api.logins import Login
 from cluster.api.routes import ROUTES
 from state_machine.commands import PublishVersion
 from state_machine.schema.names import NAME_SCHEMA, name_error
 from state_machine.schema.operations import Access
+from testkit.logins import log_in, make_login, peer_of
 from testkit.trackers.in_memory import PASSWORD, file_body, running
 from testkit.trackers.processes import Trackers
 
@@ -59,17 +60,15 @@ async def populate(trackers: Trackers) -> dict[str, str]:
     client = trackers.client()
     for user in ("ana", "ben"):
         await client.register(user, PASSWORD)
-    session, of_ben = [(await client.login(user, PASSWORD)).session for user in ("ana", "ben")]
-    ana, key = client.with_session(session), certificates.new_key()
-    peer_id = certificates.peer_id_from_key(key.public_key())
-    await ana.put_peer(peer_id, certificates.make_csr(key, peer_id))
+    login = make_login()
+    ana, ben = await log_in(client, "ana", PASSWORD, login), await log_in(client, "ben", PASSWORD)
     await ana.create_group("crew")
     for name in ("film", "spare"):
         await ana.publish_file(PublishVersion("crew", name, **file_body()))
-    await client.with_session(of_ben).request_join("crew")
+    await ben.request_join("crew")
     return {
-        "SESSION": session,
-        "PEER_ID": peer_id,
+        "LOGIN_FILE": str(login.file),
+        "PEER_ID": peer_of(login),
         "MANIFEST_ID": file_body()["manifest_id"],
     }
 
@@ -112,22 +111,21 @@ async def test_the_tracker_conforms_to_its_openapi_document(
         assert done.returncode == 0
         assert f"Tested: {len(names)}" in done.stdout
 
+    certificate = f"--request-cert={variables['LOGIN_FILE']}"
     if caller == "anonymous":
         await run(routes(Access.OPEN, Access.INVITE))
         await run(
-            routes(Access.SESSION, Access.OPERATOR), "--phases=fuzzing", "--mode=positive", "--max-examples=1"
+            routes(Access.LOGIN, Access.OPERATOR), "--phases=fuzzing", "--mode=positive", "--max-examples=1"
         )
     elif caller == "user, briefly":
-        header = f"--header=Authorization: Bearer {variables['SESSION']}"
         await run(
-            routes(Access.SESSION) - STREAMS - {"logout"}, header, "--phases=fuzzing", "--max-examples=4"
+            routes(Access.LOGIN) - STREAMS - {"log_out"}, certificate, "--phases=fuzzing", "--max-examples=4"
         )
     elif caller == "user":
-        header = f"--header=Authorization: Bearer {variables['SESSION']}"
-        await run(routes(Access.SESSION) - STREAMS - {"logout"}, header)
-        ana = trackers.client().with_session(variables["SESSION"])
+        await run(routes(Access.LOGIN) - STREAMS - {"log_out"}, certificate)
+        ana = trackers.client().with_login(Login.load(Path(variables["LOGIN_FILE"])))
         await ana.show_file("crew", "film")  # The user still has access.
-        await run({"logout"}, header)
+        await run({"log_out"}, certificate)
     else:
         await run(
             routes(Access.OPERATOR),
@@ -152,7 +150,7 @@ async def test_every_printable_character_of_a_name_passes_through_a_path(tmp_pat
         await trackers.group("crew", ana)
         for name in (f"a{chr(code)}z" for code in range(32, 127) if chr(code) != "/"):
             reply = await trackers.call(
-                "PUT", f"/v1/groups/crew/files/{quote(name)}", body=file_body(), session=ana
+                "PUT", f"/v1/groups/crew/files/{quote(name)}", body=file_body(), login=ana
             )
             assert reply.status == 200, (name, reply.code)
             assert reply.json["file"]["name"] == name

@@ -18,8 +18,9 @@ from state_machine.rules.devices import peers
 from state_machine.schema.invites import AccountGrant
 from state_machine.state.state import State
 from testkit.invites import access_key, account_invite
+from testkit.logins import peer_id
 from testkit.state_digest import state_digest
-from testkit.trackers.in_memory import Trackers, manifest_id, peer_id, running
+from testkit.trackers.in_memory import Trackers, manifest_id, running
 from testkit.waiting import until
 
 NOW_MS = 1_800_000_000_000
@@ -110,7 +111,7 @@ async def test_a_failing_sweep_does_not_hold_up_the_others(
         )
         bug.setitem(RULES, c.SweepFiles, failing(sweep_files, lambda _, sweep, __: sweep.group == "stuck"))
         # Create the failing sweep marks first.
-        await write(trackers, *(c.RemovePeer(peer, "ann", NOW_MS, NOW_MS, NOW_MS) for peer in PEERS[:3]))
+        await write(trackers, *(c.RemovePeer(peer, "ann", NOW_MS, NOW_MS) for peer in PEERS[:3]))
         await write(trackers, *(c.DeleteGroup(group, "ann", NOW_MS, NOW_MS) for group in ("stuck", "a", "b")))
         await until(
             lambda: keys(state.deleted_groups) == ["stuck"] and keys(state.swarm_tombstones) == PEERS[:1]

@@ -15,6 +15,7 @@ from hypothesis import strategies as st
 from cluster.service.peers.leases import ROUNDS_PER_LEASE, SLICE_SECONDS, Expiry, LeaseTimer, Renewals
 from cluster.service.service import Service
 from state_machine.commands import ExpirePeers, RenewPeers
+from testkit.logins import peer_of
 from testkit.trackers.in_memory import Trackers, file_body, manifest_id, running
 from testkit.waiting import until
 
@@ -158,8 +159,8 @@ QUICK = {"lease_seconds": 0.4, "announce_seconds": 0.1, "renew_seconds": 0.05}
 async def _seeding(trackers: Trackers) -> tuple[str, str]:
     anna = await trackers.user("anna")
     await trackers.group("boats", anna)
-    await trackers.call("PUT", "/v1/groups/boats/files/hull", body=file_body(), session=anna)
-    peer = await trackers.peer("anna's", anna)
+    await trackers.call("PUT", "/v1/groups/boats/files/hull", body=file_body(), login=anna)
+    peer = peer_of(anna)
     fact = {"group": "boats", "name": "hull", "manifest_id": manifest_id("a"), "complete": True}
     assert (await trackers.announce(peer, anna, whole=True, updates=[fact])).status == 200
     return anna, peer
@@ -195,7 +196,7 @@ async def test_heartbeats_to_any_node_renew_a_lease_and_silence_expires_it(
                 await asyncio.sleep(0.01)
         revisions = {node.machine.revision for node in trackers.nodes}
         assert len(revisions) == 1, "the lease expires at the same revision on every node"
-        swarm = await trackers.call("GET", "/v1/groups/boats/files/hull/swarm", session=anna, node=1)
+        swarm = await trackers.call("GET", "/v1/groups/boats/files/hull/swarm", login=anna, node=1)
         assert swarm.json["peers"] == []
         reply = await trackers.announce(peer, anna, addresses=[], node=2)
         assert reply.json["needs_full_announcement"], "an expired peer must announce its complete list"

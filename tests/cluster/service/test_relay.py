@@ -15,7 +15,7 @@ import pytest
 from cluster.service.peers.relay import UNSENT_TICKETS_MAX, Relay, WaitingPeer
 from cluster.service.problems import ProblemError
 from cluster.service.settings import ServiceSettings
-from testkit.trackers.in_memory import peer_id
+from testkit.logins import peer_id
 
 ADAS = peer_id("ada's")
 Connect = Callable[[bytes], Awaitable[socket.socket]]

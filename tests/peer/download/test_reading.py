@@ -307,7 +307,7 @@ async def test_a_revocation_ends_a_stream_of_cached_bytes(
         await devices.add("ada"),
         InviteLink("key", "boats", "https://unused:1", new_secret(), new_secret()),
     )
-    await devices.trackers.access_key("boats", devices.owner_session, key.secret)
+    await devices.trackers.access_key("boats", devices.owner_login, key.secret)
     ben = await (devices.sign_in(ANY_KEY, str(key)) if has_key else devices.add("ben"))
     data = await shared(ada, tmp_path / "hull.bin", os.urandom(2 * MIB))
     entry = await stat(ben)
@@ -317,7 +317,7 @@ async def test_a_revocation_ends_a_stream_of_cached_bytes(
         await asyncio.to_thread(ben.internals.engine.store.cache.flush)
         assert cached_bytes(ben) == len(data)
         path = "/v1/invites/key/ci?group=boats" if has_key else "/v1/groups/boats/members/ben"
-        assert (await devices.trackers.call("DELETE", path, session=devices.owner_session)).status == 200
+        assert (await devices.trackers.call("DELETE", path, login=devices.owner_login)).status == 200
         await until(lambda: not any(ben.internals.engine.store.cache.folder.glob("*")))
         with pytest.raises(DeniedError):
             await anext(blocks)

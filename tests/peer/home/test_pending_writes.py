@@ -83,14 +83,14 @@ async def _nothing(devices: Devices) -> None:
 
 
 async def _asks(devices: Devices) -> None:
-    session = await devices.trackers.user("zoe")
-    reply = await devices.trackers.call("POST", "/v1/groups/boats/join-requests", session=session)
+    login = await devices.trackers.user("zoe")
+    reply = await devices.trackers.call("POST", "/v1/groups/boats/join-requests", login=login)
     assert reply.status == 200
 
 
 async def _is_member(devices: Devices) -> None:
     await _asks(devices)
-    await devices.trackers.member("boats", "zoe", "accept", devices.owner_session)
+    await devices.trackers.member("boats", "zoe", "accept", devices.owner_login)
 
 
 @pytest.mark.parametrize(
@@ -210,9 +210,9 @@ async def test_a_write_whose_key_the_trackers_have_forgotten_is_sent_with_a_new_
     monkeypatch.setattr(limits, "CACHED_REQUESTS_MAX", 2)
     database = StateDatabase(tmp_path / "state.db")
     database.put_pending("ada/create/hulls", new_idempotency_key(), b"")
-    session = await devices.trackers.user("ada")
+    login = await devices.trackers.user("ada")
     urls = [node.url for node in devices.trackers.nodes]
-    async with TrackerClient(urls, insecure=True, session=session, write_deadline_seconds=5) as client:
+    async with TrackerClient(urls, insecure=True, login=login, write_deadline_seconds=5) as client:
         for number in range(4):
             await client.create_group(f"g{number}")
         done = await PendingWrites(database).run_once(

@@ -222,7 +222,7 @@ async def test_an_access_key_waits_although_its_own_copy_is_not_counted(
     await crew.add_replica("ben")
     await crew["ben"].stop()
     key = InviteLink("key", "boats", "https://unused:1", new_secret(), new_secret())
-    await crew.trackers.access_key("boats", crew.devices.owner_session, key.secret, write=True)
+    await crew.trackers.access_key("boats", crew.devices.owner_login, key.secret, write=True)
     runner = await crew.devices.sign_in(ANY_KEY, str(key), home=crew.directory / "ci", machine="ci")
     events: list[Progress] = []
     model = write(crew.directory / "model", weights=b"1")

@@ -174,7 +174,7 @@ async def test_losing_access_deletes_nothing_on_a_replica(crew: Crew, end: str) 
     _, second = await crew.share_two_versions()
     before = stored_contents(folder)
     path = f"/v1/groups/boats/{end}".removesuffix("/")
-    assert (await crew.trackers.call("DELETE", path, session=crew.devices.owner_session)).status == 200
+    assert (await crew.trackers.call("DELETE", path, login=crew.devices.owner_login)).status == 200
     await crew.until_reason("ben", "access-lost")
     await fails("usage", crew["ben"].files.forget("boats"))  # It finds nothing that it may remove.
     crew.advance_clock("ben", 100 * DAY_SECONDS)

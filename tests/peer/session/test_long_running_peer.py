@@ -14,51 +14,13 @@ from unittest.mock import Mock
 import pytest
 
 from peer.home.home import Home
-from peer.home.identity import Identity, SignIn, load_sign_in
+from peer.home.saved_login import load_login
 from peer.sync.scan.comparison import Comparison
 from peer.sync.state.local_state import Observation
-from testkit.files import random_file
-from testkit.peers.devices import Device, Devices, fails, fast, running_devices
-from testkit.waiting import eventually, until
+from testkit.peers.devices import Devices, fails, fast
+from testkit.waiting import until
 from trimaran.errors import TrimaranError
 from trimaran.reports import State
-
-
-def session_of(device: Device) -> str:
-    sign_in = load_sign_in(device.home)
-    assert sign_in is not None
-    return sign_in.session
-
-
-async def test_a_peer_stays_logged_in_for_longer_than_a_session_lasts(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    # This leaves enough time on a slow machine.
-    monkeypatch.setattr("peer.home.identity.RENEW_AT_FRACTION", 0.1)
-    async with running_devices(tmp_path, 1, session_seconds=6.0) as devices:
-        ada = await devices.add("ada", timings=fast(certify_seconds=0.0, tracker_check_seconds=0.05))
-        first = session_of(ada)
-        await ada.share(random_file(tmp_path / "hull.bin", 4))
-        await eventually(
-            lambda: devices.trackers.call("GET", "/v1/sessions/current", session=first),
-            lambda reply: reply.status != 200,
-        )
-        await ada.share(tmp_path / "hull.bin", name="again.bin")
-        await ada.restart()
-        assert (await ada.call(lambda client: client.account.whoami())).user == "ada"
-
-
-def test_the_session_of_a_user_who_logged_out_is_not_renewed(tmp_path: Path) -> None:
-    identity = Identity(Home(tmp_path), None, insecure=True)
-    signed_in = SignIn("ada", "first", "2026-01-01T00:00:00Z")
-    identity.set_sign_in(signed_in)
-    assert identity.renewal_in_seconds() == 0
-    assert identity.renew_session(signed_in, "second", "2126-01-01T00:00:00Z")
-    assert identity.renewal_in_seconds() > 0
-    before = identity.sign_in
-    identity.set_sign_in(None)
-    assert not identity.renew_session(before, "third", "2126-01-01T00:00:00Z")
-    assert Identity(Home(tmp_path), None, insecure=True).sign_in is None
 
 
 async def test_unneeded_manifests_are_deleted(
@@ -190,8 +152,8 @@ async def test_the_transfer_list_shows_that_nothing_is_seeded_after_the_session_
     ada = await devices.add("ada")
     (tmp_path / "hull.bin").write_bytes(b"hull")
     await ada.share(tmp_path / "hull.bin", "boats")
-    # A new password would also end the session.
-    await devices.trackers.call("DELETE", "/v1/sessions/current", session=session_of(ada))
+    # A new password would also end the login.
+    await devices.trackers.call("DELETE", "/v1/logins/current", login=load_login(ada.home))
     (row,) = await ada.until_transfers(lambda rows: rows[0].state is not State.COMPLETE)
     assert (row.state, row.reason_code) == (State.WAITING, "session-ended")
 
@@ -202,8 +164,8 @@ async def test_a_synced_folder_is_blocked_after_the_session_has_ended(
     ada = await devices.add("ada")
     await ada.sync.add("boats", tmp_path / "synced")
     await ada.until_sync(lambda folder: folder.sync_state == "up-to-date")
-    await devices.trackers.call("DELETE", "/v1/sessions/current", session=session_of(ada))
-    await until(lambda: ada.internals.engine.agent.credentials.session_error is not None)
+    await devices.trackers.call("DELETE", "/v1/logins/current", login=load_login(ada.home))
+    await until(lambda: ada.internals.engine.agent.credentials.login_error is not None)
     (folder,) = await ada.sync.list()
     assert (folder.sync_state, folder.reason_code) == ("blocked", "session-ended")
 

@@ -14,6 +14,7 @@ import pytest
 
 from cluster.api import certificates
 from cluster.api.certificate_authority import PEER_DAYS, PeerAuthority, utc_now
+from peer.home.saved_login import load_login
 from testkit.peers.piece_requester import WHOLE_PIECE, PieceRequester
 from testkit.peers.tls_devices import TlsDevices
 from testkit.waiting import until
@@ -105,7 +106,7 @@ async def test_a_revocation_reaches_a_seeder_whose_tracker_has_failed(
     shared = await ada.share(source, "boats")
     others = {"none": "ben", "paused": "cleo", "killed": "dora"}
     members = {user: await tls_devices.add(user, first=leader) for user in others.values()}
-    kicker = tls_devices.trackers.client(leader).with_session(tls_devices.sessions["ada"])
+    kicker = tls_devices.trackers.client(leader).with_login(load_login(ada.home))
     for trouble, user in others.items():
         other = members[user]
         token = await tls_devices.token(other, leader)

@@ -1,55 +1,129 @@
-"""A running peer stays logged in when the tracker that signed its session is removed, and a thief does not."""
+"""The disk of a removed tracker can impersonate it to devices that are offline, but gains no access from them."""
 
 from __future__ import annotations
 
+import ssl
+from contextlib import AsyncExitStack
 from pathlib import Path
+from typing import NamedTuple
 
-import jwt
+import aiohttp
 import pytest
+from aiohttp import web
+from cryptography import x509
+from msgspec.structs import replace
 
+from cluster.api import certificates
+from cluster.api.certificate_authority import CLIENT, certificate_to_pem
+from cluster.api.logins import PUBLIC_CA, Login
 from cluster.client.ca_rotation import rotate_ca
-from cluster.client.errors import ApiProblem, Unavailable
-from peer.home.identity import load_sign_in
-from testkit.peers.devices import fast
+from cluster.client.errors import Unavailable
+from cluster.node.certificates.authority import https_context
+from state_machine.schema.names import ANY_KEY
+from testkit.logins import login_headers
+from testkit.peers.devices import GROUP, Device
 from testkit.peers.tls_devices import PASSWORD, TlsDevices
 from testkit.waiting import until
+from trimaran.errors import DeniedError
 
 
-async def test_another_tracker_signs_the_session(tls_devices: TlsDevices) -> None:
-    trackers = tls_devices.trackers
-    ada = await tls_devices.add("ada", timings=fast(certify_seconds=0.1))
-    await ada.share(Path(__file__))
-    client = trackers.client().with_session(tls_devices.sessions["ada"])
-    nodes = {key.key_id: key.node_id for key in (await client.list_signing_keys()).keys}
+class Received(NamedTuple):
+    method: str
+    path: str
+    headers: dict[str, str]
+    body: bytes
+    certificate: bytes
 
-    def signer() -> str:
-        sign_in = load_sign_in(ada.home)
-        assert sign_in is not None
-        return nodes[jwt.get_unverified_header(sign_in.session)["kid"]]
 
-    removed = signer()
-    others = [node for node in trackers.nodes if node != removed]
-    await trackers.terminate(removed)
-    await trackers.client(*others, operator=True).remove_node(removed)
-    await until(lambda: signer() != removed, 20)
+class Impostor:
+    """Records requests. It first plays a tracker without a quorum, and then one that rejects every login."""
+
+    def __init__(self) -> None:
+        self.received: list[Received] = []
+        self.problem = {"status": 503, "code": "unavailable"}
+
+    async def respond(self, request: web.BaseRequest) -> web.Response:
+        der = certificates.remote_certificate_der(request.get_extra_info("ssl_object"))
+        self.received.append(
+            Received(request.method, request.path_qs, dict(request.headers), await request.read(), der)
+        )
+        return web.json_response(
+            self.problem | {"type": "-", "title": "-", "detail": "-", "outcome": "definite", "node": "n3"},
+            status=int(self.problem["status"]),
+            content_type="application/problem+json",
+        )
+
+
+def with_copied_claims(der: bytes, ca: Path | None, file: Path) -> ssl.SSLContext:
+    """Return a context whose certificate has the claims of a received one, for a key that the thief has."""
+    names = x509.load_der_x509_certificate(der).extensions.get_extension_for_class(
+        x509.SubjectAlternativeName
+    )
+    key = certificates.new_key()
+    copy = PUBLIC_CA.issue(key.public_key(), "x", names=list(names.value), usages=[CLIENT], days=1, now=None)
+    file.write_bytes(certificates.key_pem(key) + certificate_to_pem(copy).encode())
+    return certificates.tracker_context(ca, (file, file))
 
 
 @pytest.mark.slow
-async def test_a_ca_rotation_ends_the_sessions_of_a_removed_tracker(tls_devices: TlsDevices) -> None:
-    trackers = tls_devices.trackers
-    ada = await tls_devices.add("ada", first="n3", timings=fast(certify_seconds=600.0))
+async def test_nothing_that_an_impostor_receives_works_at_the_cluster(
+    tls_devices: TlsDevices, tmp_path: Path
+) -> None:
+    trackers, stolen = tls_devices.trackers, tls_devices.trackers.nodes["n3"].config
+    (old_ca := tmp_path / "old-ca.pem").write_bytes(stolen.folder.ca.read_bytes())
+    ada = await tls_devices.add("ada", ca=old_ca)
     await ada.share(Path(__file__))
-    # The thief of n3 could sign such a session for any user.
-    forged = (await trackers.client("n3").login("ada", PASSWORD)).session
-    await trackers.terminate("n3")
-    operator = trackers.client("n1", "n2", operator=True)
-    await operator.remove_node("n3")
+    key = str((await ada.call(lambda client: client.keys.create(GROUP, "fleet"))).key)
+    server = Device(replace(ada.settings, home=tmp_path / "server"), ANY_KEY, key, "server")
+    async with AsyncExitStack() as stack:
+        stack.push_async_callback(server.stop)
+        await server.start()
+        for device in (ada, server):
+            await device.stop()
+        await trackers.terminate("n3")
+        operator = trackers.client("n1", "n2", operator=True)
+        await operator.remove_node("n3")
+        await rotate_ca(operator, lambda note: None, is_planned=True)
 
-    await rotate_ca(operator, lambda note: None)
-    with pytest.raises(ApiProblem) as rejection:
-        await trackers.client("n1").with_session(forged).whoami()
-    assert (rejection.value.code, rejection.value.problem.field) == ("unauthenticated", "kid")
-    await tls_devices.token(ada, "n1")  # The running peer has renewed its session in time.
+        impostor = Impostor()
+        runner = web.ServerRunner(web.Server(impostor.respond), shutdown_timeout=0.1)
+        await runner.setup()
+        stack.push_async_callback(runner.cleanup)
+        tls = https_context(stolen.folder.ca, stolen.folder.certificate, stolen.folder.key)
+        await web.TCPSite(runner, stolen.http_listen.host, stolen.http_listen.port, ssl_context=tls).start()
+        for device in (ada, server):
+            (device.home / "cluster.json").rename(device.home / "other-trackers")  # They are unreachable.
+            impostor.problem, seen = {"status": 503, "code": "unavailable"}, len(impostor.received)
+            await device.start(trackers=(stolen.http,))
+            await until(lambda seen=seen: any(sent.method == "PUT" for sent in impostor.received[seen:]))
+            impostor.problem = {"status": 401, "code": "unauthenticated", "field": "kid"}
+            await until(lambda device=device: device.internals.engine.agent.credentials.login_error)
+            await device.stop()
+            with pytest.raises(DeniedError):  # A restart does not log in again either.
+                await device.call_stopped(lambda client: client.start())
+            (device.home / "other-trackers").rename(device.home / "cluster.json")
+
+        assert len({sent.certificate for sent in impostor.received} - {b""}) == 2
+        assert not [secret for secret in (PASSWORD, key.split("/")[-2]) if secret in repr(impostor.received)]
+        http = await stack.enter_async_context(aiohttp.ClientSession())
+        for sent in {sent[:2] + sent[4:]: sent for sent in impostor.received}.values():
+            if sent.path == "/v1/status":
+                continue
+            headers = sent.headers | login_headers(Login(Path(), sent.certificate))
+            anonymous = certificates.tracker_context(trackers.ca)
+            for context in (
+                anonymous,
+                with_copied_claims(sent.certificate, trackers.ca, tmp_path / "copy.pem"),
+            ):
+                async with http.request(
+                    sent.method, trackers.urls[0] + sent.path, headers=headers, data=sent.body, ssl=context
+                ) as response:
+                    assert response.status == 401, sent.path
+
+        # The devices still work once they reach the cluster.
+        for device in (ada, server):
+            await device.start(trackers=tuple(trackers.urls[:2]))
+            await tls_devices.token(device, "n1")
 
     # The thief has the old CA's key, so only pinned node keys keep the new one from an impostor.
     pinned, nodes = trackers.client("n1"), (await operator.list_nodes()).nodes

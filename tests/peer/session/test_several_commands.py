@@ -15,7 +15,7 @@ import pytest
 
 import trimaran
 from peer.daemon.lifecycle import Daemon
-from peer.home.identity import load_sign_in
+from peer.home.saved_login import load_login
 from testkit.peers.devices import Device, Devices, fails
 from testkit.trackers.in_memory import PASSWORD
 from testkit.waiting import until
@@ -154,9 +154,7 @@ async def test_a_complete_file_stays_complete_when_its_user_is_removed_from_the_
 ) -> None:
     _, ben = two
     await ben.get("boats/hull.bin", tmp_path / "there")
-    reply = await devices.trackers.call(
-        "DELETE", "/v1/groups/boats/members/ben", session=devices.owner_session
-    )
+    reply = await devices.trackers.call("DELETE", "/v1/groups/boats/members/ben", login=devices.owner_login)
     assert reply.status == 200, reply.body
     (row,) = await ben.until_transfers(lambda rows: rows[0].state is not State.COMPLETE)
     assert (row.state, row.done_bytes, row.is_group_lost) == (State.WAITING, SIZE, True)
@@ -302,9 +300,9 @@ async def test_logging_in_through_a_running_peer_keeps_its_socket(devices: Devic
     socket_file = (ada.home / "control.sock").stat().st_ino
     with CommandClient(ada.options) as client:
         for _ in range(2):
-            before = load_sign_in(ada.home)
+            before = load_login(ada.home)
             await in_thread(client.account.login, "ada", PASSWORD)
-            assert load_sign_in(ada.home) != before
+            assert load_login(ada.home) != before
     assert (ada.home / "control.sock").stat().st_ino == socket_file
 
 

@@ -167,7 +167,7 @@ async def test_a_restarted_peer_shares_again_without_hashing(devices: Devices, t
 
     async def listed(name: str) -> list[bool]:
         path = f"/v1/groups/boats/files/{name}/swarm"
-        swarm = await devices.trackers.call("GET", path, session=devices.owner_session)
+        swarm = await devices.trackers.call("GET", path, login=devices.owner_login)
         return [peer["complete"] for peer in swarm.json["peers"]]
 
     # Some chunks of the edited file may still be right.
@@ -337,7 +337,7 @@ async def test_unshare_withdraws_the_peer_and_keeps_the_file(devices: Devices, t
     await ada.share(source, "boats")
     await ada.unshare("boats/hull.bin", force=True)
     swarm = await devices.trackers.call(
-        "GET", "/v1/groups/boats/files/hull.bin/swarm", session=devices.owner_session
+        "GET", "/v1/groups/boats/files/hull.bin/swarm", login=devices.owner_login
     )
     assert swarm.json["peers"] == []
     assert source.exists()

@@ -116,7 +116,7 @@ async def test_a_file_removed_from_its_group_is_removed_from_the_cache(
     await ben.share(small, "boats")
     await ben.until_cached("hull.bin", seeder=ada)
     reply = await devices.trackers.call(
-        "DELETE", "/v1/groups/boats/files/hull.bin", session=devices.owner_session
+        "DELETE", "/v1/groups/boats/files/hull.bin", login=devices.owner_login
     )
     assert reply.status == 200
     await ada.share(small, name="later.bin")
@@ -248,9 +248,9 @@ async def test_a_queued_share_does_not_go_to_another_group_of_the_same_name(
     await ada.stop()
     await reachable(devices.trackers)
     assert (
-        await devices.trackers.call("DELETE", "/v1/groups/boats", session=devices.owner_session)
+        await devices.trackers.call("DELETE", "/v1/groups/boats", login=devices.owner_login)
     ).status == 200
-    await devices.trackers.group("boats", devices.owner_session)
+    await devices.trackers.group("boats", devices.owner_login)
     await ada.start()
     assert await rejected_shares(ada) == {"plan": "group-replaced"}
     assert not await ada.ls("boats")

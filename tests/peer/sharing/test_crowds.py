@@ -19,8 +19,8 @@ from peer.strategy.head_start import MANIFEST, SECONDS_MAX, HeadStart
 from peer.swarm.peer_exchange import PeerExchange, PexFrame, encode
 from state_machine import queries
 from state_machine.schema.views import SwarmPeer
+from testkit.logins import peer_id
 from testkit.peers.devices import Devices, fast
-from testkit.trackers.in_memory import peer_id
 from testkit.waiting import until
 
 

@@ -69,17 +69,15 @@ async def publish_bait(seeder: FakeSeeder, manifest: Manifest, tmp_path: Path) -
 async def delete_group(devices: Devices) -> None:
     """Delete `boats`. The next user that `devices` registers creates a new group with this name."""
     assert (
-        await devices.trackers.call("DELETE", "/v1/groups/boats", session=devices.owner_session)
+        await devices.trackers.call("DELETE", "/v1/groups/boats", login=devices.owner_login)
     ).status == 200
-    devices.owner_session = ""
+    del devices.owner_login
 
 
 async def admit(devices: Devices, user: str) -> None:
-    session = await devices.trackers.login(user)
-    assert (
-        await devices.trackers.call("POST", "/v1/groups/boats/join-requests", session=session)
-    ).status == 200
-    await devices.trackers.member("boats", user, "accept", devices.owner_session)
+    login = await devices.trackers.login(user)
+    assert (await devices.trackers.call("POST", "/v1/groups/boats/join-requests", login=login)).status == 200
+    await devices.trackers.member("boats", user, "accept", devices.owner_login)
 
 
 async def until_removed(device: Device) -> None:
@@ -215,7 +213,7 @@ async def test_the_records_of_a_lost_group_can_be_removed_and_the_files_stay(
         await ben.share(source, name=name)
     if not is_running:
         await ben.stop()
-    await devices.trackers.call("DELETE", ended, session=devices.owner_session)
+    await devices.trackers.call("DELETE", ended, login=devices.owner_login)
     if not is_running:
         await ben.start()
     if not is_running or ended.endswith("ben"):
@@ -241,9 +239,7 @@ async def test_the_records_of_a_current_group_are_not_removed(
 
 
 async def remove(devices: Devices, name: str) -> None:
-    reply = await devices.trackers.call(
-        "DELETE", f"/v1/groups/boats/files/{name}", session=devices.owner_session
-    )
+    reply = await devices.trackers.call("DELETE", f"/v1/groups/boats/files/{name}", login=devices.owner_login)
     assert reply.status == 200
 
 

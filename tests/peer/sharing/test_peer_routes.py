@@ -28,7 +28,7 @@ from one_seeder import PIECE, piece_server
 from cluster.api import certificates
 from cluster.api.certificate_authority import PeerAuthority
 from cluster.api.durable_files import write_durably
-from cluster.api.tokens import Claims, SessionClaims, VerifyingKey, sign_session, sign_token
+from cluster.api.tokens import Claims, VerifyingKey, sign_token
 from cluster.node.certificates.authority import ClusterAuthority
 from peer.sharing.server import MANIFESTS_PER_USER_MAX, PieceServer
 from peer.swarm.authorization import Authorizer
@@ -214,10 +214,6 @@ async def test_an_unauthorized_peer_learns_nothing(here: Here) -> None:
     parties = here.parties
     here.access.revocations.add("boats", EPOCH + 1, user="carl")
     later, past = now_ms() + 600_000, now_ms() - 1000
-    session = sign_session(
-        SessionClaims(user="ben", session_id="s", epoch=1, issued_at_ms=now_ms(), expires_at_ms=later),
-        here.keys["n1-now"], "n1-now",
-    )  # fmt: skip
     good = here.token("ben")
     head, body, signature = good.split(".")
     # Each case is the peer, the token that it sends, and the allowed status codes.
@@ -236,7 +232,6 @@ async def test_an_unauthorized_peer_learns_nothing(here: Here) -> None:
         "a token from a retired key": ("ben", here.token("ben", key="n1-old"), {401}),
         "a changed token": ("ben", f"{head}.{body[:-2]}xx.{signature}", {401}),
         "an unsigned token": ("ben", f"eyJhbGciOiJub25lIn0.{body}.", {401}),
-        "a session in a token's place": ("ben", session, {401}),
         "noise": ("ben", "x" * 3000, {401}),
     }  # fmt: skip
     theirs, nowhere = requests(here.manifest_id), requests(NOWHERE)

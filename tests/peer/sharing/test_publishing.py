@@ -42,7 +42,7 @@ async def test_a_name_from_macos_is_normalized_as_the_trackers_store_it(
 async def with_key(devices: Devices) -> Device:
     await devices.register("ada")
     key = InviteLink("key", "boats", "https://unused:1", new_secret(), new_secret())
-    await devices.trackers.access_key("boats", devices.owner_session, key.secret, write=True)
+    await devices.trackers.access_key("boats", devices.owner_login, key.secret, write=True)
     return await devices.sign_in(ANY_KEY, str(key), home=devices.directory / "server", machine="server")
 
 

@@ -43,7 +43,7 @@ async def test_a_job_publishes_a_fresh_build_from_a_fresh_home(
     ana = await devices.add("ana")
     await ana.share(write(tmp_path / "app", binary="by hand"))
     key = InviteLink("key", "boats", "https://unused:1", new_secret(), new_secret())
-    await devices.trackers.access_key("boats", devices.owner_session, key.secret, write=True)
+    await devices.trackers.access_key("boats", devices.owner_login, key.secret, write=True)
     login = (ANY_KEY, str(key)) if uses_key else ("ana",)
     for run in range(2):
         job = await devices.sign_in(*login, home=tmp_path / f"home-{run}")

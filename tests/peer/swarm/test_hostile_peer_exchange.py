@@ -22,8 +22,8 @@ from peer.swarm.messages import PEX_PEERS_MAX, Hello, PexFrame, PexPeer, encode,
 from peer.swarm.peer_exchange import PeerExchange
 from peer.swarm.swarm import Swarm
 from state_machine import limits
+from testkit.logins import peer_id
 from testkit.peers.devices import Device, Devices
-from testkit.trackers.in_memory import peer_id
 from testkit.waiting import until
 
 # Sends a full `pex` frame. The argument returns the addresses of each fake peer, given its number.

@@ -190,7 +190,7 @@ async def test_one_directory_is_shared_with_two_groups_in_two_versions(
     devices: Devices, tmp_path: Path
 ) -> None:
     ana, ben = await devices.add("ana"), await devices.add("ben")
-    await devices.trackers.group("clients", devices.owner_session)
+    await devices.trackers.group("clients", devices.owner_login)
     await ana.share(shoot := write(tmp_path / "shoot", one=b"1"), "boats")
     await ana.share(write(shoot, two=b"2"), "clients")
     await ana.restart()

@@ -315,7 +315,7 @@ async def test_unsafe_paths_arrive_only_on_request(devices: Devices, crew: Path,
 
 async def test_a_group_cannot_give_its_directory_an_unsafe_name(devices: Devices, tmp_path: Path) -> None:
     ana = await devices.add("ana")
-    await devices.trackers.group(".git", devices.owner_session)
+    await devices.trackers.group(".git", devices.owner_login)
     await fails("unsafe-path", ana.sync.add(".git", tmp_path / ".git", mode="receive-only"))
     assert not (tmp_path / ".git").exists()
 
@@ -438,8 +438,8 @@ async def test_a_new_group_with_the_same_name_is_not_synced(devices: Devices, pl
     ben, trackers = await devices.add("ben"), devices.trackers
     await ben.sync.add("boats", crew, mode="receive-only")
     await ben.stop()
-    await trackers.call("DELETE", "/v1/groups/boats", session=devices.owner_session)
-    await trackers.group("boats", await trackers.user("mal"), {"ben": devices.owner_session})
+    await trackers.call("DELETE", "/v1/groups/boats", login=devices.owner_login)
+    await trackers.group("boats", await trackers.user("mal"), {"ben": devices.owner_login})
     await (await devices.sign_in("mal")).share(plan)
     await ben.start()
     await ben.until_sync(lambda report: report.reason_code == "group-replaced")

@@ -80,7 +80,7 @@ async def test_a_share_of_someone_who_could_edit_the_previous_one_is_deployed(
         publisher = await devices.add("ben")
     else:
         key = InviteLink("key", "boats", "https://unused:1", new_secret(), new_secret())
-        await devices.trackers.access_key("boats", devices.owner_session, key.secret, write=True)
+        await devices.trackers.access_key("boats", devices.owner_login, key.secret, write=True)
         publisher = await devices.sign_in(ANY_KEY, str(key), home=devices.directory / "ci", machine="ci")
     await server.sync.add(SITE, tmp_path / "srv", mode="mirror")
     await arrives(tmp_path / "srv/page", "first")

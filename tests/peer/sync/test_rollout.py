@@ -199,7 +199,7 @@ async def test_neither_waiting_shares_nor_a_lost_leader_disturb_a_rollout(
     for number in range(limits.SYNC_NOTES_MAX + 1):  # No peer has these shares.
         path = f"/v1/groups/boats/files/junk{number}"
         assert (
-            await trackers.call("PUT", path, body=file_body(path), session=devices.owner_session)
+            await trackers.call("PUT", path, body=file_body(path), login=devices.owner_login)
         ).status == 200
 
     seen: list[Rollout] = []

@@ -79,9 +79,9 @@ async def change_something(client: TrackerClient, state: State, rng: random.Rand
 
 async def test_a_response_from_restored_trackers_does_not_look_like_a_deletion(tmp_path: Path) -> None:
     async with running(tmp_path) as trackers:
-        session = await trackers.user("ana")
-        await trackers.group("boats", session)
-        async with TrackerClient([trackers[0].url], insecure=True, session=session) as client:
+        login = await trackers.user("ana")
+        await trackers.group("boats", login)
+        async with TrackerClient([trackers[0].url], insecure=True, login=login) as client:
             head = (await client.send(version("a", 1))).file
     view = GroupView(GroupKey("boats", 1))
     view.replace_all([head], head.modified_revision)
@@ -98,9 +98,8 @@ async def test_the_view_converges_with_a_lagging_stream_and_across_restarts(
     rng, database, responses = random.Random(seed), SettingsInMemory(), list[t.FileView]()
     async with running(tmp_path) as trackers:
         ada, state = await trackers.user("ada"), trackers[0].machine.state
-        await trackers.peer("me", ada)
         await trackers.group("boats", ada)
-        async with TrackerClient([trackers[0].url], insecure=True, session=ada) as client:
+        async with TrackerClient([trackers[0].url], insecure=True, login=ada) as client:
             for is_lagging in (False, True, False, True):
                 async with agent_of(trackers, ada, database=database) as agent:
                     view = await tracked_view(agent)
@@ -131,9 +130,8 @@ async def test_a_history_is_fetched_only_after_missed_changes(
     monkeypatch.setattr(TrackerClient, "list_versions", counted)
     async with running(tmp_path) as trackers:
         ada, state = await trackers.user("ada"), trackers[0].machine.state
-        await trackers.peer("me", ada)
         await trackers.group("boats", ada)
-        async with TrackerClient([trackers[0].url], insecure=True, session=ada) as client:
+        async with TrackerClient([trackers[0].url], insecure=True, login=ada) as client:
             async with agent_of(trackers, ada, database=database) as agent:
                 view = await tracked_view(agent)
                 await until(lambda: view.is_listed)
@@ -158,9 +156,8 @@ async def test_waiting_for_histories_ignores_an_outage_that_has_ended(
 
     async with running(tmp_path) as trackers:
         ada = await trackers.user("ada")
-        await trackers.peer("me", ada)
         await trackers.group("boats", ada)
-        async with TrackerClient([trackers[0].url], insecure=True, session=ada) as client:
+        async with TrackerClient([trackers[0].url], insecure=True, login=ada) as client:
             await client.send(version("a", 1))
             head = (await client.send(version("a", 2))).file
             listing = await client.list_files("boats")
@@ -189,9 +186,8 @@ async def test_a_history_is_fetched_again_after_an_unexpected_error(
     monkeypatch.setattr("peer.tracker.retries.RETRY_SECONDS", 0.01)
     async with running(tmp_path) as trackers:
         ada = await trackers.user("ada")
-        await trackers.peer("me", ada)
         await trackers.group("boats", ada)
-        async with TrackerClient([trackers[0].url], insecure=True, session=ada) as client:
+        async with TrackerClient([trackers[0].url], insecure=True, login=ada) as client:
             await client.send(version("a", 1))
             head = (await client.send(version("a", 2))).file
             monkeypatch.setattr(TrackerClient, "list_versions", fail_once)
@@ -206,9 +202,8 @@ async def test_a_later_group_of_the_same_name_gets_its_own_view(tmp_path: Path) 
     database = SettingsInMemory()
     async with running(tmp_path) as trackers:
         ada = await trackers.user("ada")
-        await trackers.peer("me", ada)
         await trackers.group("boats", ada)
-        async with TrackerClient([trackers[0].url], insecure=True, session=ada) as client:
+        async with TrackerClient([trackers[0].url], insecure=True, login=ada) as client:
             await client.send(version("old", 1))
             async with agent_of(trackers, ada, database=database) as agent:
                 first = await tracked_view(agent)
@@ -232,12 +227,11 @@ async def test_one_publisher_cannot_push_the_shares_of_others_out_of_the_saved_v
     database: Any = SettingsInMemory()
     async with running(tmp_path) as trackers:
         ada, mal = await trackers.user("ada"), await trackers.user("mal")
-        await trackers.peer("me", ada)
         await trackers.group("boats", ada, {"mal": mal})
-        async with TrackerClient([trackers[0].url], insecure=True, session=ada) as client:
+        async with TrackerClient([trackers[0].url], insecure=True, login=ada) as client:
             await client.send(version("plan", 99))
             flood = [
-                await client.with_session(mal).send(version(f"junk{number}", number)) for number in range(10)
+                await client.with_login(mal).send(version(f"junk{number}", number)) for number in range(10)
             ]
         async with agent_of(trackers, ada, database=database) as agent:
             agent.join_group("boats")

@@ -482,7 +482,7 @@ async def test_rows_show_working_copies_and_ignore_the_local_replica(
     assert files_in(home_folder / "Trimaran/boats") == {"poster"}
 
     await page.get_by_role("link", name="Transfers").click()
-    await devices.trackers.call("DELETE", f"{members}/ben", session=devices.owner_session)
+    await devices.trackers.call("DELETE", f"{members}/ben", login=devices.owner_login)
     await page.get_by_role("row").filter(has_text="poster").get_by_text("no longer in this group").wait_for()
     await choose(page, "poster", "Clear the transfers of boats")
     await button(page.get_by_role("dialog"), "Clear transfers").click()
@@ -655,9 +655,7 @@ async def test_removal_and_outages_are_displayed(devices: Devices, browser: Brow
     await page.get_by_text("route.gpx").wait_for()
 
     await devices.promote("ben")
-    reply = await devices.trackers.call(
-        "DELETE", "/v1/groups/boats/members/ben", session=devices.owner_session
-    )
+    reply = await devices.trackers.call("DELETE", "/v1/groups/boats/members/ben", login=devices.owner_login)
     assert reply.status == 200
     await page.get_by_text("You are no longer in boats").wait_for()
 

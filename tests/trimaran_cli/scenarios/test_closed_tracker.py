@@ -84,11 +84,11 @@ async def test_member_saves_a_new_tracker_address_only_from_a_valid_invite(ben: 
 
 
 def test_rejected_invite_preserves_the_account_of_a_logged_out_home(ben: Person, link: str) -> None:
-    account = (ben.home / "account.json").read_bytes()
+    account = (ben.home / "login.pem").read_bytes()
     ben.answer("stop")
-    (ben.home / "session.json").unlink()
+    (ben.home / "login.json").unlink()
     ben.rejection("join", str(parse_invite_link(link)._replace(subject="party")), "--name", "ben")
-    assert (ben.home / "account.json").read_bytes() == account
+    assert (ben.home / "login.pem").read_bytes() == account
     assert ben.answer("join", link)["user"] == "ben"
 
 
@@ -138,7 +138,7 @@ async def test_invite_can_be_retried_after_a_lost_response(
     assert not (tmp_path / "config.toml").exists()
     _, asked = await redeem_invite(common, sent, name, None, print)
     assert asked == ("--ask" in words)
-    assert (tmp_path / "session.json").exists()
+    assert (tmp_path / "login.json").exists()
     assert not list(tmp_path.glob("joining-*"))
 
 

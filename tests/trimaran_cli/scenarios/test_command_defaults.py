@@ -26,7 +26,7 @@ def test_several_paths_go_to_the_only_group(
     assert "same name" in ana.rejection("share", str(a), str(other_a), "--replace")[1]
     assert ana.rejection("share", str(a), "without", "quotes")[0] == 3
     (key := tmp_path / "id_ed25519").write_text("")
-    assert ana.rejection("share", str(key), str(ana.home / "account.json"))[0] == 2
+    assert ana.rejection("share", str(key), str(ana.home / "login.pem"))[0] == 2
     assert ana.answer("ls") == []
     ana.answer("share", str(other_a))
     done = ana.run("share", str(b), str(a), str(c), "--json")

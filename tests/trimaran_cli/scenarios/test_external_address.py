@@ -6,12 +6,13 @@ from pathlib import Path
 
 import pytest
 
-from cluster.api.certificates import load_certificate
+from cluster.api.certificates import load_certificate, new_key
+from cluster.api.logins import new_login
 from cluster.client.link_addresses import addresses_for_link
 from cluster.node.certificates.authority import covers_hosts
 from peer.embedded_tracker.node import create_tracker, running_tracker, tracker_external_url, tracker_report
 from peer.home.account import tracker_client
-from peer.home.saved_credentials import generate_credentials
+from peer.home.saved_login import save_pending_login
 from peer.router.protocols import Mapping
 from testkit.network.ports import free_base_port
 from testkit.waiting import until
@@ -36,7 +37,7 @@ async def test_invites_track_the_external_address_of_the_router(
     }.items():
         monkeypatch.setattr(f"peer.router.port_mapping.{name}", value)
     common = create_tracker(CommonOptions(home=tmp_path), free_base_port(1))
-    generate_credentials(tmp_path, "ana")
+    save_pending_login(tmp_path, "ana", new_login(new_key(), "pc"))
 
     async with running_tracker(tmp_path, map_port=True), tracker_client(common) as client:
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import re
 import shutil
 import tomllib
@@ -13,9 +12,9 @@ from typing import Any
 
 import pytest
 
-from cluster.api import types as t
 from cluster.client.client import TrackerClient
 from cluster.client.errors import ApiProblem
+from peer.home.saved_login import load_login
 from testkit.cli_users import UNUSED_HOME_FILES, Person
 from testkit.network.ports import free_base_port, free_ports
 from testkit.processes import wait_until
@@ -76,10 +75,6 @@ def call_tracker(ana: Person, call: Callable[[TrackerClient], Any]) -> Any:
     return asyncio.run(called())
 
 
-def stored(person: Person, file: str, field: str) -> Any:
-    return json.loads((person.home / file).read_bytes())[field]
-
-
 def test_hints_on_a_new_device_lead_to_an_invite_that_logs_it_in_permanently(
     ana: Person, device: Device
 ) -> None:
@@ -100,30 +95,22 @@ def test_hints_on_a_new_device_lead_to_an_invite_that_logs_it_in_permanently(
     assert {file.name for file in third.home.iterdir()} <= UNUSED_HOME_FILES
     assert re.search(r"desktop .* online .*\nlaptop .* this device", laptop.run("device", "list").stdout)
 
-    desktop.answer("stop")
-    after_months = {"user": "ben", "session": "expired", "expires_at": "2020-01-01T00:00:00Z"}
-    (desktop.home / "session.json").write_text(json.dumps(after_months))
-    desktop.answer("start")
-    started = desktop.answer("status")
-    assert (started["signed_in"], started["device"], started["groups"]) == (True, "desktop", ["crew"])
-
 
 def test_stolen_device_is_locked_out_with_all_derived_credentials(ana: Person, device: Device) -> None:
     laptop, desktop = member(ana, device("laptop"), "cho"), device("desktop")
     desktop.answer("join", laptop.answer("invite", "create", "--device")["link"])
-    password = stored(laptop, "account.json", "password")
-    session = call_tracker(ana, lambda at: at.login("cho", password)).session
+    stolen = load_login(laptop.home)
     attic = device("attic")  # The thief's device has a name that the user recognizes.
     attic.answer("join", laptop.answer("invite", "create", "--device")["link"])
     unused = laptop.answer("invite", "create", "--device")["link"]
 
     assert desktop.rejection("device", "remove", "lptop")[1] == "There is no device lptop."
     said = desktop.run("device", "remove", "laptop", "--yes").stderr
-    assert re.findall(r"(\w+), since .*: trimaran device remove (\w+)", said) == [("attic", "attic")]
+    assert re.findall(r"(\w+), since .*: trimaran device lost (\w+)", said) == [("attic", "attic")]
     assert re.search(r"attic .* laptop \(removed\)", desktop.run("device", "list").stdout)
     assert desktop.answer("device", "remove", "attic")["added"] == []
 
-    for call in (lambda at: at.login("cho", password), lambda at: at.with_session(session).whoami()):
+    for call in (lambda at: at.with_login(stolen).log_in("cho"), lambda at: at.with_login(stolen).whoami()):
         with pytest.raises(ApiProblem) as rejection:
             call_tracker(ana, call)
         assert rejection.value.status == 401
@@ -137,23 +124,21 @@ def test_stolen_device_is_locked_out_with_all_derived_credentials(ana: Person, d
     assert laptop.answer("join", desktop.answer("invite", "create", "--device")["link"])["device"] == "laptop"
 
 
-def test_device_password_cannot_replace_a_user_chosen_one(ana: Person, device: Device) -> None:
+def test_an_invited_device_needs_the_password_to_change_it_and_a_change_locks_out_copies(
+    ana: Person, device: Device
+) -> None:
     laptop, desktop = member(ana, device("laptop"), "dan"), device("desktop")
     assert laptop.run("passwd", "--password-stdin", stdin="chosen by dan\n").returncode == 0
     desktop.answer("join", laptop.answer("invite", "create", "--device")["link"])
-    own, session = stored(desktop, "account.json", "password"), stored(desktop, "session.json", "session")
-    peer_id = desktop.answer("status")["peer_id"]
-
-    async def take_over(at: TrackerClient) -> None:
-        grant = t.DeviceGrantBody(peer_id=peer_id)
-        await at.with_session(session).create_invite(grant, "0" * 64, saved_password="not the password")
-        await at.with_session(session).change_password(own, "chosen by a thief")
-
+    copied = load_login(copy_home(desktop, device("copy")).home)
     with pytest.raises(ApiProblem, match="current password is wrong"):
-        call_tracker(ana, take_over)
+        call_tracker(ana, lambda at: at.with_login(copied).change_password("chosen by a thief"))
     done = desktop.run("passwd", "--password-stdin", stdin="chosen by dan\nanother of dan\n")
     assert done.returncode == 0, done.stderr
-    call_tracker(ana, lambda at: at.login("dan", "another of dan"))
+    desktop.answer("group", "list")
+    assert laptop.rejection("group", "list")[0] == DENIED
+    with pytest.raises(ApiProblem, match="needs a password"):
+        call_tracker(ana, lambda at: at.with_login(copied).log_in("dan"))
 
 
 def test_user_who_lost_their_only_device_gets_an_invite_from_the_operator(
@@ -162,7 +147,7 @@ def test_user_who_lost_their_only_device_gets_an_invite_from_the_operator(
     lost, new = member(ana, device("lost"), "eli"), device("new")
     link = ana.answer("cluster", "user", "reset", "eli")["link"]
     assert lost.rejection("group", "list")[0] == DENIED
-    assert "no longer works" in lost.run("login", "eli").stderr
+    assert "use a device invite" in lost.run("login", "eli").stderr
     assert new.answer("join", link) == {"user": "eli", "device": "new", "groups": ["crew"]}
 
 
@@ -188,14 +173,14 @@ def test_cloned_home_gets_a_new_key_and_a_moved_home_does_not(
     assert moved.answer("status")["peer_id"] == peer_id
     assert "was cloned from first," in twin.run("status").stdout
     assert "was cloned to first-2" in moved.run("status").stdout
-    assert stored(twin, "account.json", "password") != stored(moved, "account.json", "password")
+    assert load_login(twin.home) != load_login(moved.home)
     for name in "ab":
         ana.answer("get", f"crew/{name}", "--output", str(tmp_path / f"got-{name}"))
 
     desktop.answer("device", "remove", "first")
     assert devices(desktop) == {"desktop"}
     assert twin.rejection("group", "list")[0] == DENIED
-    assert "no longer works" in twin.run("login", "fay").stderr
+    assert "use a device invite" in twin.run("login", "fay").stderr
 
 
 @pytest.mark.slow

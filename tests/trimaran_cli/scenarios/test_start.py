@@ -7,6 +7,7 @@ import os
 import re
 import signal
 import socket
+import subprocess
 import threading
 from collections.abc import Callable
 from contextlib import suppress
@@ -29,7 +30,7 @@ def move_to_another_network(tracker: Path) -> None:
 
 def test_start_needs_only_a_name_and_stores_the_password_privately(ana: Person) -> None:
     assert ana.answer("status").items() >= {"user": "ana", "signed_in": True}.items()
-    assert (ana.home / "account.json").stat().st_mode & 0o777 == 0o600
+    assert (ana.home / "login.pem").stat().st_mode & 0o777 == 0o600
 
 
 def test_second_start_finds_the_running_daemon(ana: Person) -> None:
@@ -97,14 +98,16 @@ def test_status_reports_user_trackers_and_requests(ana: Person) -> None:
     assert (status["user"], status["trackers"], status["requests"]) == ("ana", {"answering": 1, "all": 1}, [])
 
 
-def test_chosen_password_replaces_the_random_one(ana: Person, person: Callable[[str], Person]) -> None:
+def test_a_device_that_has_used_the_password_needs_it_after_a_logout(
+    ana: Person, person: Callable[[str], Person]
+) -> None:
     cho = person("cho")
     ana.answer("group", "create", "locksmiths")
     cho.answer("join", ana.answer("invite", "create", "locksmiths")["link"], "--name", "cho")
     done = cho.run("passwd", "--password-stdin", stdin="correct horse battery staple\n")
     assert done.returncode == 0, done.stderr
-    assert not (cho.home / "account.json").exists()
     cho.answer("logout")
+    assert cho.rejection("login", "cho") == (2, "There is no terminal on which to type the password.")
     done = cho.run("login", "cho", "--password-stdin", stdin="correct horse battery staple\n")
     assert done.returncode == 0, done.stderr
 
@@ -138,24 +141,12 @@ async def test_command_restarts_the_daemon_after_a_crash_but_not_after_stop(ana:
     )
 
 
-def let_session_expire(home: Path) -> None:
-    file = home / "session.json"
-    file.write_text(json.dumps(json.loads(file.read_text()) | {"expires_at": "2020-01-01T00:00:00Z"}))
-
-
 @pytest.mark.slow
-def test_daemon_renews_an_expired_session_unless_the_user_was_deleted(
-    ana: Person, person: Callable[[str], Person]
-) -> None:
+def test_start_does_not_register_a_deleted_user_again(ana: Person, person: Callable[[str], Person]) -> None:
     ben = person("ben")
     ana.answer("group", "create", "travellers")
     ben.answer("join", ana.answer("invite", "create", "travellers")["link"], "--name", "ben")
     ben.answer("stop")
-    let_session_expire(ben.home)
-    assert ben.answer("start")["started"]
-
-    ben.answer("stop")
-    let_session_expire(ben.home)
     operator = ("--operator", str(ana.home / "tracker"))
     ana.answer("cluster", "user", "delete", "ben", *operator)
     assert ben.run("start").returncode != 0
@@ -209,3 +200,12 @@ def test_invite_with_a_new_address_updates_the_running_daemon(
     assert not fay.answer("start")["started"]
     assert address in fay.answer("config", "trackers")[0]["value"]
     assert fay.answer("status")["groups"] == ["nomads"]
+
+
+def test_the_documented_curl_example_works(ana: Person) -> None:
+    page = (Path(__file__).parents[3] / "docs/reference/http.md").read_text(encoding="utf-8")
+    (example,) = re.findall(r"^curl .*--cert .*", page, re.MULTILINE)
+    (node,) = ana.answer("cluster", "status")["nodes"]
+    variables = {"TRIMARAN_HOME": str(ana.home), "TRACKER": node["address"], "PATH": os.environ["PATH"]}
+    done = subprocess.run(["sh", "-c", example], env=variables, capture_output=True, check=True)
+    assert json.loads(done.stdout)["user"] == "ana"

@@ -1,8 +1,7 @@
 """The `register`, `login`, `logout` and `passwd` commands.
 
-Accounts are stored by the tracker cluster. Logging in saves a session, the credential for later requests, in
-this device's home (its state directory). `start` and `join` ask for no password, and store a random one in
-the home instead. Omitting the password in a call tells the daemon to use that stored password.
+Accounts are stored by the tracker cluster. Logging in saves a login key in this device's home. `start` and
+`join` create an account without a password.
 
 An access key is a secret with which servers use a group without an account. Changing the password revokes the
 keys that the user created. The docstrings of the commands are their `--help` text.
@@ -10,6 +9,7 @@ keys that the user created. The docstrings of the commands are their `--help` te
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Annotated
 
 from cyclopts import Parameter
@@ -59,8 +59,8 @@ def login(
 ) -> None:
     """Log in on this device, and resume sharing its files.
 
-    The command prompts for the password, unless you set TRIMARAN_PASSWORD or use --password-stdin. On a new device, use
-    `trimaran join` with a device invite instead.
+    If this device needs the password, the command prompts for it, unless you set TRIMARAN_PASSWORD or use
+    --password-stdin. On a new device, use `trimaran join` with a device invite instead.
 
     For example:
 
@@ -73,15 +73,12 @@ def login(
         )
     with CommandClient(common) as client:
         try:
-            # Try the stored password first. The error `password-needed` means that the home has none.
+            # Try the home's login key first. The error `password-needed` means that the home has none.
             if not is_password_given(password_stdin):
                 report = client.account.login(user, on_note=out.note)
         except TrimaranError as error:
             if error.code == "bad-credentials":
-                out.note(
-                    f"The password that is stored for {user} no longer works.",
-                    f"If you have no other password, use a device invite. {DEVICE_INVITE_HINT}",
-                )
+                out.note(f"If {user} has no password, use a device invite. {DEVICE_INVITE_HINT}")
             elif error.code != "password-needed":
                 raise
         report = report or client.account.login(user, current_password(password_stdin), on_note=out.note)
@@ -102,13 +99,13 @@ def logout(*, common: CommonOptions = DEFAULTS) -> None:
 def passwd(
     *, password_stdin: PasswordFromStdin = False, yes: Yes = False, common: CommonOptions = DEFAULTS
 ) -> None:
-    """Change your password, and revoke all other sessions of your account.
+    """Set your password, and log your other devices out.
 
     Your access keys are revoked too. If devices are using them, the command asks first, and a script must pass `--yes`.
 
     The command prompts for the current and the new password. Scripts can set TRIMARAN_PASSWORD and TRIMARAN_NEW_PASSWORD,
-    or use --password-stdin with one password on each line. An account that `trimaran start` or `join` created has a
-    random password, so only the new one is needed.
+    or use --password-stdin with one password on each line. An account that `trimaran start` or `join` created has no
+    password at first, so only the new one is needed.
 
     For example:
 
@@ -121,24 +118,11 @@ def passwd(
         CommandClient(common) as client,
         revoking_keys(out, dry_run(out, client.devices.impact, yes=yes).keys, yes=yes),
     ):
-        if (saved := client.account.saved()).user is None:
+        if client.account.saved().user is None:
             client.account.whoami()  # Fail with a login hint before the password prompt.
-        password = (
-            None if saved.has_stored_password else current_password(password_stdin, "Current password: ")
-        )
-        new = new_password(password_stdin)
-        try:
-            done = client.account.change_password(new, password=password)
-        except TrimaranError as error:
-            was_stored_password_rejected = error.code == "bad-credentials" and password is None
-            if not was_stored_password_rejected:
-                raise
-            # This device was added by invite, and its stored password is not the one that the user chose for the
-            # account. Retry with the current password from the user.
-            if password_stdin:
-                # The line that was read as the new password was the current one. The new one is on the next.
-                password, new = new, new_password(password_stdin)
-            else:
-                password = current_password(password_stdin, "Current password: ")
-            done = client.account.change_password(new, password=password)
+        has_password = True
+        with suppress(TrimaranError):  # An interrupted change has ended the login, but can be repeated.
+            has_password = client.account.has_password()
+        password = current_password(password_stdin, "Current password: ") if has_password else None
+        done = client.account.change_password(new_password(password_stdin), password=password)
     out.result(done, "Password changed.")

@@ -64,11 +64,10 @@ def remove(
     yes: Yes = False,
     common: CommonOptions = DEFAULTS,
 ) -> None:
-    """Remove one of your devices, such as a stolen one. Its session, password and transfers are revoked at once.
+    """Remove a device that you no longer use. For one that is lost or stolen, use `device lost`.
 
-    So are your unused invites, your access keys, and homes that were copied from the device, except this one. Downloaded
-    files stay on its disk. The command lists the devices that a thief may have added, and says what to do if the removed
-    device ran a tracker. `device lost` does all of that in one step.
+    Its login and transfers are revoked at once. So are your device invites, and homes that were copied from the device,
+    except this one. Your access keys and group invites stay valid, and downloaded files stay on its disk.
 
     For example:
 
@@ -83,10 +82,9 @@ def remove(
     with CommandClient(common) as client:
         with suppress(TrimaranError):  # The removal fails with a more useful error.
             removed = next((own for own in client.devices.list() if device in (own.name, own.peer_id)), None)
-        # Without a peer id, the dry run reports the impact of a password change, which revokes access keys
-        # too.
-        impact = dry_run(out, lambda: client.devices.impact(removed.peer_id if removed else ""), yes=yes)
-        with revoking_keys(out, impact.keys, yes=yes, question=question):
+        if removed:
+            dry_run(out, lambda: client.devices.impact(removed.peer_id), yes=yes)
+        with revoking_keys(out, [], yes=yes, question=question):
             done = client.devices.remove(device)
         with suppress(TrimaranError):  # The device is removed even if these checks fail.
             added = _possibly_added_by(removed, client.devices.list()) if removed else None
@@ -97,18 +95,21 @@ def remove(
         f"Removed the device {device}.",
     )
     note_unconfirmed_peers(out, unconfirmed, device)
+    out.note(
+        f"Your access keys and group invites stay valid. If {device} was stolen, revoke them: {command_line('passwd')}"
+    )
     if added is None:
         out.note(
             f"Devices that {device} added still have access. To list them: {command_line('device list')}"
         )
     elif added:
         out.note(
-            f"{device} may have added these devices. If it was stolen, remove each one that is newer than the theft, "
+            f"{device} may have added these devices. If it was stolen, declare each one lost that is newer than the theft, "
             "even if you recognize its name:"
         )
         for other in added:
             name = other.name or other.peer_id
-            out.note(f"  {name}, since {format_time(other.since)}: {command_line('device remove', name)}")
+            out.note(f"  {name}, since {format_time(other.since)}: {command_line('device lost', name)}")
     if trackers:
         _note_trackers(out, device, trackers)
 
@@ -123,7 +124,7 @@ def lost(
 ) -> None:
     """Lock out a lost or stolen device, and print the invite for its replacement.
 
-    The device's credentials and replicas are removed. If it ran a tracker, that is removed too and the CA is rotated, which
+    The device's login and replicas are removed, and its user's access keys and unused invites are revoked. If it ran a tracker, that is removed too and the CA is rotated, which
     revokes all unused invites and all access keys of the cluster. For such a device, or for another user's, run this on a
     device with a tracker. The exit code is not 0 if the rotation failed; run the command again.
 
@@ -132,7 +133,7 @@ def lost(
         trimaran device lost ana/laptop
     """
     confirm(
-        f"Permanently remove {device}? If it ran a tracker, all invites and access keys are revoked too.",
+        f"Permanently remove {device}, and revoke its user's invites and access keys? If it ran a tracker, everyone's are revoked.",
         yes=yes,
     )
     out = common.output
@@ -203,6 +204,6 @@ def _note_trackers(out: Output, device: str, trackers: dict[str, str]) -> None:
     )
     out.note(
         f"  {command_line('cluster remove', node)}",
-        f"  {command_line('cluster rotate-ca')}",
+        f"  {command_line('cluster rotate-ca', stolen=True)}",
         f"Then check what a thief may have changed: {command_line('cluster log')}",
     )

@@ -43,8 +43,8 @@ def create(
     """Create an access key, with which devices download a group's files without an account (admins).
 
     Put the key in `TRIMARAN_KEY`, or in a file named by `TRIMARAN_KEY_FILE`. One key serves up to 10,000 devices. It is
-    revoked when you stop being an admin, change your password, or remove one of your devices. A rotation of the CA, as
-    when a device with a tracker is lost, revokes all keys.
+    revoked when you stop being an admin, change your password, or declare one of your devices lost. The theft
+    of a tracker revokes all keys.
 
     For example:
 
@@ -61,8 +61,8 @@ def create(
         f"Put it in TRIMARAN_KEY on any device, and run: {command_line('ls', group)}",
     )
     out.text_note(
-        "It is revoked when you stop being an admin, change your password, or remove one of your devices, "
-        "and when the CA is rotated."
+        "It is revoked when you stop being an admin, change your password, or declare one of your devices lost, "
+        "and when a tracker is stolen."
     )
     out.text_note(f"To revoke it: {command_line('key revoke', group, name)}")
     if created.warning:

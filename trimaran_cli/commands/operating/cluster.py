@@ -235,7 +235,7 @@ async def remove(
         out.note(f"Revoked the operators whose keys were on {node_id}: {', '.join(done.revoked_operators)}")
     if not common.insecure:
         out.note(
-            f"Its disk has the CA key. If others can read that disk, run: {command_line('cluster rotate-ca')}"
+            f"Its disk has the CA key. If others can read that disk, run: {command_line('cluster rotate-ca', stolen=True)}"
         )
 
 
@@ -324,25 +324,39 @@ async def snapshot(
 
 @app.command
 async def rotate_ca(
-    *, operator: OperatorFolder = "", yes: Yes = False, common: CommonOptions = DEFAULTS
+    *,
+    stolen: Annotated[
+        bool,
+        Parameter(help="The old key may be stolen: also revoke all access keys, which a thief can create."),
+    ] = False,
+    operator: OperatorFolder = "",
+    yes: Yes = False,
+    common: CommonOptions = DEFAULTS,
 ) -> None:
     """Replace the cluster's CA, so that a leaked key cannot be used to impersonate a tracker.
 
     All nodes must be running, and keep serving. After an interruption, run the command again. Online peers switch to the
-    new CA within minutes, and the others when they next start. All unused invites and all access
-    keys are revoked.
+    new CA within minutes, and the others when they next start. All unused invites are revoked. Devices that are
+    logged in with an access key keep working, but new ones need a new key.
 
     For example:
 
         trimaran cluster rotate-ca
     """
-    confirm("Replace the cluster's CA, and revoke all unused invites and all access keys?", yes=yes)
+    revoked = "all unused invites and all access keys" if stolen else "all unused invites"
+    confirm(f"Replace the cluster's CA, and revoke {revoked}?", yes=yes)
     out = common.output
     async with operator_client(common, operator, pins_own_node=True) as client:
         await client.pin([node.key_fingerprint for node in (await client.list_nodes()).nodes])
-        pin, node_ids = await ca_rotation.rotate_ca(client, out.note)
+        pin, node_ids = await ca_rotation.rotate_ca(client, out.note, is_planned=not stolen)
     out.result(
         {"pin": pin, "nodes": node_ids},
         f"The cluster has a new CA. Older snapshots have the old one, so save a new one: {command_line('cluster snapshot', 'FILE')}",
     )
-    out.note(ca_rotation.stolen_tracker_warning())
+    if stolen:
+        out.note(ca_rotation.stolen_tracker_warning())
+    else:
+        out.note(
+            "Access keys stay valid on the devices that already use them. If a tracker was stolen, revoke them: "
+            + command_line("cluster rotate-ca", stolen=True)
+        )

@@ -1,8 +1,7 @@
 """The `cluster user` commands.
 
 The tracker cluster stores the accounts. These commands call it directly as an operator, an administrator with
-a client certificate, and the parameter `operator` names the certificate's folder. A session is a logged-in
-device's credential. A device invite (`link`) is a secret that logs one new device in to an account; it is
+a client certificate, and the parameter `operator` names the certificate's folder. A device invite (`link`) is a secret that logs one new device in to an account; it is
 generated here, and the cluster gets only its hash.
 
 `confirm` asks only on a terminal. The docstrings of the commands are their `--help` text.
@@ -65,7 +64,7 @@ async def list_users(
 async def disable(
     user: UserName, /, *, operator: OperatorFolder = "", common: CommonOptions = DEFAULTS
 ) -> None:
-    """Block a user from logging in, and stop all of the user's sessions and transfers. The user stays in all groups.
+    """Block a user from logging in, and stop all of the user's logins and transfers. The user stays in all groups.
 
     For example:
 
@@ -74,7 +73,7 @@ async def disable(
     async with operator_client(common, operator) as client:
         done = await client.disable_user(user)
     common.output.result(
-        {"revision": done.revision}, f"Disabled {user}, and stopped all sessions and transfers."
+        {"revision": done.revision}, f"Disabled {user}, and stopped all logins and transfers."
     )
 
 
@@ -97,7 +96,7 @@ async def enable(
 async def delete(
     user: UserName, /, *, operator: OperatorFolder = "", yes: Yes = False, common: CommonOptions = DEFAULTS
 ) -> None:
-    """Permanently delete a user, and stop all of the user's sessions and transfers.
+    """Permanently delete a user, and stop all of the user's logins and transfers.
 
     A group that the user owns passes to its longest-serving admin, or else member, and is deleted if it has no other
     members. The user's files stay in their groups. The name can never be registered again.
@@ -133,7 +132,7 @@ async def reset(
 ) -> None:
     """Restore the access of a user who lost their password or their only device. Groups and files are unaffected.
 
-    The user's password and sessions are revoked, which locks out all of their devices. The command prints a device invite
+    The user's password and logins are revoked, which locks out all of their devices. The command prints a device invite
     with which the user logs in again. With `--set-password`, it instead prompts for a new password, or reads it from
     TRIMARAN_NEW_PASSWORD. `--password-stdin` implies `--set-password`.
 

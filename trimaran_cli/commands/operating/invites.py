@@ -118,5 +118,5 @@ async def revoke(
         if invite.node and invite_id in (ALL, invite.id):
             common.output.note(
                 f"{invite.node} had used its invite, and has the CA's key. "
-                f"Replace that key: {command_line('cluster rotate-ca')}"
+                f"Replace that key: {command_line('cluster rotate-ca', stolen=True)}"
             )

@@ -61,9 +61,7 @@ async def restore(
     ] = "",
     new_ca: Annotated[
         bool,
-        Parameter(
-            help="For a snapshot: create a new CA, and end all sessions, because the old key is lost or stolen."
-        ),
+        Parameter(help="For a snapshot: create a new CA, because the old key is lost or stolen."),
     ] = False,
     revoke: Annotated[
         tuple[str, ...],
@@ -75,7 +73,7 @@ async def restore(
     """Create a new single-node cluster from a surviving node or a snapshot, after a majority of the nodes is lost.
 
     Never use it while the other nodes are only offline: when they return there are two clusters. Users, groups and
-    sessions are preserved, and the old nodes cannot rejoin. The command can be repeated after an interruption.
+    logins are preserved, and the old nodes cannot rejoin. The command can be repeated after an interruption.
 
     A node's data directory is restored in place, unless a majority of its cluster still works. If several nodes
     survive, compare them with `trimaran tracker doctor DIR`, and pick the highest term, then the highest entry.
@@ -167,7 +165,7 @@ async def restore(
         )
     else:
         out.note(
-            f"If an old tracker's disk was lost or stolen, run this once the node has started: {command_line('cluster rotate-ca')}"
+            f"If an old tracker's disk was lost or stolen, run this once the node has started: {command_line('cluster rotate-ca', stolen=True)}"
         )
     start = (
         command_line("start") if is_home_tracker else command_line("tracker run", data_dir=config.data_dir)
@@ -205,9 +203,7 @@ def _review_access(out: Output, revoked: Sequence[str], saved: SavedState, *, ye
     out.note(f"These get access when the node starts, even if they were removed after {saved_at}:")
     for name in remaining:
         out.note(f"  {name}")
-    hint = (
-        "Pass each entry that must not have access to --revoke, including any tracker whose disk was stolen."
-    )
+    hint = "Pass each entry that must not have access to --revoke."
     if not yes and not sys.stdin.isatty():
         raise usage_error(
             "The access list needs your confirmation. Nothing was done.", f"{hint} Then add --yes."

@@ -1,40 +1,29 @@
-"""Tests that a revoked or expired session cannot use up the quotas of its former user."""
+"""Tests that a revoked login cannot use up the quotas of its former user."""
 
 from __future__ import annotations
 
 import asyncio
-import time
 from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 
+from cluster.api.logins import Login
+from testkit.logins import header_line, peer_of
 from testkit.trackers.in_memory import PASSWORD, Trackers, running
 
-SESSION = "/v1/sessions/current"
+LOGIN = "/v1/logins/current"
 
 
-@pytest.mark.parametrize(
-    ("end", "method", "path"),
-    [
-        ("revoked", "DELETE", SESSION),
-        ("expired", "DELETE", SESSION),
-        ("revoked", "PUT", "/v1/users/me/password"),
-    ],
-)
-async def test_an_inactive_session_does_not_use_the_write_quota_of_its_user(
-    tmp_path: Path, end: str, method: str, path: str
+@pytest.mark.parametrize(("method", "path"), [("DELETE", LOGIN), ("PUT", "/v1/users/me/password")])
+async def test_a_revoked_login_does_not_use_the_write_quota_of_its_user(
+    tmp_path: Path, method: str, path: str
 ) -> None:
-    now_ms = int(time.time() * 1000)
-    changes = {"user_changes_per_second": 1, "session_seconds": 100}
-    async with running(tmp_path, changes=changes, monotonic=lambda: 0.0, wall_ms=lambda: now_ms) as trackers:
+    async with running(tmp_path, changes={"user_changes_per_second": 1}, monotonic=lambda: 0.0) as trackers:
         stolen = await trackers.user("ana")
-        if end == "revoked":
-            assert (await trackers.call("DELETE", SESSION, session=stolen)).status == 200
-        else:
-            now_ms += 101_000
+        assert (await trackers.call("DELETE", LOGIN, login=stolen)).status == 200
         body = {"password": PASSWORD, "new_password": PASSWORD} if method == "PUT" else None
-        flood = [await trackers.call(method, path, body=body, session=stolen, key="") for _ in range(50)]
+        flood = [await trackers.call(method, path, body=body, login=stolen, key="") for _ in range(50)]
         assert flood[-1].code == "rate-limited"
         await trackers.group("crew", await trackers.login("ana"))
 
@@ -43,24 +32,22 @@ class Connection:
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.reader, self.writer = reader, writer
 
-    async def get(self, path: str, session: str) -> int:
+    async def get(self, path: str, login: Login) -> int:
         """Send a request, and return the status of the response."""
-        self.writer.write(
-            f"GET {path} HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {session}\r\n\r\n".encode()
-        )
+        self.writer.write(f"GET {path} HTTP/1.1\r\nHost: x\r\n{header_line(login)}\r\n\r\n".encode())
         head = (await self.reader.readuntil(b"\r\n\r\n")).lower()
         await self.reader.readexactly(int(head.split(b"content-length: ")[1].split(b"\r")[0]))
         return int(head.split()[1])
 
 
-async def connect(trackers: Trackers, session: str, cleanup: ExitStack) -> Connection:
+async def connect(trackers: Trackers, login: Login, cleanup: ExitStack) -> Connection:
     connection = Connection(*await asyncio.open_connection("127.0.0.1", trackers[0].port))
     cleanup.callback(connection.writer.close)
-    assert await connection.get(SESSION, session) == 200
+    assert await connection.get(LOGIN, login) == 200
     return connection
 
 
-async def test_the_connections_of_a_revoked_session_lose_their_user_slots(tmp_path: Path) -> None:
+async def test_the_connections_of_a_revoked_login_lose_their_user_slots(tmp_path: Path) -> None:
     """There are 4 unauthenticated slots and 10 user slots.
 
     A full user pool evicts the user's oldest connection.
@@ -70,19 +57,19 @@ async def test_the_connections_of_a_revoked_session_lose_their_user_slots(tmp_pa
         with ExitStack() as cleanup:
             oldest = await connect(trackers, own, cleanup)
             thieves = [await connect(trackers, stolen, cleanup) for _ in range(8)]
-            assert (await trackers.call("DELETE", SESSION, session=stolen)).status == 200
+            assert (await trackers.call("DELETE", LOGIN, login=stolen)).status == 200
             for thief in thieves:
                 assert await thief.get("/v1/unknown", stolen) == 404
             for _ in range(8):
                 await connect(trackers, own, cleanup)
-            assert await oldest.get(SESSION, own) == 200
+            assert await oldest.get(LOGIN, own) == 200
 
 
 async def test_a_stolen_device_cannot_use_up_the_rate_limit_for_its_removal(tmp_path: Path) -> None:
     async with running(tmp_path, changes={"user_changes_per_second": 1}, monotonic=lambda: 0.0) as trackers:
         stolen, own = await trackers.user("ana"), await trackers.login("ana")
-        path = f"/v1/peers/{await trackers.peer('stolen', stolen)}"
+        path = f"/v1/peers/{peer_of(stolen)}"
         for target in (path, "/v1/groups/missing"):
-            flood = [await trackers.call("DELETE", target, session=stolen) for _ in range(50)]
+            flood = [await trackers.call("DELETE", target, login=stolen) for _ in range(50)]
             assert flood[-1].code == "rate-limited"
-        assert (await trackers.call("DELETE", path, session=own)).status == 200
+        assert (await trackers.call("DELETE", path, login=own)).status == 200

@@ -1,13 +1,4 @@
-"""User authentication: password hashing, throttling of failed sign-ins, and session validation.
-
-A session is a signed bearer token that any node can verify, so the replicated state only has to record
-revocations. The dispatcher validates the session of each request with `Sessions`. The sign-in handlers use
-`Passwords` and `SignInThrottle`.
-
-A session authenticates to the trackers only. It is revoked individually, with the password that opened it, or
-by incrementing the user's *session epoch*, which it carries. An *access key* lets servers use one group
-without an account, and has sessions too. A *quota owner* is the name under which a caller's load is counted.
-"""
+"""Password hashing, and the throttling of failed logins."""
 
 from __future__ import annotations
 
@@ -17,34 +8,20 @@ import secrets
 from collections import OrderedDict
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any, Final, TypeVar
+from typing import Final, TypeVar
 
 from argon2 import PasswordHasher, Type
 from argon2.exceptions import Argon2Error, InvalidHashError
 
 from cluster.api import problems as kinds
-from cluster.api.tokens import SessionClaims, TokenError, TokenFault, verify_session
-from cluster.service.auth.signing_keys import KeyRing
 from cluster.service.problems import ProblemError
 from cluster.service.rate_limits import Pool
 from cluster.service.settings import ServiceSettings
-from state_machine import queries
-from state_machine.machine import StateMachine
-from state_machine.schema.names import is_key_user
-from state_machine.state.rows import peer_of_session
-from trimaran.hints import NEW_KEY, command_line
 
 _R = TypeVar("_R")
 _WINDOWS_MAX: Final = 100_000
 # An account with fewer failures than this may still sign in from a throttled address.
 _FEW_FAILURES: Final = 3
-
-
-class MaybeStaleError(ProblemError):
-    """The session failed validation, but possibly only because this node's state is stale.
-
-    The caller should validate the session again after a read barrier.
-    """
 
 
 class Passwords:
@@ -90,9 +67,9 @@ class Passwords:
     async def verify(self, password: str, password_hash: str | None, *, owner: str) -> bool:
         """Return whether the password matches the hash. Raises `ProblemError` if the queue is full.
 
-        Pass None for an unknown user. The check then takes the usual time and returns False.
+        Pass None for an unknown user, or `NO_PASSWORD`. The check then takes the usual time and returns False.
         """
-        exists = password_hash is not None
+        exists = bool(password_hash)
 
         def work() -> bool:
             try:
@@ -172,106 +149,3 @@ class SignInThrottle:
             self._windows[account, address] = (started, count - 1)
         else:
             self._windows.pop((account, address), None)
-
-
-class Sessions:
-    """Validates the session token in a request's Authorization header.
-
-    Use `check` to authenticate a request. `read` omits the revocation check. For claims that were verified
-    earlier, `is_active` checks both expiry and revocation again, and `is_valid` only revocation.
-    """
-
-    def __init__(
-        self,
-        machine: StateMachine,
-        keys: KeyRing,
-        settings: ServiceSettings,
-        wall_ms: Callable[[], int],
-    ) -> None:
-        self._machine = machine
-        self._keys = keys
-        self._wall_ms = wall_ms
-        self._skew_ms = round(settings.skew_seconds * 1000)
-
-    def check(self, authorization: str | None) -> SessionClaims:
-        """Return the claims of a session that is correctly signed, unexpired and not revoked.
-
-        Raises `ProblemError`, or its subclass `MaybeStaleError` if a newer state could accept the session.
-        """
-        claims = self.read(authorization)
-        if not self.is_valid(claims):
-            user = self._machine.state.users.get(claims.user)
-            may_be_stale = (
-                user is None  # The account may be new.
-                or user.session_epoch < claims.epoch  # The session is from after a new password.
-                or peer_of_session(claims.session_id)  # The session names a device, which may be new.
-            )
-            if may_be_stale:
-                revoked = session_revoked_error(claims.user)
-                raise MaybeStaleError(revoked.kind, revoked.detail, hint=revoked.hint)
-            raise session_revoked_error(claims.user)
-        return claims
-
-    def read(self, authorization: str | None, *, check_times: bool = True) -> SessionClaims:
-        """Return the claims of a session after checking its signature and expiry, but not its revocation.
-
-        `check_times=False` also accepts an expired session. Raises `ProblemError`.
-        """
-        if authorization is None:
-            raise _unauthenticated("The request has no session token.")
-        scheme, _, token = authorization.partition(" ")
-        if scheme.lower() != "bearer":
-            raise _unauthenticated("The request has no bearer token.")
-        try:
-            return verify_session(
-                token, self._keys, self._wall_ms(), skew_ms=self._skew_ms, check_times=check_times
-            )
-        except TokenError as error:
-            detail = _DETAIL_BY_FAULT.get(error.fault, "The session is not valid.")
-            if error.fault is TokenFault.KEY_UNKNOWN:
-                raise MaybeStaleError(kinds.UNAUTHENTICATED, detail, field="kid") from None
-            if error.fault is TokenFault.KEY_RETIRED:  # The field tells the device that it may log in again.
-                hint = f"If this device uses an access key, ask an admin for a new one. Otherwise log in again: {command_line('login', 'USER')}"
-                raise ProblemError(kinds.UNAUTHENTICATED, detail, field="kid", hint=hint) from None
-            raise _unauthenticated(detail) from None
-
-    def is_active(self, claims: SessionClaims) -> bool:
-        """Return whether the session is neither expired nor revoked, and its signing key is still valid."""
-        now_ms, key = self._wall_ms(), self._keys.get(claims.key_id)
-        is_key_valid = key is not None and key.is_valid_at(now_ms)
-        return is_key_valid and now_ms < claims.expires_at_ms and self.is_valid(claims)
-
-    def is_valid(self, claims: SessionClaims) -> bool:
-        """Return whether the session is not revoked, for example by a sign-out. Ignores the expiry."""
-        return queries.is_session_valid(
-            self._machine.state, claims.user, claims.session_id, claims.epoch, claims.expires_at_ms
-        )
-
-
-_DETAIL_BY_FAULT: Final[dict[Any, str]] = {
-    TokenFault.EXPIRED: "The session has expired.",
-    TokenFault.KEY_RETIRED: "The session was signed with a key that is no longer in use.",
-    TokenFault.KEY_UNKNOWN: "The session was signed with a key that this node does not know.",
-    TokenFault.NOT_YET: "The session was issued in the future; the clocks of the nodes differ too much.",
-}
-
-
-_REVOKED_DETAIL: Final = "The session was revoked by a sign-out, a password change or an operator."
-
-
-def session_revoked_error(user: str) -> ProblemError:
-    """Return the error for a revoked session of a user or an access key."""
-    return key_inactive_error() if is_key_user(user) else _unauthenticated(_REVOKED_DETAIL)
-
-
-def key_inactive_error() -> ProblemError:
-    """Return the error for an access key that is unknown, revoked or expired."""
-    return ProblemError(
-        kinds.UNAUTHENTICATED,
-        "This access key was revoked or has expired.",
-        hint=NEW_KEY,
-    )
-
-
-def _unauthenticated(detail: str) -> ProblemError:
-    return ProblemError(kinds.UNAUTHENTICATED, detail)
