@@ -330,11 +330,13 @@ async def test_lost_slow_attempt_makes_a_rejected_write_indefinite(
 
 
 @pytest.mark.parametrize("behave", [drop, hang])
-async def test_rejected_sign_in_is_definite_regardless_of_other_attempts(
+async def test_a_rejected_post_that_changes_nothing_is_definite_regardless_of_other_attempts(
     tracker: StartTracker, client: MakeClient, behave: Behaviour
 ) -> None:
     with pytest.raises(ApiProblem) as caught:
-        await client(await tracker(behave), await tracker(wrong_password)).login("ana", "wrong")
+        await client(await tracker(behave), await tracker(wrong_password)).list_assignments(
+            "boats", "a" * 52, []
+        )
     assert (caught.value.code, caught.value.outcome) == ("bad-credentials", "definite")
 
 
