@@ -138,6 +138,7 @@ class SimulatedPeer:
         """Start the tracker agent, and return once the peer has a token and has announced its address."""
         _counts.set(self.counts)
         identity, clock = self._account.identity, ClusterClock()
+        assert identity.sign_in is not None
         self._client = self._account.logged_in_client()
         self._authorizer = Authorizer(wall_ms=clock.now_ms)
         self._agent = agent = TrackerAgent(

@@ -334,9 +334,7 @@ async def test_a_rejected_post_that_changes_nothing_is_definite_regardless_of_ot
     tracker: StartTracker, client: MakeClient, behave: Behaviour
 ) -> None:
     with pytest.raises(ApiProblem) as caught:
-        await client(await tracker(behave), await tracker(wrong_password)).list_assignments(
-            "boats", "a" * 52, []
-        )
+        await client(await tracker(behave), await tracker(wrong_password)).issue_token("boats", "a" * 52)
     assert (caught.value.code, caught.value.outcome) == ("bad-credentials", "definite")
 
 

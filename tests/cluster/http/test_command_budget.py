@@ -9,7 +9,6 @@ from pathlib import Path
 
 import pytest
 
-from cluster.api import types as t
 from cluster.api.logins import Login
 from cluster.api.routes import BY_NAME
 from state_machine import commands as c
@@ -87,21 +86,13 @@ async def test_unwritten_announcements_are_charged_but_heartbeats_still_pass(
 
 
 async def test_a_queued_command_is_rejected_if_its_login_is_revoked_meanwhile(trackers: Trackers) -> None:
-    service, peer = trackers[0].service, peer_of(trackers.ben)
-    async with service.command_budget.wait_for_turn("ben", c.AcknowledgeRevocations, is_small=False):
-        queued = asyncio.create_task(
-            trackers.call(
-                t.AcknowledgeRevocations.route.method,
-                f"/v1/peers/{peer}/heard",
-                body={"epoch": 1},
-                login=trackers.ben,
-                key="",
-            )
-        )
+    service, peer = trackers[0].service, peer_of(await trackers.login("ben"))
+    async with service.command_budget.wait_for_turn("ben", c.RemovePeer, is_small=False):
+        queued = asyncio.create_task(trackers.call("DELETE", f"/v1/peers/{peer}", login=trackers.ben))
         await until(lambda: any(queue._waiters for queue in service.command_budget._queues.values()))
         await service.write_idempotent(c.ChangePassword("ben", "new hash", 0))
     assert (await queued).status == 401
-    assert peer not in service.machine.state.acknowledged_epochs
+    assert peer in service.machine.state.peers
 
 
 async def test_small_publishes_of_one_caller_share_log_entries(trackers: Trackers) -> None:

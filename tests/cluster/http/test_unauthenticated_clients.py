@@ -85,7 +85,7 @@ async def test_large_requests_of_one_user_are_limited_and_small_ones_are_not(tmp
         for count, expected in ((300, 503), (3, 200)):
             body = {"addresses": [], "updates": [fact] * count}
             announced = await trackers.call(
-                "POST", f"/v1/peers/{peer_id('anns')}/announce", body=body, login=ann
+                "POST", f"/v1/peers/{peer_id('ann')}/announce", body=body, login=ann
             )
             assert announced.status == expected
 
