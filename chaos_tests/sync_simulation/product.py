@@ -61,7 +61,7 @@ def _remove_unrelated_work() -> None:
         pass
 
     patch(PeriodicTasks, add=add_needed_task)
-    patch(TrackerPool, _start_discovery=lambda _: None)
+    patch(TrackerPool, _start_discovery=lambda *_: None)
     patch(TimeSlices, run=run_at_once)
     patch(Rollout, run=report_nothing)
     patch(
