@@ -46,11 +46,16 @@ async def rotate_ca(client: TrackerClient, on_note: OnNote, *, is_planned: bool)
         for node in nodes:
             await client.use_ca(node.address, key_pem, publish=True, planned=is_planned)
     except (Unavailable, UnknownOutcome) as error:
+        again = (
+            command_line("cluster rotate-ca")
+            if is_planned
+            else command_line("cluster rotate-ca", stolen=True)
+        )
         raise UnfinishedError(
             f"The rotation is incomplete, and the cluster serves as before: {error.message.rstrip('.')}.",
             code="rotation-unfinished",
             hint="Start that node. If it is lost or missed an earlier rotation, remove it with "
-            f"`{command_line('cluster remove', 'NODE')}`. Then run: {command_line('cluster rotate-ca', stolen=not is_planned)}",
+            f"`{command_line('cluster remove', 'NODE')}`. Then run: {again}",
         ) from error
     await client.status()  # This updates the operator's copy of the CA certificate.
     return ca_pin_from_pem(key_pem), [node.id for node in nodes]

@@ -8,7 +8,7 @@ import pytest
 from state_worlds import run
 
 from state_machine import commands as c
-from state_machine import limits, queries
+from state_machine import limits
 from state_machine.errors import Code
 from state_machine.machine import StateMachine
 from state_machine.outcomes import Applied, RuleRejection
@@ -50,7 +50,7 @@ def use(peer_id: str, at_ms: int = 2) -> c.RedeemDeviceInvite:
 
 
 def is_valid(machine: StateMachine, peer_id: str, login_key: str = "invited") -> bool:
-    return queries.is_logged_in(machine.state, "ben", peer_id, login_key)
+    return machine.state.is_logged_in("ben", peer_id, login_key)
 
 
 def names(machine: StateMachine) -> dict[str, str]:

@@ -163,7 +163,7 @@ def test_queries_accept_any_text() -> None:
         assert queries.swarm_peers(state, text, text, text) is None
         assert state.peers.get(text) is None
         assert queries.revocations(state, text) == []
-        assert not queries.is_logged_in(state, text, text, text)
+        assert not state.is_logged_in(text, text, text)
         assert state.signing_keys.get(text) is None
         assert queries.group_log(state, text) == ()
 

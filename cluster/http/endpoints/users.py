@@ -82,11 +82,11 @@ async def log_in(service: Service, request: Request, args: t.LogIn) -> t.Done:
     await service.barrier()
     command: PutPeer | ResumeLogin
     if args.password is None:
-        if not queries.has_login_key(service.state, user, device.peer_id, device.login_key):
+        if not service.state.has_login_key(user, device.peer_id, device.login_key):
             raise ProblemError(
                 kinds.BAD_CREDENTIALS, "This device needs a password or a device invite to log in."
             )
-        if queries.is_logged_in(service.state, user, device.peer_id, device.login_key):
+        if service.state.is_logged_in(user, device.peer_id, device.login_key):
             return t.Done()
         command = ResumeLogin(user, device.peer_id, device.login_key)
     else:

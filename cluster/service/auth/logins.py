@@ -12,7 +12,6 @@ from cluster.api.certificates import CertificateError, remote_certificate_der
 from cluster.api.logins import CERTIFICATE_HEADER, LoginClaims, verify_login
 from cluster.service.problems import ProblemError
 from cluster.service.settings import ServiceSettings
-from state_machine import queries
 from state_machine.schema.invites import KeyGrant
 from state_machine.state.state import State
 from trimaran.hints import NEW_KEY
@@ -42,7 +41,7 @@ def is_active(state: State, login: LoginClaims, now_ms: int) -> bool:
     """Return whether the result of `with_user` is logged in, and its access key, if any, has not expired."""
     if (key := state.access_key(login.user)) is not None:
         return not key.has_expired(now_ms)
-    return queries.is_logged_in(state, login.user, login.peer_id, login.key)
+    return state.is_logged_in(login.user, login.peer_id, login.key)
 
 
 def logged_out_error(login: LoginClaims) -> ProblemError:
