@@ -10,12 +10,7 @@ import { callAction } from "/api.js";
 import { CopyField, Dialog, ErrorNote, highlightCommands, showDialog, showPrompt } from "/components.js";
 import { formatTime } from "/format.js";
 import { SecretDialog } from "/links.js";
-import {
-  List,
-  confirmAction,
-  describeUnconfirmedPeers,
-  useActionWithOutcome,
-} from "/lists.js";
+import { List, confirmAction, describeUnconfirmedPeers, useActionWithOutcome } from "/lists.js";
 import { refreshQueries, useQuery } from "/queries.js";
 import { isAccessKey } from "/roles.js";
 
