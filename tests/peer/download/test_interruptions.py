@@ -438,7 +438,7 @@ async def test_a_download_that_cannot_be_opened_can_be_cancelled(devices: Device
     assert list((tmp_path / "there").iterdir()) == []
 
 
-async def test_a_download_ends_when_the_session_does(devices: Devices, tmp_path: Path) -> None:
+async def test_a_download_ends_when_the_login_does(devices: Devices, tmp_path: Path) -> None:
     ada, ben = await devices.add("ada"), await devices.add("ben")
     (tmp_path / "hull.bin").write_bytes(os.urandom(8 << 20))
     await ada.share(tmp_path / "hull.bin")
@@ -447,7 +447,7 @@ async def test_a_download_ends_when_the_session_does(devices: Devices, tmp_path:
     )
     await ben.until_transfers(bool)
     assert (await devices.trackers.call("PUT", "/v1/cluster/users/ben/disabled")).status == 200
-    with pytest.raises(DeniedError, match="session") as ended:
+    with pytest.raises(DeniedError, match="not logged in") as ended:
         await asyncio.wait_for(getting, 20)
     # Either the download or the tracker watch may notice first.
     assert ended.value.code in ("withdrawn", "unauthenticated")
