@@ -331,7 +331,8 @@ async def test_a_file_is_undeleted_and_another_gets_yesterdays_version(
     # The first version becomes yesterday's. Ana then saves so often that the trackers begin to prune.
     for node in devices.trackers.nodes:
         table, key = node.machine.state.versions, file_key("boats", "work")
-        first = table[key, "1"]
+        first = table.get(key, "1")
+        assert first is not None
         table.put(key, "1", replace(first, shared_ms=first.shared_ms - limits.DAY_MS))
     for save in range(limits.AUTOMATIC_VERSIONS_KEPT + 3):
         (write(tmp_path, saved=f"attempt {save}") / "saved").replace(anas / "brief.md")
