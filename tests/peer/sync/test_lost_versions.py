@@ -215,7 +215,8 @@ async def test_a_withdrawn_base_stays_until_its_absent_successor_arrives(
     await ana.until_sync(lambda report: "ben" in report.reason)
     assert (directory_of(ana) / "results").exists()
     await ben.start()
-    await arrives(directory_of(cat) / "results", "only on this device")
+    await arrives(directory_of(ana) / "budget", "2000")
+    assert (directory_of(ana) / "results").exists()
 
 
 async def test_deleting_a_top_level_folder_spares_a_skipped_edit(devices: Devices, ana: Device) -> None:
