@@ -17,9 +17,9 @@ from msgspec.structs import replace
 from cluster.api.tokens import Claims, VerifyingKey, sign_token
 from peer.swarm.connection import FRAMES_WAITING_MAX, SwarmConnection
 from peer.swarm.messages import Hello, encode
+from testkit.logins import peer_id
 from testkit.peers.devices import Devices
 from testkit.peers.raw_member import raw_member
-from testkit.trackers.in_memory import peer_id
 from testkit.waiting import until
 
 FRAME = 64 << 10
