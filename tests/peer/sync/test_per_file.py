@@ -283,7 +283,8 @@ async def test_the_paths_of_a_batch_that_cannot_be_saved_stay_outstanding(
     write(team.anas, doc1=None, photo=(photo := os.urandom(3 * MIB)))
     await team.ana.until_transfers(lambda rows: rows[0].size_bytes > 3 * MIB)
     await team.ana.limit(upload=SLOW_BYTES_PER_SECOND)
-    save, failures = Index.apply_row_changes, []
+    save = Index.apply_row_changes
+    failures: list[object] = []
 
     def fail_once(index: Index, copy: Any, rows: Any, **options: Any) -> None:
         if "work/doc1" in rows and copy.path == str(team.bens) and not failures:
