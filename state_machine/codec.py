@@ -21,10 +21,17 @@ _decoder: Final = msgspec.msgpack.Decoder(Entry)
 
 
 def encode(
-    command: AnyCommand, *, caller: str = "", request_id: str = "", request_hash: bytes = b""
+    command: AnyCommand,
+    *,
+    caller: str = "",
+    request_id: str = "",
+    request_hash: bytes = b"",
+    login: tuple[str, str] | None = None,
 ) -> bytes:
     """Return the log entry to propose. `request_hash` is the SHA-256 of the HTTP method, route and body."""
-    return _encoder.encode(Entry(command, caller, request_id, request_hash, command.min_cluster_version))
+    return _encoder.encode(
+        Entry(command, caller, request_id, request_hash, command.min_cluster_version, login)
+    )
 
 
 def decode(data: bytes) -> Entry | RuleRejection:

@@ -54,3 +54,5 @@ class Entry(msgspec.Struct, frozen=True, array_like=True):
     request_id: str = ""  # "" for the nodes' own commands and for announcements.
     request_hash: bytes = b""
     cluster_version: int = 1  # The cluster version that the command requires.
+    # The peer id and login key of the caller's device, if it must still be logged in when the entry is applied.
+    login: tuple[str, str] | None = None

@@ -1,10 +1,11 @@
-"""Tests that a revoked login cannot use up the quotas of its former user."""
+"""Tests that a revoked login can neither write nor use up the quotas of its former user."""
 
 from __future__ import annotations
 
 import asyncio
 from contextlib import ExitStack
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -73,3 +74,22 @@ async def test_a_stolen_device_cannot_use_up_the_rate_limit_for_its_removal(tmp_
             flood = [await trackers.call("DELETE", target, login=stolen) for _ in range(50)]
             assert flood[-1].code == "rate-limited"
         assert (await trackers.call("DELETE", path, login=own)).status == 200
+
+
+async def test_a_write_that_reaches_the_log_after_its_devices_removal_is_rejected(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with running(tmp_path) as trackers:
+        stolen, own = await trackers.user("ana"), await trackers.login("ana")
+        consensus = trackers[0].service.consensus
+        propose = consensus.propose
+
+        async def remove_first(data: bytes, **options: Any) -> Any:
+            monkeypatch.setattr(consensus, "propose", propose)
+            assert (await trackers.call("DELETE", f"/v1/peers/{peer_of(stolen)}", login=own)).status == 200
+            return await propose(data, **options)
+
+        monkeypatch.setattr(consensus, "propose", remove_first)
+        reply = await trackers.call("POST", "/v1/groups", body={"name": "loot"}, login=stolen)
+        assert reply.code == "denied"
+        assert (await trackers.call("GET", "/v1/groups/loot", login=own)).status == 404
