@@ -30,7 +30,7 @@ from cluster.api import certificates
 from cluster.api.device import device_name, machine_id
 from cluster.api.durable_files import write_durably
 from cluster.api.invite_links import InviteLink, hash_secret
-from cluster.api.logins import verify_login
+from cluster.api.logins import Login, verify_login
 from cluster.api.network.own_addresses import LOOPBACK, local_ip_addresses
 from cluster.api.network.ports import free_port
 from cluster.api.tasks import cancel_and_wait
@@ -42,7 +42,7 @@ from cluster.node.local_cluster import RAFT_PORT_OFFSET, LocalCluster, log_file
 from peer.embedded_tracker.clones import disable_if_running_elsewhere
 from peer.errors import not_signed_in_error
 from peer.home.home import KEY_FILE, last_signed_in_user
-from peer.home.saved_login import SavedLogin, saved_login
+from peer.home.saved_login import saved_login
 from peer.router.port_mapping import PortMapping
 from state_machine.commands import ClaimTracker
 from trimaran.errors import ConflictError, UsageError
@@ -91,18 +91,27 @@ def create_tracker(options: HomeOptions, port: int | None) -> HomeOptions:
 
 
 async def join_as_tracker(
-    options: HomeOptions, link: InviteLink, account: SavedLogin | None, port: int | None
+    options: HomeOptions,
+    link: InviteLink,
+    port: int | None,
+    user: str | None = None,
+    login: Login | None = None,
 ) -> HomeOptions:
     """Create the home's tracker as a new node of the invite's cluster, and return the options with its address.
 
-    `account`, if given, is registered in the same request. The cluster admits the node once it runs. Raises
+    `user` and `login` are as in `join_cluster`. The cluster admits the node once it runs. Raises
     `ConfigError` and `TrackerError`, after which the call can be retried.
     """
     node_id = _node_id(hash_secret(link.secret)[:4])
     config = _new_node(options, node_id, local_ip_addresses([http_address(link.tracker).host]), port)
     assert options.ca_file is not None, "the link's pin was compared with it"
     await join_cluster(
-        config, inviter=link.tracker, ca_pem=options.ca_file.read_text(), secret=link.secret, account=account
+        config,
+        inviter=link.tracker,
+        ca_pem=options.ca_file.read_text(),
+        secret=link.secret,
+        user=user,
+        login=login,
     )
     record_data_folder(options.home_folder, config.data_dir)
     return options.with_trackers(*options.tracker_urls, tracker_loopback_url(config))

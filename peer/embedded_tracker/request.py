@@ -2,7 +2,8 @@
 
 The device generates the secret of a tracker invite itself, saves it in its home, and publishes only the hash with
 its replica. An operator approves by creating the invite with that hash. The secret therefore never travels between
-people, and only the device that asked can redeem the invite and receive the CA's private key.
+people. Only the device that asked can redeem the invite and receive the CA's private key, because it must also
+present its login.
 
 A home without the saved secret never joins, so an operator cannot make a device run a tracker against its user's will.
 """
@@ -16,6 +17,7 @@ from cluster.api.invite_links import hash_secret, new_secret
 from cluster.client.client import TrackerClient
 from cluster.client.link_addresses import new_invite_link
 from peer.embedded_tracker.node import join_as_tracker
+from peer.home.saved_login import load_login
 from peer.home.settings_file import replace_trackers
 from trimaran.settings import HomeOptions
 
@@ -47,4 +49,4 @@ async def join_with_request(options: HomeOptions, trackers: TrackerClient) -> No
     """
     home = options.home_folder
     link = (await new_invite_link(trackers, "tracker"))._replace(secret=_secret_file(home).read_text())
-    replace_trackers(await join_as_tracker(options, link, account=None, port=None))
+    replace_trackers(await join_as_tracker(options, link, port=None, login=load_login(home)))

@@ -117,6 +117,9 @@ async def join_node(service: Service, request: Request, args: t.JoinNode) -> t.J
     issuing_node = invite.issuer.node_id if invite.issuer else None
     if issuing_node is not None and issuing_node not in service.members():
         raise RuleError(Error.INVITE_INVALID)
+    # A device sends the secret of its request automatically, so an impostor may have received it.
+    if invite.grant.peer_id and new_device(service, request).peer_id != invite.grant.peer_id:
+        raise RuleError(Error.INVITE_INVALID)
     response = await authority.certify_node(body)
     account = None if body.user is None else (body.user, new_device(service, request))
     key = certificates.key_fingerprint(certificates.verify_csr(body.csr_pem))

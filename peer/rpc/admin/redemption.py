@@ -78,7 +78,7 @@ async def redeem_invite(
             )
             _move_into_home(home, staging, account)
         elif link.type == "tracker":
-            candidate = await join_as_tracker(candidate, link, account=None, port=port)
+            candidate = await join_as_tracker(candidate, link, port)
         else:
             answer = await _join_group(candidate, link)
             candidate = _drop_address_if_void(options, candidate, answer, on_note)
@@ -251,7 +251,7 @@ async def _redeem_signed_out(
     account = saved_login(staging) or saved_login(home)
     if account is not None and await _can_log_in(options, account):
         if link.type == "tracker":
-            return await join_as_tracker(options, link, account=None, port=port), account, False
+            return await join_as_tracker(options, link, port), account, False
         async with tracker_client(options) as client:
             trackers = client.with_login(account.login)
             own_groups = (await trackers.list_own_groups()).groups
@@ -267,7 +267,7 @@ async def _redeem_signed_out(
         check_home_owner(home, options.tracker_urls, link.subject)
         # This must come first, because adding the node consumes the invite.
         account = await _redeem_device_invite(options, link, staging)
-        return await join_as_tracker(options, link, account=None, port=port), account, False
+        return await join_as_tracker(options, link, port), account, False
 
     # Case 3: register a new account and redeem the invite in one request. The login key is staged first, so
     # that case 1 finds it if the response is lost.
@@ -277,7 +277,7 @@ async def _redeem_signed_out(
     account = _stage_login(home, staging, name)
     try:
         if link.type == "tracker":
-            return await join_as_tracker(options, link, account, port), account, False
+            return await join_as_tracker(options, link, port, account.user, account.login), account, False
         async with tracker_client(options) as client:
             answer = await client.with_login(account.login).register_with_invite(
                 link.subject, link.secret, name

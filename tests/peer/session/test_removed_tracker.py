@@ -14,13 +14,17 @@ from cryptography import x509
 from msgspec.structs import replace
 
 from cluster.api import certificates
+from cluster.api import types as t
 from cluster.api.certificate_authority import CLIENT, certificate_to_pem
+from cluster.api.invite_links import hash_secret, new_secret
 from cluster.api.logins import PUBLIC_CA, Login
 from cluster.client.ca_rotation import rotate_ca
-from cluster.client.errors import Unavailable
+from cluster.client.errors import TrackerError, Unavailable
 from cluster.node.certificates.authority import https_context
+from peer.home.saved_login import load_login
+from state_machine.commands import PutReplica
 from state_machine.schema.names import ANY_KEY
-from testkit.logins import login_headers
+from testkit.logins import login_headers, make_login
 from testkit.peers.devices import GROUP, Device
 from testkit.peers.tls_devices import PASSWORD, TlsDevices
 from testkit.waiting import until
@@ -131,3 +135,28 @@ async def test_nothing_that_an_impostor_receives_works_at_the_cluster(
     assert (await pinned.status()).node == "n1"
     with pytest.raises(Unavailable, match="certificate"):
         await pinned.status(at=trackers.nodes["n2"].url)
+
+
+async def test_only_the_requesting_device_redeems_an_approved_tracker_request(
+    tls_devices: TlsDevices, tmp_path: Path
+) -> None:
+    """An impostor can claim that the request was approved, and thereby receive its secret."""
+    ada, secret = await tls_devices.add("ada"), new_secret()
+    await ada.replicas.add(GROUP, tmp_path / "replica")
+    await ada.internals.host.write(PutReplica(GROUP, ada.peer_id, tracker_request=hash_secret(secret)))
+    operator, client = tls_devices.trackers.client("n1", operator=True), tls_devices.trackers.client("n1")
+    await operator.create_cluster_invite(t.TrackerGrantBody(peer_id=ada.peer_id), hash_secret(secret), 600)
+    csr, peer_csr = (certificates.make_csr(certificates.new_key(), "n4") for _ in range(2))
+    body = t.JoinBody(
+        id="n4",
+        secret=secret,
+        http="https://127.0.0.1:9",
+        raft="127.0.0.1:10",
+        csr_pem=csr,
+        peer_ca_csr_pem=peer_csr,
+    )
+    for login, code in ((None, "unauthenticated"), (make_login(), "denied")):
+        with pytest.raises(TrackerError) as rejected:
+            await client.with_login(login).join_node(body)
+        assert rejected.value.code == code
+    assert (await client.with_login(load_login(ada.home)).join_node(body)).ca_key_pem
