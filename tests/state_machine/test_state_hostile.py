@@ -145,7 +145,7 @@ def test_the_cluster_version_never_decreases(monkeypatch: pytest.MonkeyPatch) ->
 
 
 def test_fields_appended_by_a_newer_node_are_ignored() -> None:
-    data = msgspec.msgpack.encode([["policy.set", "invitation", "new field"], "", "", b"", 1, "new"])
+    data = msgspec.msgpack.encode([["policy.set", "invitation", "new field"], "", "", b"", 1, None, "new"])
     machine = StateMachine()
     assert machine.apply([data]) == [Applied(1)]
     assert machine.state.registration == "invitation"
