@@ -137,7 +137,7 @@ def stores_executable_bit(folder: Path) -> bool:
 
 def reports_all_changes(folder: Path) -> bool:
     """Whether inotify sees every change in a folder. It misses those that other hosts make on a network disk."""
-    status = (ctypes.c_ulong * 32)()  # This has room for a `struct statfs`, whose first field is the type.
+    status = (ctypes.c_ulong * 32)()  # This is larger than a `struct statfs`, whose first field is the type.
     return (
         sys.platform == "linux"
         and not _libc.statfs(bytes(folder), status)

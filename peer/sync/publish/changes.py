@@ -135,9 +135,8 @@ class ChangePublisher:
         for path in next_version.displaced_files(before, rows, changes, unavailable):
             assert parent is not None
             file = tree.pop(path)
-            rows.pop(
-                path, None
-            )  # Without an entry and a row, `apply_changes` takes the local write for a new one.
+            # Without an entry and a row, `apply_changes` takes the local write for a new one.
+            rows.pop(path, None)
             names = conflict_copy_paths(path, author_label(situation.version_that_wrote(file.stamp)))
             name = next(
                 name for name in names if name not in tree and not parent.has_path(path_in_share(name))

@@ -42,9 +42,8 @@ PAUSE_SECONDS_MAX: Final = 3600.0
 COPIES_PER_JOB: Final = 100  # Handing a job to a thread costs more than scanning a small working copy.
 PATHS_MAX: Final = 2_000  # With more changed paths, one full scan is cheaper.
 RETRY_SECONDS: Final = 10.0
-WATCHER_WAIT_SECONDS: Final = (
-    1.0  # A scan waits at most this long for the watcher, which a hung disk can delay.
-)
+# A scan waits at most this long for the watcher, which a hung disk can delay.
+WATCHER_WAIT_SECONDS: Final = 1.0
 
 
 @dataclass
@@ -56,9 +55,8 @@ class _ScheduledScan:
     suspect: set[str] = field(default_factory=set)  # Files to hash even if their size and time are unchanged.
     # Wakes the task, because `due_at` may be earlier.
     changed: asyncio.Event = field(default_factory=asyncio.Event)
-    has_run: asyncio.Event = field(
-        default_factory=asyncio.Event
-    )  # Set after the first attempt, or without any.
+    # Set after the first attempt to scan, or when the task ends without one.
+    has_run: asyncio.Event = field(default_factory=asyncio.Event)
 
 
 @dataclass(eq=False)

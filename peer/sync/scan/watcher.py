@@ -75,9 +75,8 @@ class Watcher:
                     ]
                     await asyncio.sleep(0)  # The tasks set up their watches in their first step.
                     roots = found
-                    self._tasks.start(
-                        self._catch_up(watched, STARTUP_SECONDS)
-                    )  # Nothing was watching meanwhile.
+                    # No events were reported while the watches were being replaced.
+                    self._tasks.start(self._catch_up(watched, STARTUP_SECONDS))
                 if not self._copies.folders_changed.is_set():
                     self._copies.watcher_ready.set()
                 await wait_for_event(self._copies.folders_changed, CHECK_SECONDS if watched else None)

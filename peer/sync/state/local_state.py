@@ -72,9 +72,8 @@ class LocalState:
     # The hashes of changes that are not published yet.
     hashes: dict[str, tuple[ScannedFile, Row]] = field(default_factory=dict)
     scanned_at: float = -math.inf  # The monotonic time at which the last full scan began.
-    is_quiet: bool = (
-        False  # Whether that scan was the latest one, and found no path that is waiting for anything.
-    )
+    # Whether no partial scan has followed that scan, and it found neither changes nor issues.
+    is_quiet: bool = False
     _timings: dict[str, _Timing] = field(default_factory=dict)
 
     @classmethod
