@@ -321,8 +321,10 @@ async def test_a_revocation_ends_a_stream_of_cached_bytes(
         await until(lambda: not any(ben.internals.engine.store.cache.folder.glob("*")))
         with pytest.raises(DeniedError):
             await anext(blocks)
+    if has_key:  # A daemon exits when its key is revoked, so the next read starts a new one.
+        await ben.stop()
     with pytest.raises(DeniedError):
-        await read(ben, entry, 0, 1)
+        await (ben.call_stopped if has_key else ben.call)(lambda client: client.files.read_bytes(entry, 0, 1))
 
 
 async def test_a_corrupt_seeder_is_dropped_and_the_read_fails_with_the_reason(
