@@ -4,9 +4,8 @@
 command after a crash or a timeout, the write reuses the key, and the trackers return the original response instead of
 applying the write again.
 
-This relies on the trackers' idempotency cache, which stores each write's result under its key. An error's
-`outcome` is "definite" if the write is known to have had no effect. Only then, or after a success, is the key
-deleted ("settled").
+This relies on the trackers' idempotency cache, which stores each write's result under its key. The key is deleted
+("settled") only after a success or a rejection. A retry that fails to connect says nothing about earlier attempts.
 """
 
 from __future__ import annotations
@@ -22,6 +21,7 @@ from typing import Final, TypeVar
 
 from cluster.client.errors import TrackerError
 from cluster.client.idempotency import new_idempotency_key
+from peer.errors import is_rejection
 from peer.home.state_db import StateDatabase
 
 log = logging.getLogger("trimaran.peer.writes")
@@ -77,7 +77,7 @@ class PendingWrites:
         try:
             answer = await write(key)
         except TrackerError as error:
-            if error.outcome == "definite":
+            if error.outcome == "definite" and is_rejection(error):
                 await asyncio.to_thread(self._settle, intent)
             raise
         await asyncio.to_thread(self._settle, intent)

@@ -8,14 +8,16 @@ import signal
 import sys
 import time
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import orjson
 import pytest
 
 from cluster.api.types import Problem
 from cluster.client.client import TrackerClient
-from cluster.client.errors import ApiProblem, UnknownOutcome
+from cluster.client.errors import ApiProblem, TrackerError, Unavailable, UnknownOutcome
 from cluster.client.idempotency import new_idempotency_key
 from peer.home.pending_writes import KEY_SECONDS_MAX, PendingWrites
 from peer.home.state_db import StateDatabase
@@ -220,6 +222,16 @@ async def test_a_write_whose_key_the_trackers_have_forgotten_is_sent_with_a_new_
         )
         assert done.revision
     assert database.pending("ada/create/hulls") is None
+    database.close()
+
+
+async def test_a_key_outlasts_a_retry_that_reaches_no_tracker(tmp_path: Path) -> None:
+    database = StateDatabase(tmp_path / "state.db")
+    write = AsyncMock(side_effect=[UnknownOutcome("No response."), Unavailable("No connection."), None])
+    for _ in range(3):
+        with suppress(TrackerError):
+            await PendingWrites(database).run_once("join/ana/crew", write)
+    assert len({call.args for call in write.await_args_list}) == 1
     database.close()
 
 
