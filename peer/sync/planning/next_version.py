@@ -259,12 +259,8 @@ def next_busy(
 def rebase(rows: Mapping[str, Row], old: Tree | None, new: Tree) -> RowUpdates:
     """Return the row updates that make `new` the merge base, without looking at the disk.
 
-    `old` is the current base. Only the paths at which the two trees differ are rebased, and only if their
-    rows come from `old`. Any other such row is deleted, because the file's relation to `new` is unknown, so a
-    merge keeps both.
-
-    Without `old`, every path is rebased, and a path of `new` that is not on disk then counts as a local
-    deletion.
+    `old` is the current base. Only the paths at which the two trees differ are rebased. Without `old`, every
+    path is rebased, and a path of `new` that is not on disk then counts as a local deletion.
 
     An updated row matches no file's signature, so the next scan hashes the file. This device must have written
     the changed entries of `new`. The store serves every chunk of a `GROUP` row
@@ -273,13 +269,10 @@ def rebase(rows: Mapping[str, Row], old: Tree | None, new: Tree) -> RowUpdates:
     updates: RowUpdates = {}
     for path in rows.keys() | new.keys():
         row, item = rows.get(path), new.get(path)
-        if has_same_content(row, item):
-            continue
-        if old is None or has_same_content(row, old.get(path)):
-            new_scope = row.scope if row and item and row.content == item.content else ContentScope.GROUP
-            updates[path] = _unverified_row(item, new_scope)
-        elif row is not None and not has_same_content(old.get(path), item):
-            updates[path] = None
+        is_changed = old is None or not has_same_content(old.get(path), item)
+        if is_changed and not has_same_content(row, item):
+            scope = row.scope if row and item and row.content == item.content else ContentScope.GROUP
+            updates[path] = _unverified_row(item, scope)
     return updates
 
 

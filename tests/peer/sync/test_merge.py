@@ -132,6 +132,12 @@ def test_confirming_a_publish_rebases_only_the_paths_that_it_changed() -> None:
     }
 
 
+def test_confirming_a_publish_rebases_a_write_that_displaced_an_unavailable_file() -> None:
+    version = tree_of({"a": b"ours"})
+    for rows in (rows_of({}), rows_of({"a": b"earlier"})):
+        assert flat({**rows, **rebase(rows, tree_of({"a": b"theirs"}), version)}) == flat(version)
+
+
 @given(base=contents, ancestor=contents)
 def test_a_full_rebase_gives_the_rows_of_the_ancestor(base: Content, ancestor: Content) -> None:
     rows = rows_of(base)
