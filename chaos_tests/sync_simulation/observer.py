@@ -18,7 +18,7 @@ from trimaran.reports import SyncFolder, SyncState
 from .device import TIMINGS, Device
 from .files import DIRECTORY, Contents, Tree, describe, differing_paths, edits_in, is_within, overlap
 from .loop import LOOP, patch
-from .oracle import Oracle
+from .oracle import Oracle, is_name_clash
 from .trace import Trace
 from .tracker import Tracker
 
@@ -42,6 +42,7 @@ class Observer:
         self._deployed: dict[Device, t.FileView] = {}
         self._hook_runs: dict[Path, hook_process.Run] = {}  # By state file.
         self._last_read: dict[Device, Tree] = {}
+        self._healed_at = 0.0  # When the faults ended for all devices.
 
     def install(self) -> None:
         """Record every manifest that is saved, and check each hook instead of starting its process."""
@@ -159,6 +160,8 @@ class Observer:
             trees = map(self._contents.in_version, self._versions.values())
             unpublished = (available - {DIRECTORY.edit}).difference(*map(edits_in, trees))
             for path in _synced_differences(pair, one, other):
+                if is_name_clash(pair[0], one, other, path) or is_name_clash(pair[1], other, one, path):
+                    continue
                 has_edit = any(tree.get(path, DIRECTORY).edit in unpublished for tree in (one, other))
                 if has_edit or not any(overlap(path, excused) for excused in missing):
                     return f"{pair[0].name} and {pair[1].name} differ at {path}"
@@ -183,6 +186,7 @@ class Observer:
 
     async def expect_convergence(self) -> None:
         """Wait until all devices have the head and say so, and then check the result."""
+        self._healed_at = LOOP.now
         if problem := await self._wait(self._obstacle_to_convergence):
             self._trace.fail("no convergence", problem)
         else:
@@ -193,10 +197,26 @@ class Observer:
         if not self._tracker.history:
             return "the share does not exist"
         head = self._tracker.history[-1]
-        for device in self._devices:
+        tree, disks = self._contents.in_version(head), {device: self.read(device) for device in self._devices}
+        # Withdrawing the version that replaced a file brings back the file's earlier content, which may exist nowhere.
+        absent = edits_in(tree).difference(*map(edits_in, disks.values()))
+        gone = [
+            path
+            for path, entry in tree.items()
+            if entry.edit in absent and self._oracle.may_be_gone(entry.edit)
+        ]
+        for device, disk in disks.items():
             for path in self._differences(device, head):
+                is_stuck = any(overlap(path, lost) or device.mode == "mirror" for lost in gone)
+                if is_stuck or is_name_clash(device, disk, tree, path):
+                    continue
                 if device.mode != "receive-only" or not _is_edited(device, path):
                     return f"{device.name} ({device.mode}) differs from the head at {path}"
+        if gone:
+            if LOOP.now - self._healed_at < PATIENCE_SECONDS:
+                return f"no device has {gone[0]}"
+            self._trace.event("", "lacks content after a withdrawal", gone[0])
+            return ""
         for device in self._devices:
             status, known = await device.status(), device.known_head()
             if status is None or known is None or known.version != head.version:

@@ -29,6 +29,16 @@ class Write:
         return self is not other and self not in other.past and other not in self.past
 
 
+def is_name_clash(device: Device, disk: Tree, version: Tree, path: str) -> bool:
+    """Whether a path is in a local directory that has a private file, and whose name is a file in the version.
+
+    Moving the directory aside could publish the private file, so the daemon asks the user to move that file.
+    """
+    private = [inner for inner in disk if not device.syncs(inner)]
+    files = [name for name, entry in version.items() if entry != DIRECTORY and is_within(path, name)]
+    return any(inner.startswith(f"{name}/") for name in files for inner in private)
+
+
 class Oracle:
     """Records the actions of users, and reports trees that these actions cannot explain."""
 
@@ -36,13 +46,15 @@ class Oracle:
         self._fail = trace.fail
         self._writes: defaultdict[Placed, list[Write]] = defaultdict(list)
         self._seen: defaultdict[str, set[Write]] = defaultdict(set)  # By user.
-        self._moves: list[tuple[str, str]] = []  # The source and target of each directory move.
         self._renames: list[tuple[str, str, str]] = []  # The user, source and target of every rename or move.
         self._live: dict[int, Device] = {}  # The edits that no user has discarded, and where they were saved.
         self._removed: defaultdict[Placed, set[str]] = defaultdict(set)  # Who has replaced or deleted a file.
         self._existed: set[Placed] = set()  # In any version or two-way folder.
         self._rewritten: set[Placed] = set()  # A user has put these back, so they may return.
         self._private: set[int] = set()
+        self._without_snapshot: set[int] = (
+            set()
+        )  # The edits that were saved on a device without a history store.
         self._own: dict[str, Entry | None] = {}  # The files with a single writer, as that user left them.
         self._reverted_paths: set[str] = set()
         self._restores: list[tuple[t.FileView, Tree]] = []
@@ -62,6 +74,8 @@ class Oracle:
             if entry.edit in new_edits:
                 if device.mode != "mirror":
                     self._live[entry.edit] = device
+                if device.history_bytes:
+                    self._without_snapshot.add(entry.edit)
                 if not device.publishes or not device.syncs(path):
                     self._private.add(entry.edit)
         if not device.publishes:
@@ -77,10 +91,8 @@ class Oracle:
             if path.startswith(OWN_PREFIX):
                 self._own[path] = after.get(path)
 
-    def renamed(self, device: Device, source: str, target: str, *, is_directory: bool) -> None:
+    def renamed(self, device: Device, source: str, target: str) -> None:
         self._renames.append((device.name, source, target))
-        if is_directory:
-            self._moves.append((source, target))
 
     def reverted(self, before: Tree, after: Tree) -> None:
         """Record that a user has deliberately replaced one version's tree with another."""
@@ -92,7 +104,9 @@ class Oracle:
     def restored(self, version: t.FileView, tree: Tree) -> None:
         """Record that a restore has written every file of `tree`. Like any write, it beats a concurrent deletion."""
         self._restores.append((version, tree))
-        self._rewritten.update(placed for placed in tree.items() if self._removed[placed])
+        # A user's own change of mode may be merged with the restored content.
+        files = ((path, Entry(entry.edit, mode)) for path, entry in tree.items() for mode in (False, True))
+        self._rewritten.update(placed for placed in files if self._removed[placed])
 
     def withdrew(self, tree: Tree, listed: list[Tree]) -> None:
         """Record the withdrawal of a version. `listed` has the trees of the remaining versions."""
@@ -111,6 +125,10 @@ class Oracle:
             write = Write(path, entry, frozenset(other for other in seen if overlap(other.path, path)))
             self._writes[path, entry].append(write)
             seen.add(write)
+
+    def may_be_gone(self, edit: int) -> bool:
+        """Whether users have overwritten content of which no snapshot was kept, and have withdrawn some other edit."""
+        return bool(self.withdrawn) and edit in self._without_snapshot and edit not in self._live
 
     # --- Properties ---
 
@@ -146,7 +164,11 @@ class Oracle:
     def check_final(self, head: Tree, disks: dict[Device, Tree]) -> None:
         """Check the state on which the devices have converged."""
         for edit, device in self._live.items():
-            if edit not in edits_in(disks[device] if edit in self._private else head):
+            disk = disks[device]
+            held_back = {
+                path: entry for path, entry in disk.items() if is_name_clash(device, disk, head, path)
+            }
+            if edit not in edits_in(disk if edit in self._private else head) | edits_in(held_back):
                 self._fail("lost edit", f"#{edit} of {device.name}")
         for path, entry in head.items():
             if self._removers(path, entry):
@@ -184,9 +206,11 @@ class Oracle:
         if original is None or entry == DIRECTORY or self._writes[path, entry]:
             return False
         names = {original}
-        for source, target in (*reversed(self._moves), *self._moves):
+        # An edit follows a concurrent rename, so it competes with the writes to either name.
+        for _, source, target in (*reversed(self._renames), *self._renames):
             for old, new in ((source, target), (target, source)):
                 names |= {new + name.removeprefix(old) for name in names if is_within(name, old)}
+                names |= {new for name in names if is_within(old, name)}
         rivals = [
             write
             for (other, _), writes in self._writes.items()

@@ -94,7 +94,7 @@ class Users:
             return
         is_directory = tree[source] == DIRECTORY
         if device.publishes:
-            self._oracle.renamed(device, source, target, is_directory=is_directory)
+            self._oracle.renamed(device, source, target)
         with self._changing(device, "moves directory" if is_directory else "renames", source, target):
             _delete(device, target)
             (device.folder / target).parent.mkdir(parents=True, exist_ok=True)
