@@ -605,9 +605,13 @@ class Offers:
             return False
         if held.is_whole or any(held.have) or held.swarm_key in self._fetching:
             return True
-        # Other devices need the manifest to build on the version, unless a later one includes it.
+        # Other devices need the manifest to build on the version, unless a later one includes it. Even then, they
+        # need it if its parent may be withdrawn.
         version, latest = held.newest, next(reversed(self._held[held.group][held.share_id].values()))
-        return version.parent_id != 0 and (held is latest or not latest.newest.includes(version))
+        is_included = held is not latest and latest.newest.includes(version)
+        return version.parent_id != 0 and (
+            not is_included or latest.newest.withdrawn_revision > version.parent_id
+        )
 
     def _sync_swarm(self, key: SwarmKey) -> None:
         """Make a swarm and its announcements agree with the rows."""

@@ -123,8 +123,8 @@ def _is_superseded(situation: Situation, step: Step) -> bool:
 def missing_versions(situation: Situation) -> list[t.FileView]:
     """Return the listed versions whose manifests should be fetched, newest first.
 
-    A two-way folder needs those that neither the base nor a held version includes. A share that has only one version
-    leaves no choice, so its first update fetches the manifest.
+    A two-way folder needs those that neither the base nor a held version includes, and the base's `_replacement`. A
+    share that has only one version leaves no choice, so its first update fetches the manifest.
     """
     copy, folder, head = situation.copy, situation.folder, situation.head
     if head is None or copy.is_pinned:
@@ -140,10 +140,11 @@ def missing_versions(situation: Situation) -> list[t.FileView]:
         return []
     known = [copy.base] if copy.base else []
     missing: list[t.FileView] = []
+    replacement = _replacement(situation)
     for version in reversed(situation.history or [head]):
-        if any(other.includes(version) for other in known) or 0 < folder.max_size_bytes < version.size_bytes:
-            continue
-        (known if position_of(version) in situation.held else missing).append(version)
+        is_known = any(other.includes(version) for other in known)
+        if version is replacement or not (is_known or 0 < folder.max_size_bytes < version.size_bytes):
+            (known if position_of(version) in situation.held else missing).append(version)
     return missing
 
 
@@ -164,6 +165,17 @@ def _may_be_withdrawn(situation: Situation, base: t.FileView) -> bool:
     return history[-1].file_id == base.file_id and history[-1].withdrawn_revision > base.version_id
 
 
+def _replacement(situation: Situation) -> t.FileView | None:
+    """Return the oldest listed version that includes a base which may be withdrawn, if there is one.
+
+    Only its manifest shows which files of the base were not withdrawn. Any editor can list the others in a later one.
+    """
+    base = situation.copy.base
+    if base is None or not _may_be_withdrawn(situation, base):
+        return None
+    return next((version for version in situation.history or () if version.includes(base)), None)
+
+
 def _target(situation: Situation) -> t.FileView | None:
     """Return the version that a working copy should have as its base, or None if none is available yet.
 
@@ -180,15 +192,17 @@ def _target(situation: Situation) -> t.FileView | None:
         return successor or base
     # Building on the base would publish its content again. If an absent version still has some of its files, any other
     # one would move them to the trash, from where they are not served.
-    if any(version.includes(base) for version in situation.history or ()):
-        return successor
+    if (replacement := _replacement(situation)) is not None:
+        if replacement in held:
+            return replacement
+        return successor if position_of(replacement) in situation.unavailable else None
     return next((version for version in held if position_of(version) > position_of(base)), None)
 
 
 def _due_merge(situation: Situation, head: t.FileView, ours: t.FileView) -> Merge | None:
     """Return the step that merges a held version which `ours` lacks, or that lists the changes of `ours` again."""
     for theirs in _held_versions(situation, head):
-        if not ours.includes(theirs):
+        if not (ours.includes(theirs) or theirs.includes(ours)):
             return Merge(head.version_id, position_of(ours), position_of(theirs))
     if any(version.includes(ours) for version in reversed(situation.history or [head])):
         return None
@@ -275,6 +289,8 @@ def _resolve_pending(situation: Situation, pending: PendingPublish) -> Step | St
     view = situation.view
     if not view.is_listed:
         return STARTING
+    if pending.accepted is not None:
+        return Confirm(pending.accepted)
     head = situation.head if pending.parent_id else view.by_name(situation.copy.name)
     if head is None:
         return Confirm(None) if pending.parent_id else Resend()

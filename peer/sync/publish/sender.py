@@ -108,6 +108,8 @@ class VersionSender:
         `is_whole` means that all of it is on disk.
         """
         copy, previous_share_id = live.copy, live.copy.share_id
+        if copy.pending is not None:
+            copy.pending = replace(copy.pending, accepted=version)
 
         def save() -> None:
             # The trackers count this device as a copy, so its files must survive a power failure.

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import errno
 import shutil
 import socket
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -214,9 +216,11 @@ async def test_a_withdrawn_base_stays_until_its_absent_successor_arrives(
     await ana.start()
     await ana.until_sync(lambda report: "ben" in report.reason)
     assert (directory_of(ana) / "results").exists()
+    await ana.stop()
     await ben.start()
-    await arrives(directory_of(ana) / "budget", "2000")
-    assert (directory_of(ana) / "results").exists()
+    await arrives(directory_of(ben) / "budget", "2000")
+    await ana.start(timings=fast(unavailable_seconds=30))
+    await arrives(directory_of(cat) / "results", "only on this device")
 
 
 async def test_deleting_a_top_level_folder_spares_a_skipped_edit(devices: Devices, ana: Device) -> None:
@@ -317,6 +321,24 @@ async def lose_two_versions(devices: Devices, ana: Device, ben: Device, *others:
     for device in (ana, *others):
         await device.stop()
     devices.trackers.restore(snapshot)
+
+
+async def test_a_lost_version_that_could_not_be_recorded_does_not_conflict_with_its_author(
+    devices: Devices, ana: Device, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ben = await start_syncing(devices, "ben")
+    await ana.restart(timings=fast(rescan_seconds=1))
+    snapshot = devices.trackers.snapshot()
+    with monkeypatch.context() as patch:
+        full = OSError(errno.ENOSPC, "No space left on device")
+        patch.setattr(ana.internals.engine.store.index, "confirm_snapshots", Mock(side_effect=full))
+        write(directory_of(ana), plan="tuesday", budget=None)
+        await until(lambda: not (directory_of(ben) / "budget").exists())
+        write(directory_of(ana), plan="wednesday")
+        devices.trackers.restore(snapshot)
+        await eventually(lambda: ana.log(SHARE), lambda versions: versions[-1].shared_by == "ben")
+    await until_current(ana, ben)
+    assert read(directory_of(ben)) == {"plan": b"wednesday"}
 
 
 async def test_a_mirror_is_not_rolled_back_by_a_device_that_republishes_older_work(
