@@ -10,7 +10,7 @@ All paths start with the name of the working copy, as in the index.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Container, Iterable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from typing import Final, TypeAlias
 
 from msgspec.structs import replace
@@ -27,7 +27,7 @@ from peer.manifest import (
     path_of,
 )
 from peer.paths import (
-    conflict_copy_path,
+    conflict_copy_paths,
     covering_path,
     parent_of,
     path_errors,
@@ -86,14 +86,22 @@ def apply_changes(
     return tree, updates
 
 
-def displaced_files(
-    base: Tree, rows: Mapping[str, Row], changes: Mapping[str, Row | None], unavailable: Container[bytes]
-) -> list[str]:
-    """Return the paths at which a local write conflicts with a file of `base` whose content is `unavailable`.
+def displace_files(
+    base: dict[str, TargetEntry],
+    rows: dict[str, Row],
+    changes: Mapping[str, Row | None],
+    unavailable: Container[bytes],
+    parent: Manifest,
+    label_of: Callable[[int], str],
+) -> set[str]:
+    """Rename the files of `base` that conflict with a local write, if their content is `unavailable`.
 
     The group's file normally keeps the name when it arrives. If no online device has it, the local write would wait
     for an absent one, so the group's file becomes the conflict copy instead. A share that is a single file has no room
     for that.
+
+    `base` and `rows` are changed in place, so that `apply_changes` takes the write for a new file. `label_of` returns
+    the conflict label for a stamp. Return the paths of the conflict copies.
     """
     written = (
         path
@@ -101,12 +109,26 @@ def displaced_files(
         if change
         and not any(old and old.content == change.content for old in (rows.get(path), base.get(path)))
     )
-    return [
-        path
-        for path in with_ancestors(written)
-        if (file := base.get(path)) and file.content in unavailable
-        if parent_of(path) and not has_same_content(rows.get(path), file)
-    ]
+    copies = set()
+    for path in sorted(with_ancestors(written)):
+        file = base.get(path)
+        if (
+            file
+            and file.content in unavailable
+            and parent_of(path)
+            and not has_same_content(rows.get(path), file)
+        ):
+            copy = _free_conflict_path(path, label_of(file.stamp), base, parent)
+            base[copy] = replace(base.pop(path), source_stamp=file.stamp)
+            rows.pop(path, None)
+            copies.add(copy)
+    return copies
+
+
+def _free_conflict_path(path: str, label: str, tree: Tree, parent: Manifest) -> str:
+    """Return an unused path for a conflict copy. `tree` may cover only a part of `parent`."""
+    names = conflict_copy_paths(path, label)
+    return next(name for name in names if name not in tree and not parent.has_path(path_in_share(name)))
 
 
 def carry_along(
@@ -115,6 +137,7 @@ def carry_along(
     rows: Mapping[str, Row],
     moves: Moves,
     selector: Selector,
+    parent: Manifest,
     conflict_label: str,
 ) -> set[str]:
     """Apply local moves to the entries that this device excludes or has not received.
@@ -131,12 +154,15 @@ def carry_along(
         if not entry.is_folder and has_same_content(rows.get(path), entry) and selector.selects(path):
             continue  # The mass-deletion guard has blocked its deletion.
         destination = destination_of(path, moves, conflict_label)
+        if destination == path:
+            continue  # It is a conflict copy already.
         if entry.link_target and destination.count("/") < path.count("/"):
             continue  # The link might point out of the share.
         own = tree.get(destination)
         if not has_same_content(own, entry):
             if own is not None and not has_same_content(own, rows.get(path)):
-                destination = conflict_copy_path(destination, conflict_label)  # Both sides have changed it.
+                # Both sides have changed it.
+                destination = _free_conflict_path(destination, conflict_label, tree, parent)
             if parent_of(destination) not in tree or not _can_add(tree, destination, entry):
                 continue
             tree[destination] = replace(entry, source_stamp=entry.stamp)

@@ -8,13 +8,11 @@ import time
 from collections.abc import Container, Sequence
 from dataclasses import dataclass
 
-from msgspec.structs import replace
-
 from cluster.api.device import device_name
 from peer.download.downloads import Downloads
 from peer.home.records import FolderConfig, PendingPublish, WorkingCopy
 from peer.manifest import BusyPath, Manifest
-from peer.paths import conflict_copy_paths, conflict_label, outermost_paths, path_in_share
+from peer.paths import conflict_label, outermost_paths, path_in_share
 from peer.storage.plan import Selector, target_entries
 from peer.storage.store import Store
 from peer.sync.follow_moves import local_moves
@@ -132,22 +130,17 @@ class ChangePublisher:
         before = target_entries(parent, copy.top, subtrees=subtrees) if parent is not None else {}
         rows = index.rows_around(copy, subtrees)
         tree, carried = dict(before), set()
-        for path in next_version.displaced_files(before, rows, changes, unavailable):
-            assert parent is not None
-            file = tree.pop(path)
-            # Without an entry and a row, `apply_changes` takes the local write for a new one.
-            rows.pop(path, None)
-            names = conflict_copy_paths(path, author_label(situation.version_that_wrote(file.stamp)))
-            name = next(
-                name for name in names if name not in tree and not parent.has_path(path_in_share(name))
-            )
-            tree[name] = replace(file, source_stamp=file.stamp)
-            carried.add(name)
+
+        def label_of(stamp: int) -> str:
+            return author_label(situation.version_that_wrote(stamp))
+
+        if parent is not None:
+            carried = next_version.displace_files(tree, rows, changes, unavailable, parent, label_of)
         after, updates = next_version.apply_changes(tree, rows, changes)
-        if moves:
+        if moves and parent is not None:
             label = conflict_label(copy.user, time.time())
             carried |= next_version.carry_along(
-                after, updates, rows, moves, Selector(folder.selection), label
+                after, updates, rows, moves, Selector(folder.selection), parent, label
             )
         # The files of a base that has left the history are served again only after an update has checked them.
         is_unlisted = folder.receives and base is not None and position_of(base) not in situation.held

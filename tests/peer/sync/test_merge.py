@@ -13,9 +13,11 @@ from peer.manifest import BUSY_PATHS_MAX, BusyPath
 from peer.paths import covering_path, outermost_paths, with_ancestors
 from peer.storage.index import FOLDER, FileStatus, Row, Signature
 from peer.storage.plan import Selector, TargetEntry, target_entries
+from peer.sync.planning.moves import Moves
 from peer.sync.planning.next_version import (
     Tree,
     apply_changes,
+    carry_along,
     is_mass_deletion,
     manifest_from_tree,
     next_busy,
@@ -109,6 +111,22 @@ def test_deleting_a_directory_keeps_the_entries_that_this_device_excludes() -> N
     tree, updates = merged({"a/mine": b"1"}, {}, head={"a/mine": b"1", "a/excluded": b"2"})
     assert flat(tree) == flat(tree_of({"a/excluded": b"2"}))
     assert updates == {"top/a": None, "top/a/mine": None}
+
+
+@pytest.mark.parametrize(
+    ("moves", "moved"),
+    [({"top/a": "top/b"}, "b/x"), ({"top/a": None}, "b/x"), ({"top/a/x": "top/x"}, "x")],
+    ids=["directory", "ambiguous", "file"],
+)
+def test_a_move_overwrites_no_conflict_copy(moves: Moves, moved: str) -> None:
+    head: Content = {"a/x": b"new", "a/x.conflict-me-2026-01-01": b"one", "x.conflict-me-2026-01-01": b"two"}
+    parent, rows = Shared(head).manifest, rows_of({"a/x": b"old"})
+    changes = changes_between({"a/x": b"old"}, {moved: b"mine"})
+    before = target_entries(parent, "top", subtrees=outermost_paths(changes))
+    after, updates = apply_changes(before, rows, changes)
+    carry_along(after, updates, rows, moves, ALL, parent, "me-2026-01-01")
+    hashes = {file.file_hash for file in next_manifest(parent, before, after, ()).files}
+    assert hashes == {file.file_hash for file in Shared({**head, "mine": b"mine"}).manifest.files}
 
 
 def test_a_touched_file_updates_its_row_but_not_the_version() -> None:
