@@ -118,8 +118,10 @@ async def join_node(service: Service, request: Request, args: t.JoinNode) -> t.J
     if issuing_node is not None and issuing_node not in service.members():
         raise RuleError(Error.INVITE_INVALID)
     # A device sends the secret of its request automatically, so an impostor may have received it.
-    if invite.grant.peer_id and new_device(service, request).peer_id != invite.grant.peer_id:
-        raise RuleError(Error.INVITE_INVALID)
+    if peer_id := invite.grant.peer_id:
+        peer, login_key = service.state.peers.get(peer_id), new_device(service, request).login_key
+        if peer is None or not service.state.is_logged_in(peer.user, peer_id, login_key):
+            raise RuleError(Error.INVITE_INVALID)
     response = await authority.certify_node(body)
     account = None if body.user is None else (body.user, new_device(service, request))
     key = certificates.key_fingerprint(certificates.verify_csr(body.csr_pem))
