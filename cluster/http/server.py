@@ -40,8 +40,7 @@ from cluster.api.network.http_connection import (
 from cluster.api.network.server_log import server_log
 from cluster.api.network.site import AcceptorSite
 from cluster.http.dispatcher import Dispatcher
-from cluster.http.handshakes import charge_client
-from cluster.service.rate_limits import SLICE_BYTES, RateLimit
+from cluster.service.rate_limits import SLICE_BYTES
 from cluster.service.request import Request
 from cluster.service.service import Service
 from cluster.service.settings import ServiceSettings
@@ -53,9 +52,6 @@ _RESERVED_DESCRIPTORS: Final = 256  # File descriptors reserved for Raft connect
 _HANDSHAKES_MAX: Final = 1024  # Includes queued handshakes, which use only a file descriptor.
 _HANDSHAKES_PER_SECOND: Final = 200
 _HANDSHAKE_SECONDS: Final = 3.0
-# The budget of one network for the CPU time of unusually slow handshakes.
-_SLOW_HANDSHAKE_BURST_MS: Final = 200
-_SLOW_HANDSHAKE_MS_PER_SECOND: Final = 20
 _UNAUTHENTICATED_MAX: Final = 1024
 
 
@@ -105,9 +101,6 @@ class LimitedSite(AcceptorSite):
         settings = service.settings
         self._relay = service.relay
         self._pace = HandshakeRateLimiter(_HANDSHAKES_PER_SECOND)
-        self._slow_handshakes = RateLimit(
-            "slow handshakes", _SLOW_HANDSHAKE_BURST_MS, _SLOW_HANDSHAKE_MS_PER_SECOND, service.monotonic
-        )
         self._tls = tls
         self._unread_timeout_ms = round(settings.unread_seconds * 1000)
 
@@ -117,10 +110,10 @@ class LimitedSite(AcceptorSite):
             client.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, self._unread_timeout_ms)
         if self._tls is not None and await self._relay.receive(client, address):
             return
-        network = client_network(address)
-        charge_client.set(partial(self._slow_handshakes.charge_after, network))
-        wait_for_turn = partial(self._pace.wait_for_turn, client, network)
-        await accept_with_tls(self._http_server, client, self._tls, _HANDSHAKE_SECONDS, wait_for_turn)
+        wait_for_turn = partial(self._pace.wait_for_turn, client, client_network(address))
+        await accept_with_tls(
+            self._http_server, client, address, self._tls, _HANDSHAKE_SECONDS, wait_for_turn
+        )
 
 
 class _Server(web.Server):

@@ -130,20 +130,22 @@ class LimitedServer(web.Server):
             connection.close()
 
     async def _handshake(self, opened: socket.socket, address: str) -> None:
-        await self._serve(self, opened)
+        await self._serve(self, opened, address)
 
     async def _relayed_handshake(self, opened: socket.socket, caller: str) -> None:
         connection = self()
         self._relayed[connection] = caller
-        await self._serve(lambda: connection, opened)
+        await self._serve(lambda: connection, opened, caller)
         if connection.transport is None:  # The handshake failed, or the connection is already lost.
             self._relayed.pop(connection, None)
 
-    async def _serve(self, make_connection: Callable[[], web.RequestHandler], opened: socket.socket) -> None:
+    async def _serve(
+        self, make_connection: Callable[[], web.RequestHandler], opened: socket.socket, address: str
+    ) -> None:
         if hasattr(socket, "TCP_NOTSENT_LOWAT"):
             opened.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, UNSENT_BYTES_MAX)
         opened.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, RECEIVE_BUFFER_BYTES)
-        await accept_with_tls(make_connection, opened, self.tls, HANDSHAKE_SECONDS_MAX)
+        await accept_with_tls(make_connection, opened, address, self.tls, HANDSHAKE_SECONDS_MAX)
 
     def connection_made(self, handler: web.RequestHandler, transport: asyncio.Transport) -> None:
         """Give a new connection an unauthenticated slot. aiohttp calls this after the handshake."""

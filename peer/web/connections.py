@@ -60,5 +60,5 @@ class LimitedSite(AcceptorSite):
 
     async def _receive(self, opened: socket.socket, address: str) -> None:
         connection = BoundedConnection(self._http_server)
-        await accept_with_tls(lambda: connection, opened, tls=None, seconds=0.0)
+        await accept_with_tls(lambda: connection, opened, address, tls=None, seconds=0.0)
         self._connections.add(connection)

@@ -43,7 +43,6 @@ from cluster.api.certificate_authority import (
 from cluster.api.certificates import CA_NAME, NODE_URI, OPERATOR_URI, CertificateError, SSLInfo
 from cluster.api.durable_files import write_durably
 from cluster.api.logins import PUBLIC_CA
-from cluster.http.handshakes import LimitedContext
 from cluster.node.data_folder import DataFolder
 from cluster.service.authority import AuthorityError, Operator
 
@@ -253,7 +252,7 @@ def https_context(ca: Path, certificate: Path, key: Path) -> ssl.SSLContext:
     Anyone can issue a certificate that this context accepts, so a completed handshake proves only that the client
     has the certificate's key.
     """
-    context = LimitedContext(ssl.PROTOCOL_TLS_SERVER)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.verify_mode = ssl.CERT_OPTIONAL
     context.set_alpn_protocols(["http/1.1"])

@@ -24,7 +24,8 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from cluster.api.network.acceptor import Acceptor, until_readable
+from cluster.api.network.acceptor import Acceptor, client_network, until_readable
+from cluster.api.network.handshakes import connect_accepted
 from cluster.consensus import AddressTakenError, NodeInfo
 from cluster.raft.messages import Message
 from cluster.raft.transport.codec import PROTOCOL, FrameError, Hello, Welcome, encode
@@ -309,10 +310,13 @@ class Transport:
         try:
             prepare(opened, limits)
             await until_readable(opened, limits.handshake_seconds)
-            await asyncio.get_running_loop().connect_accepted_socket(
+            await connect_accepted(
                 lambda: connection,
                 opened,
-                **self._tls_options(self._server_tls),
+                self._server_tls,
+                client_network(address),
+                limits.handshake_seconds,
+                limits.close_seconds,
             )
             descriptor = None  # The connection now owns the socket.
             async with asyncio.timeout(limits.greeting_seconds):

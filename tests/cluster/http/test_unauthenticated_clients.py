@@ -4,27 +4,20 @@ from __future__ import annotations
 
 import asyncio
 import json
-import math
 import resource
 import socket
 import ssl
 import sys
+import threading
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
-from itertools import count, islice
 from pathlib import Path
 
 import aiohttp
 import pytest
-from cryptography import x509
-from cryptography.hazmat.primitives import hashes
-from cryptography.hazmat.primitives.asymmetric import rsa
-from cryptography.hazmat.primitives.asymmetric.types import CertificateIssuerPrivateKeyTypes
-from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-from cluster.api.certificate_authority import certificate_to_pem
-from cluster.api.logins import PUBLIC_CA
 from cluster.api.network.acceptor import HandshakeRateLimiter
+from cluster.api.network.handshakes import WORKERS
 from cluster.api.tasks import cancel_and_wait
 from cluster.client.idempotency import new_idempotency_key
 from cluster.http.server import LimitedSite, connections_max
@@ -67,65 +60,6 @@ async def site_with_tls(trackers: Trackers, folder: Path) -> tuple[LimitedSite, 
     site = LimitedSite(node.runner, listener, tls, node.service)
     await site.start()
     return site, listener.getsockname()[1], ssl.create_default_context(cafile=credentials.ca)
-
-
-def slow_client(folder: Path, intermediates: int) -> ssl.SSLContext:
-    """Return a context whose certificate chain is valid, and consists of RSA keys with huge public exponents."""
-    numbers = rsa.generate_private_key(65537, 3072).private_numbers()
-    p, q = numbers.p, numbers.q
-    exponents = (e for e in count((1 << 3069) + 1, 2) if math.gcd(e, (p - 1) * (q - 1)) == 1)
-    signer: CertificateIssuerPrivateKeyTypes = PUBLIC_CA.key
-    chain = ""
-    for serial, e in enumerate(islice(exponents, intermediates + 1), 1):
-        d = pow(e, -1, (p - 1) * (q - 1))
-        key = rsa.RSAPrivateNumbers(
-            p, q, d, d % (p - 1), d % (q - 1), numbers.iqmp, rsa.RSAPublicNumbers(e, p * q)
-        ).private_key(unsafe_skip_rsa_key_validation=True)
-        # Self-issued intermediates do not count towards a path length constraint (RFC 5280, section 6.1.4).
-        root = PUBLIC_CA.certificate
-        certificate = (
-            x509.CertificateBuilder(
-                root.subject,
-                root.subject,
-                key.public_key(),
-                serial,
-                root.not_valid_before_utc,
-                root.not_valid_after_utc,
-            )
-            .add_extension(x509.BasicConstraints(serial <= intermediates, None), True)
-            .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), False)
-            .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(signer.public_key()), False)
-            .sign(signer, hashes.SHA256())
-        )
-        signer, chain = key, certificate_to_pem(certificate) + chain
-    pem = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()) + chain.encode()
-    (folder / "slow.pem").write_bytes(pem)
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-    context.load_cert_chain(folder / "slow.pem")
-    return context
-
-
-async def is_served(port: int, tls: ssl.SSLContext, source: str) -> bool:
-    """Return whether a new connection gets a response to a request that is larger than the handshake limit."""
-    try:
-        reader, writer = await asyncio.open_connection("127.0.0.1", port, ssl=tls, local_addr=(source, 0))
-        with closing(writer):
-            padding = b"".join(b"X-%d: %s\r\n" % (number, b"x" * 4000) for number in range(4))
-            writer.write(b"GET /readyz HTTP/1.1\r\nHost: x\r\n" + padding + b"\r\n")
-            return (await reader.readline()).startswith(b"HTTP/1.1 200")
-    except OSError:
-        return False
-
-
-async def test_slow_certificates_cost_a_bounded_time_and_affect_only_their_network(tmp_path: Path) -> None:
-    async with running(tmp_path) as trackers:
-        _, port, honest = await site_with_tls(trackers, tmp_path)
-        assert not await is_served(port, slow_client(tmp_path, intermediates=12), "127.0.0.2")
-        slow = slow_client(tmp_path, intermediates=4)
-        assert await is_served(port, slow, "127.0.0.2")
-        assert not all(await asyncio.gather(*(is_served(port, slow, "127.0.0.2") for _ in range(40))))
-        assert await is_served(port, honest, "127.0.0.3")
 
 
 async def test_new_accounts_from_one_address_are_limited(tmp_path: Path) -> None:
@@ -186,6 +120,42 @@ async def test_silent_connections_do_not_block_users(tmp_path: Path) -> None:
         finally:
             for connection in opened:
                 connection.close()
+
+
+async def test_a_slow_handshake_delays_neither_the_event_loop_nor_other_networks(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A crafted certificate keeps OpenSSL busy for seconds. Here, one handshake lasts until the test ends it."""
+    is_stuck, may_continue = threading.Event(), threading.Event()
+    do_handshake = ssl.SSLObject.do_handshake
+
+    def stall_the_first(session: ssl.SSLObject) -> None:
+        if session.server_side and not is_stuck.is_set():
+            is_stuck.set()
+            assert threading.current_thread() is not threading.main_thread()
+            may_continue.wait()
+        do_handshake(session)
+
+    async def is_ready(source: str) -> bool:
+        reader, writer = await asyncio.open_connection("127.0.0.1", port, ssl=tls, local_addr=(source, 0))
+        with closing(writer):
+            writer.write(b"GET /readyz HTTP/1.1\r\nHost: x\r\n\r\n")
+            return (await reader.readline()).startswith(b"HTTP/1.1 200")
+
+    monkeypatch.setattr(ssl.SSLObject, "do_handshake", stall_the_first)
+    monkeypatch.setattr("cluster.http.server._HANDSHAKE_SECONDS", 600)
+    attacker, *others = (f"127.0.0.{number}" for number in range(2, 250))
+    user = next(other for other in others if (hash(other) - hash(attacker)) % WORKERS)
+    async with running(tmp_path) as trackers:
+        _, port, tls = await site_with_tls(trackers, tmp_path)
+        slow = asyncio.create_task(is_ready(attacker))
+        try:
+            await until(is_stuck.is_set)
+            assert await is_ready(user)
+            assert not slow.done()
+        finally:
+            may_continue.set()
+        assert await slow
 
 
 @pytest.mark.skipif(
