@@ -231,7 +231,10 @@ async def test_a_rename_does_not_bring_a_link_to_a_private_path(
 def test_a_link_gains_nothing_from_a_directory_with_the_name_of_a_template() -> None:
     secrets = Patterns(SECRETS)
     assert secrets.match(".env.example/.env.d", is_folder=True)
-    assert not secrets.match("app/.env.example")
+    assert not any(map(secrets.match, ("app/.env.example", "example.env", ".environment", "env.py")))
+    assert all(
+        map(secrets.match, (".env copy", ".env (1)", ".env-prod", ".env_backup", "app/production.env"))
+    )
 
 
 async def test_a_key_is_recognized_in_any_letter_case(devices: Devices, tmp_path: Path) -> None:
