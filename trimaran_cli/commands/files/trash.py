@@ -1,13 +1,9 @@
-"""The `trash` commands: files on this device that an update has replaced or deleted.
-
-An item's `reason` is "replaced" or "dropped" if the newer version changed or deleted the file, "changed" if
-the file had local edits, and "shared" if it was shared from this device.
-"""
+"""The `trash` commands: files on this device that an update has replaced or deleted."""
 
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Final
 
 from cyclopts import App, Parameter
 
@@ -20,6 +16,13 @@ from trimaran_cli.common_options import DEFAULTS, CommonOptions
 
 Below = Annotated[Path | None, Parameter(name="PATH", help="Only files that were at or below this path.")]
 
+REASONS: Final = {
+    "replaced": "replaced",
+    "dropped": "deleted",
+    "changed": "edited here",
+    "shared": "shared here",
+}
+
 app = App(name="trash", help="List, restore and delete the files that updates have replaced on this device.")
 
 
@@ -28,7 +31,7 @@ def list_trash(below: Below = None, /, *, common: CommonOptions = DEFAULTS) -> N
     """List the files that updates have replaced or deleted on this device.
 
     They stay for 30 days, in `.trimaran/trash` or in the history store. When space runs out, published files are evicted early.
-    Files that you had `changed`, and the last version that you `shared` of each file, never are.
+    Files that were edited here, and the last version of each file that was shared here, never are.
 
     For example:
 
@@ -40,7 +43,7 @@ def list_trash(below: Below = None, /, *, common: CommonOptions = DEFAULTS) -> N
         (
             item.id,
             format_time(item.trashed_at),
-            item.reason,
+            REASONS[item.reason],
             item.version,
             format_size(item.size_bytes),
             item.path,
