@@ -7,6 +7,7 @@ import time
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from itertools import chain
 from typing import Final, NamedTuple
 
 import msgspec
@@ -14,7 +15,7 @@ from msgspec.structs import replace
 
 from cluster.api import types as t
 from peer.manifest import FileEntry, Manifest
-from peer.paths import with_ancestors
+from peer.paths import covering_path, with_ancestors
 from peer.rpc.host import Host, handles
 from peer.rpc.shares import files
 from peer.rpc.shares.versions import differences, read_history
@@ -65,20 +66,21 @@ async def history(host: Host, shared: str) -> r.History:
     def of_path() -> list[r.HistoryEntry]:
         changes: list[r.HistoryEntry] = []
         written = None  # The version of the last change.
-        for step in _steps(engine, versions, path):
+        for step, old_path in _steps_across_renames(engine, versions, path):
             if not step.changes:
                 # A restore can take the content from any seeded version that has it.
                 if written and step.version.seeders and step.version.includes(written):
                     changes[-1] = replace(changes[-1], available="yes")
                 continue
             written = step.version
-            entries = list(step.manifest.subtree(path))
+            entries = list(step.manifest.subtree(old_path))
             contents = [entry for entry in entries if isinstance(entry, FileEntry) and entry.size_bytes]
             sizes.update(entry.size_bytes for entry in contents)
             size_bytes = sum(entry.size_bytes for entry in contents)
             change = replace(
                 _history_entry(step.version, step.own),
                 size_bytes=size_bytes,
+                path=old_path,
                 is_deleted=not entries,
                 copies=None,
             )
@@ -190,6 +192,33 @@ def _steps(engine: Engine, versions: Sequence[t.FileView], path: str = "") -> It
             if is_own:
                 own.append(change)
         yield _Step(version, manifest, previous, changes, own)
+
+
+def _steps_across_renames(
+    engine: Engine, versions: Sequence[t.FileView], path: str
+) -> Iterator[tuple[_Step, str]]:
+    """Yield the steps of a path, after those of the path that it was renamed from, each with its path. Blocks."""
+    steps = _steps(engine, versions, path)
+    if (first := next((step for step in steps if step.changes), None)) is None:
+        return
+    if old_path := _renamed_from(engine, first, path):
+        yield from _steps_across_renames(engine, versions[: versions.index(first.version)], old_path)
+        rename = [r.Difference(path=path, change="renamed", old_path=old_path)]
+        first = first._replace(changes=rename, own=rename if first.own else [])
+    yield from ((step, path) for step in chain([first], steps))
+
+
+def _renamed_from(engine: Engine, step: _Step, path: str) -> str:
+    """Return the path that a file or directory had before the step that added it, or "" if it is new. Blocks."""
+    previous = step.previous and engine.store.manifest(step.previous.manifest_id)
+    for change in differences(previous, step.manifest, step.version.name) if previous else ():
+        if change.old_path and covering_path(change.path, [path]):
+            old_path = change.old_path.removesuffix(change.path.removeprefix(path))
+            if change.old_path == old_path + change.path.removeprefix(path) and not any(
+                step.manifest.subtree(old_path)
+            ):
+                return old_path
+    return ""
 
 
 def _history_entry(version: t.FileView, own: Sequence[r.Difference]) -> r.HistoryEntry:

@@ -11,7 +11,7 @@ import asyncio
 import secrets
 from collections.abc import Container, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from itertools import chain
+from itertools import chain, pairwise
 from typing import Final
 
 import msgspec
@@ -22,7 +22,7 @@ from cluster.api.tasks import finish_in_thread
 from peer.download.download import Download
 from peer.download.errors import share_label
 from peer.errors import translated_errors
-from peer.manifest import FileEntry, FolderEntry, Manifest, ManifestError
+from peer.manifest import Entry, FileEntry, FolderEntry, Manifest, ManifestError
 from peer.paths import parent_of, path_in_share, staging_name, with_ancestors
 from peer.rpc.host import Count, Host, handles
 from peer.rpc.shares.files import announce_all_versions, check_message, get_with_consent
@@ -117,6 +117,8 @@ def _suggesting_available_version(
     try:
         yield
     except (ConflictError, UnfinishedError) as error:
+        if isinstance(error, UnfinishedError):
+            error.hint = f"Try again when a device that has version {number} is online."
         seeded = [version for version in history if version.seeders and version.version <= number]
         if seeded and seeded[-1].version != number:
             other = f"{share_label(seeded[-1])}@{seeded[-1].version}/{path}".rstrip("/")
@@ -134,11 +136,14 @@ async def _previous_number(host: Host, group: str, name: str) -> int:
 
 
 async def _earlier_state(host: Host, share: str, path: str, *, must_be_deleted: bool) -> int:
-    """Return the number of the version that wrote a path's previous content, or else its only content."""
+    """Return the number of the version that wrote a path's previous content."""
     changes = (await path_history(host, f"{share}/{path}")).changes
-    earlier = [change.version for change in changes[:-1] or changes if not change.is_deleted]
+    writes = changes[:1] + [change for before, change in pairwise(changes) if change.path == before.path]
+    earlier = [change.version for change in writes[:-1] if not change.is_deleted]
     if earlier and (changes[-1].is_deleted or not must_be_deleted):
         return earlier[-1]
+    if changes and not must_be_deleted:
+        raise NotFoundError(f"{share}/{path} has no earlier version. Nothing was restored.", code="not-found")
     path, typed_number = split_version(path)
     raise usage_error(
         "To restore this path, put the version after the share's name. Nothing was restored.",
@@ -210,16 +215,22 @@ async def _restore_path(
         )
         earlier_manifest = await downloads.fetch_manifest(earlier, patience_seconds)
     head_manifest = await downloads.fetch_manifest(head, engine.timings.give_up_seconds)
-    manifest = await asyncio.to_thread(_with_path_from, head_manifest, earlier_manifest, path, earlier)
+    old_path = path
+    if not any(earlier_manifest.subtree(path)):  # It may have been renamed since.
+        changes = (await path_history(host, f"{group}/{name}/{path}")).changes
+        old_path = next((change.path for change in reversed(changes) if change.version <= number), path)
+    entries = [
+        replace(entry, path=path + entry.path.removeprefix(old_path))
+        for entry in earlier_manifest.subtree(old_path)
+    ]
+    manifest = await asyncio.to_thread(_with_entries, head_manifest, entries, path, earlier)
     if manifest.has_content_of(head_manifest):
         return head
-    restored = {
-        entry.file_hash
-        for entry in earlier_manifest.subtree(path)
-        if isinstance(entry, FileEntry) and entry.size_bytes
-    }
+    restored = {entry.file_hash for entry in entries if isinstance(entry, FileEntry) and entry.size_bytes}
     with _suggesting_available_version(history, number, path):
-        await _collect(engine, await _best_source(engine, history, earlier, earlier_manifest, path), restored)
+        await _collect(
+            engine, await _best_source(engine, history, earlier, earlier_manifest, old_path), restored
+        )
     # A replica of the current version completes the new one, provided that it finds this device in the swarm.
     is_replicated = (await host.read(t.ListCopies(group, name, version=head.version))).copies.replicas > 0
     # Synced folders bring their files to the new swarm automatically.
@@ -260,13 +271,12 @@ async def _best_source(
     return version
 
 
-def _with_path_from(head: Manifest, earlier: Manifest, path: str, version: t.FileView) -> Manifest:
-    """Return `head` with the entries that `earlier` has at and below `path`. Raises TrimaranError.
+def _with_entries(head: Manifest, restored: Sequence[Entry], path: str, version: t.FileView) -> Manifest:
+    """Return `head` with the entries that an earlier `version` has at and below `path`. Raises TrimaranError.
 
     Files that were added since stay, as with `git checkout REV -- PATH`.
     """
     shared = f"{share_label(version)}@{version.version}"
-    restored = list(earlier.subtree(path))
     if not restored:
         raise NotFoundError(
             f"{shared} has no {path}.",

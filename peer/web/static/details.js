@@ -51,7 +51,7 @@ function DetailsBody({ group, file, entry, name, row, me, onClose }) {
   const [old, setOld] = useState(null); // The earlier version that is being previewed.
   const path = entry?.path || "";
   const version = old || file;
-  const shared = versionRef(version, path);
+  const shared = versionRef(version, old?.path || path);
   const { data: found, error: statError } = useQuery(path && "files.stat", { shared }, null, 0);
   const shown = (path && (found || entry)) || version;
   const history = useQuery("client.log", { shared: `${shareRef(file)}/${path}` }, [

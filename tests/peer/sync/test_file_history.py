@@ -171,6 +171,29 @@ async def test_restoring_a_file_needs_no_other_file_of_a_synced_folder(
     await arrives(bens / "brief", "agreed")
 
 
+async def test_the_history_of_a_path_follows_renames(devices: Devices, tmp_path: Path) -> None:
+    ana, ben = await devices.add("ana"), await devices.add("ben")
+    work = write(tmp_path / "work", {"docs/plan": "first", "docs/budget": "100"})
+    await ana.share(work)
+    await ben.get(SHARE, tmp_path / "bens")
+    await ana.share(write(work, {"docs/plan": "second"}), replace=True)
+    for old, new in (("docs/plan", "docs/final"), ("docs", "manual")):
+        (work / old).rename(work / new)
+        await ana.share(work, replace=True)
+    assert await summaries(ana, f"{SHARE}/manual/final") == [
+        (1, "ana added docs/plan"),
+        (2, "ana edited docs/plan"),
+        (3, "ana renamed docs/plan to docs/final"),
+        (4, "ana renamed docs/final to manual/final"),
+    ]
+    assert (await summaries(ana, f"{SHARE}/manual"))[-1] == (4, "ana renamed docs to manual")
+
+    await fails("not-found", ana.restore(f"{SHARE}/manual/budget", previous=True))
+    await ana.restore(f"{SHARE}/manual/final", previous=True)
+    await ana.get(SHARE, tmp_path, replace=True)
+    assert read(work) == {"manual/final": b"first", "manual/budget": b"100"}
+
+
 async def test_restoring_a_path_uses_its_own_history_and_keeps_newer_files(
     devices: Devices, tmp_path: Path
 ) -> None:
