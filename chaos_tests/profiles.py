@@ -10,7 +10,7 @@ from chaos_tests.faults import peer_faults, tracker_faults
 EVERY_KIND_SECONDS_MIN = 1800.0
 # Long runs compact their logs often, so that faults coincide with snapshots. Snapshots include the idempotency
 # cache. With a larger cache, a snapshot would be larger than the log, and none would be taken during a fault.
-REQUESTS_KEPT = 800
+IDEMPOTENCY_CACHE_SIZE = 800
 SMALL_LOG = {"log_bytes_before_snapshot": 48 << 10, "keep_tail_bytes": 16 << 10, "segment_bytes": 32 << 10}
 
 

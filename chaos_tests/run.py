@@ -33,7 +33,15 @@ from chaos_tests.faults import fault, peer_faults, tracker_faults
 from chaos_tests.faults.schedule import Schedule
 from chaos_tests.history import History, Recorder
 from chaos_tests.peers.swarm import CORRUPTION_FAULT, Swarm
-from chaos_tests.profiles import CANARY, CANARY_OFF, NAMESPACES, NIGHTLY, REQUESTS_KEPT, SMOKE, Profile
+from chaos_tests.profiles import (
+    CANARY,
+    CANARY_OFF,
+    IDEMPOTENCY_CACHE_SIZE,
+    NAMESPACES,
+    NIGHTLY,
+    SMOKE,
+    Profile,
+)
 from chaos_tests.report import write_report
 from chaos_tests.trackers import packet_loss
 from chaos_tests.trackers.api_client import Api
@@ -73,7 +81,7 @@ async def run(
         seed,
         corrections_off=corrections_off,
         raft_settings=profile.raft_settings,
-        requests_kept=REQUESTS_KEPT if profile.raft_settings else 0,
+        idempotency_cache_size=IDEMPOTENCY_CACHE_SIZE if profile.raft_settings else 0,
     )
     swarm: Swarm | None = None
     workload: Workload | None = None

@@ -43,9 +43,9 @@ def _prefer_installed_modules() -> None:
     foreign = {entry for entry in sys.path if entry != package_root and not entry.startswith(libraries)}
     dropped = foreign & relative
     deferred = foreign & set(map(os.path.normpath, python_path))
-    kept = [entry for entry in sys.path if entry not in dropped]
-    first = [entry for entry in kept if entry not in deferred]
-    last = [entry for entry in kept if entry in deferred]
+    remaining = [entry for entry in sys.path if entry not in dropped]
+    first = [entry for entry in remaining if entry not in deferred]
+    last = [entry for entry in remaining if entry in deferred]
     sys.path[:] = first + last
 
 

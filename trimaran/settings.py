@@ -140,8 +140,8 @@ class HomeOptions:
         """The configured CA file, or else the home's own copy. None for plain HTTP, or to use the system's CAs."""
         if self.ca:
             return expand_path(self.ca)
-        kept = saved_ca_path(self.home_folder)
-        return kept if kept.exists() and not self.insecure else None
+        saved = saved_ca_path(self.home_folder)
+        return saved if saved.exists() and not self.insecure else None
 
     def with_trackers(self, *urls: str) -> Self:
         """Return these options with exactly these tracker URLs, in order and without duplicates."""

@@ -13,7 +13,7 @@ from unittest.mock import patch
 from state_machine import limits
 from state_machine.state.tables import Table
 
-_ROW_LIMIT: Final = re.compile(r"(?!.*(CHARS|BYTES|PIECES|SECONDS|_MS)).*_(MAX|FREE|KEPT)")
+_ROW_LIMIT: Final = re.compile(r"(?!.*(CHARS|BYTES|PIECES|SECONDS|_MS)).*_(MAX|FREE|RETAINED)")
 
 # These constants are tiny in every run. They select a code path or evict old rows, but reject no command.
 _THRESHOLDS: Final = {

@@ -51,7 +51,7 @@ class Device:
 
     def __init__(self, site: Deployment, name: str, user: str, program: tuple[str, ...] = PROGRAM) -> None:
         self.name, self.disk = name, site.folder / name
-        self.kept = self.disk / "kept"  # The replica directory.
+        self.replica_directory = self.disk / "replica"
         log = site.folder / f"{name}.log"
         self.peer = Peer(user, self.disk / "home", site.urls, site.ca, log=log, program=program)
         self.client = trimaran.connect(self.peer.home)
@@ -73,7 +73,7 @@ class Device:
 
     async def keep(self) -> None:
         """Add a replica of the group on this device."""
-        await asyncio.to_thread(self.client.replicas.add, GROUP, self.kept)
+        await asyncio.to_thread(self.client.replicas.add, GROUP, self.replica_directory)
 
     def kill(self) -> None:
         self.client.close()

@@ -70,7 +70,7 @@ class Disks:
     def files(self, replica: Device) -> dict[Path, bytes]:
         """Return the hash of each file. This can miss a file that a running replica is renaming."""
         found = {}
-        for folder, folders, names in os.walk(replica.kept):
+        for folder, folders, names in os.walk(replica.replica_directory):
             folders[:] = [name for name in folders if not name.endswith(".part")]
             for path in (Path(folder, name) for name in names):
                 with suppress(FileNotFoundError):
@@ -334,7 +334,9 @@ class Run:
         self._rng.shuffle(replicas)
         is_late, delay_seconds = self._rng.random() < 0.5, self._rng.uniform(0, 0.05)
         while True:
-            downloads = ((replica, part) for replica in replicas for part in replica.kept.glob("*.part"))
+            downloads = (
+                (replica, part) for replica in replicas for part in replica.replica_directory.glob("*.part")
+            )
             staging = next(downloads, None)
             if staging is not None:
                 break
@@ -344,7 +346,11 @@ class Run:
             await asyncio.sleep(0.003)
         replica, part = staging
         # A late kill waits until the replica starts to move files into place.
-        while is_late and part.exists() and replica.kept.stat().st_mtime_ns <= part.stat().st_mtime_ns:
+        while (
+            is_late
+            and part.exists()
+            and replica.replica_directory.stat().st_mtime_ns <= part.stat().st_mtime_ns
+        ):
             await asyncio.sleep(0.001)
         await asyncio.sleep(delay_seconds)
         replica.kill()

@@ -97,14 +97,14 @@ class Device:
     is_on: bool = False
     # The working copy of each share that its user published.
     working: dict[str, Version] = field(default_factory=dict)
-    kept: dict[str, StoredShare] = field(default_factory=dict)  # By share name.
+    stored: dict[str, StoredShare] = field(default_factory=dict)  # By share name.
     # By share name: the version, and the assignment's first version number.
     fetching: dict[str, tuple[Version, int]] = field(default_factory=dict)
     over_replicated_since: dict[str, int] = field(default_factory=dict)  # A tick, by share name.
     dirty: set[str] = field(default_factory=set)  # Shares to reconcile in the next tick.
 
     def keeps(self, version: Version) -> bool:
-        return version.name in self.kept and version.manifest_id in self.kept[version.name].whole
+        return version.name in self.stored and version.manifest_id in self.stored[version.name].whole
 
     def has(self, version: Version) -> bool:
         return self.keeps(version) or self.working.get(version.name) is version
@@ -268,9 +268,9 @@ class Year:
 
     def _switch_on(self, device: Device) -> None:
         device.is_on = True
-        device.dirty.update(name for name, file in device.kept.items() if file.released_at is not None)
-        kept = [version for file in device.kept.values() for version in file.whole.values()]
-        self._announce(device, [*kept, *device.working.values()], whole=True)
+        device.dirty.update(name for name, file in device.stored.items() if file.released_at is not None)
+        stored = [version for file in device.stored.values() for version in file.whole.values()]
+        self._announce(device, [*stored, *device.working.values()], whole=True)
 
     def _switch_off(self, device: Device) -> None:
         device.is_on = False
@@ -279,20 +279,20 @@ class Year:
         counter = self._machine.state.leases.get(device.peer_id)
         assert counter is not None
         self._apply(c.ExpirePeers(((device.peer_id, counter),), self._ms))
-        if device.kept:
-            self._mark_dirty(self._unsettled(device.kept))
+        if device.stored:
+            self._mark_dirty(self._unsettled(device.stored))
             self._scheduled[self._now + self._stale_ticks].append(partial(self._mark_dirty_if_stale, device))
 
     def _mark_dirty_if_stale(self, device: Device) -> None:
         if self._replica_counts().is_stale(device.peer_id):
-            self._mark_dirty(device.kept)
+            self._mark_dirty(device.stored)
 
     def _fail_device(self, slot: int, replaced_at: int) -> None:
         device = self._devices.pop(slot)
         if device.is_on:
             self._switch_off(device)
         self._stats.deaths += 1
-        for file in device.kept.values():
+        for file in device.stored.values():
             self._stats.dead_bytes += sum(version.size_bytes for version in file.whole.values())
         self._waits = {
             version: publisher for version, publisher in self._waits.items() if publisher is not device
@@ -362,7 +362,7 @@ class Year:
         """
         claims, releases, downloads = {}, [], {}
         for assignment in assignments:
-            name, file = assignment.name, replica.kept.get(assignment.name)
+            name, file = assignment.name, replica.stored.get(assignment.name)
             if file is not None and assignment.first is not None:
                 file.released_at = None
             held = _held(file)
@@ -388,11 +388,11 @@ class Year:
             self._release(replica, name)
         for name, download in downloads.items():
             if name not in claims or name in granted["claimed"]:
-                replica.kept.setdefault(name, StoredShare())
+                replica.stored.setdefault(name, StoredShare())
                 replica.fetching[name] = download
 
     def _release(self, replica: Device, name: str) -> None:
-        if (file := replica.kept.get(name)) is not None and file.released_at is None:
+        if (file := replica.stored.get(name)) is not None and file.released_at is None:
             file.released_at = self._now
             replica.fetching.pop(name, None)
             self._mark_dirty_after(self._stale_ticks, [name])
@@ -400,7 +400,7 @@ class Year:
     def _leave(self, replica: Device, name: str) -> None:
         """Release a share, and delete it once both grace periods have passed, as the real replica does."""
         self._release(replica, name)
-        file, patience = replica.kept[name], self._replica_counts().claim_timeout_ms // TICK_MS
+        file, patience = replica.stored[name], self._replica_counts().claim_timeout_ms // TICK_MS
         assert file.released_at is not None
         if name not in replica.over_replicated_since:
             replica.over_replicated_since[name] = self._now
@@ -410,7 +410,7 @@ class Year:
             or self._now - replica.over_replicated_since[name] < patience
         ):
             return
-        del replica.kept[name], replica.over_replicated_since[name]
+        del replica.stored[name], replica.over_replicated_since[name]
         for version in file.whole.values():
             if (remaining := self._replicas_of(version)) < REPLICATION_FACTOR:
                 deleted = f"{name}@{version.number}"
@@ -430,7 +430,7 @@ class Year:
         for replica in (device for device in running if device.fetching):
             download = LINK_BYTES
             for version, _ in sorted(replica.fetching.values(), key=lambda entry: entry[0].size_bytes):
-                file = replica.kept[version.name]
+                file = replica.stored[version.name]
                 sources = [device for device in running if device.has(version)]
                 done = file.parts.pop(version.manifest_id, 0)
                 for source in sources:
@@ -452,7 +452,7 @@ class Year:
                 )
 
     def _complete(self, replica: Device, version: Version) -> None:
-        replica.kept[version.name].whole[version.manifest_id] = version
+        replica.stored[version.name].whole[version.manifest_id] = version
         version.placements += 1
         if version.placements <= REPLICATION_FACTOR:
             self._stats.repair_bytes -= version.size_bytes

@@ -268,7 +268,7 @@ WITHOUT: dict[str, Corrections] = {
     ),
     "3-compaction_is_one_step": Corrections(open_journal=_clears_then_adds),
     "10-torn_tail_is_dropped": Corrections(open_journal=_rejects_torn_tail),
-    "11-vote_is_kept": Corrections(open_journal=_forgets_its_vote),
+    "11-vote_is_durable": Corrections(open_journal=_forgets_its_vote),
     "12-rejections_are_values": Corrections(rejects_by_value=False),
     "14-requests_are_remembered": Corrections(deduplicates_requests=False),
 }

@@ -61,7 +61,7 @@ class World:
         random.seed(seed)
         self._random.seed(f"events {seed}")
         # A low limit makes the tracker prune even a short history.
-        patch(limits, AUTOMATIC_VERSIONS_KEPT=self._random.choice((1, 2, 10)))
+        patch(limits, AUTOMATIC_VERSIONS_RETAINED=self._random.choice((1, 2, 10)))
         if seed % 2:  # No version counts as recent, so the history of a file protects none.
             patch(limits, HISTORY_RETENTION_MS=-limits.DAY_MS)
         for device in self._newcomers:

@@ -7,7 +7,7 @@ other patches:
 
 - `TRIMARAN_RIG_DIAL`: the proxy address of each other tracker, as `NODE=HOST:PORT,...`.
 - `TRIMARAN_RIG_CORRECTIONS_OFF`: the Raft corrections to disable.
-- `TRIMARAN_RIG_REQUESTS_KEPT`: the size of the idempotency cache.
+- `TRIMARAN_RIG_IDEMPOTENCY_CACHE_SIZE`: the size of the idempotency cache.
 - `TRIMARAN_RIG_DESCRIPTORS`, `TRIMARAN_RIG_MEMORY_BYTES`: resource limits.
 - `TRIMARAN_KILL_POINT`: the disk operation at which the process crashes.
 """
@@ -137,7 +137,7 @@ def main() -> int:
         dial_through(dict(entry.split("=", 1) for entry in addresses.split(",")))
     if names := os.environ.get("TRIMARAN_RIG_CORRECTIONS_OFF"):
         disable_corrections(names)
-    if requests := os.environ.get("TRIMARAN_RIG_REQUESTS_KEPT"):
+    if requests := os.environ.get("TRIMARAN_RIG_IDEMPOTENCY_CACHE_SIZE"):
         limit_idempotency_cache(int(requests))
     if descriptors := os.environ.get("TRIMARAN_RIG_DESCRIPTORS"):
         resource.setrlimit(resource.RLIMIT_NOFILE, (int(descriptors), int(descriptors)))

@@ -44,7 +44,7 @@ class TrackerCluster:
         *,
         corrections_off: str = "",
         raft_settings: Mapping[str, float] | None = None,
-        requests_kept: int = 0,
+        idempotency_cache_size: int = 0,
     ) -> None:
         self.folder, self.recorder, self.seed = folder, recorder, seed
         self.ca = folder / "ca.pem"
@@ -67,7 +67,7 @@ class TrackerCluster:
             # Lift the per-user rate limit, because a few users make all the writes.
             "TRIMARAN_SERVICE_USER_CHANGES_PER_SECOND": "1000000",
             "TRIMARAN_RIG_CORRECTIONS_OFF": corrections_off,
-            "TRIMARAN_RIG_REQUESTS_KEPT": str(requests_kept or ""),
+            "TRIMARAN_RIG_IDEMPOTENCY_CACHE_SIZE": str(idempotency_cache_size or ""),
             **{
                 f"TRIMARAN_RAFT_SETTINGS_{name.upper()}": str(value)
                 for name, value in (raft_settings or {}).items()

@@ -96,8 +96,8 @@ class ServiceSettings(FrozenStruct):
     user_watchers_max: int = 512  # open watches per user; each running peer has one
     watch_queue_bytes_max: int = 32 << 10  # send buffer per watch; when full, only revocations are added
     watch_unsent_bytes_max: int = 128 << 20  # total send buffers; above this, the slowest watches are closed
-    watch_kept_changes_max: int = 100_000  # changes retained for watches that lag or reconnect
-    watch_kept_bytes_max: int = 64 << 20  # memory for the retained changes
+    watch_history_changes_max: int = 100_000  # changes retained for watches that lag or reconnect
+    watch_history_bytes_max: int = 64 << 20  # memory for the retained changes
     watch_ahead_seconds: float = 3.0  # how long a new watch waits for this node to reach its revision
 
     def __post_init__(self) -> None:

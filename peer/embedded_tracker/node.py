@@ -266,7 +266,7 @@ async def running_tracker(home: Path, *, map_port: bool) -> AsyncIterator[None]:
         return
     # A killed daemon leaves this file behind.
     DataFolder(tracker_folder(home)).external_url_file.unlink(missing_ok=True)
-    async with _forwarded_port(home) if map_port else nullcontext(), _kept_running(home):
+    async with _forwarded_port(home) if map_port else nullcontext(), _supervised_tracker(home):
         yield
 
 
@@ -293,7 +293,7 @@ async def _forwarded_port(home: Path) -> AsyncIterator[None]:
 
 
 @asynccontextmanager
-async def _kept_running(home: Path) -> AsyncIterator[None]:
+async def _supervised_tracker(home: Path) -> AsyncIterator[None]:
     """Run the home's tracker inside the block, and restart it whenever it exits."""
     cluster = await _start(home)
 

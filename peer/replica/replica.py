@@ -239,8 +239,8 @@ class Replica:
             return GROUP_REPLACED
         if self._agent.credentials.login_error is not None:
             return Problem(
-                "session-ended",
-                "the session has ended. The files are kept. If the trackers were restored from a backup without this "
+                "login-ended",
+                "the login has ended. The files are kept. If the trackers were restored from a backup without this "
                 f"user or device, run `{command_line('logout')}`, then `{command_line('join')}` with a new invite. "
                 f"Otherwise: {command_line('login', self._agent.user)}",
             )

@@ -182,7 +182,7 @@ class Replicas:
         if await asyncio.to_thread(directory.read_owner, previous) is not None:
             raise ConflictError(
                 f"The replica of {group.name} is in {previous}. Nothing was changed.",
-                code="kept-elsewhere",
+                code="replica-elsewhere",
                 hint=f"Move that folder to {folder}, or delete it. Then repeat the command.",
             )
 

@@ -54,7 +54,7 @@ LACK_SECONDS: Final = 10.0  # The shortest interval between measurements that a 
 EXPIRY_SECONDS: Final = 3600.0  # The interval between searches for rows that are no longer needed.
 # Without a working copy, how long the row of a deleted share stays, and how long a row without pieces stays.
 UNLISTED_RETENTION_SECONDS: Final = limits.REMOVED_RETENTION_MS / 1000
-EMPTY_KEPT_SECONDS: Final = 86_400.0
+EMPTY_RETENTION_SECONDS: Final = 86_400.0
 
 
 @dataclass(eq=False)
@@ -703,4 +703,4 @@ def _has_expired(held: OfferedManifest) -> bool:
     age_seconds = time.time() - held.changed_at
     if held.state is not OfferState.LISTED:
         return age_seconds > UNLISTED_RETENTION_SECONDS
-    return not held.is_whole and not any(held.have) and age_seconds > EMPTY_KEPT_SECONDS
+    return not held.is_whole and not any(held.have) and age_seconds > EMPTY_RETENTION_SECONDS

@@ -44,19 +44,21 @@ def most_valuable_first(rows: Sequence[TrashRow], current: Container[bytes]) -> 
     return sorted(rows, key=lambda row: ranks[row.stored])
 
 
-def kept_whole(rows: Sequence[TrashRow], absorbed: dict[FileKey, int], bytes_max: int) -> set[TrashRow]:
+def unabsorbable_rows(
+    rows: Sequence[TrashRow], absorbed: dict[FileKey, int], bytes_max: int
+) -> set[TrashRow]:
     """Return the last states of files that stay in the trash, because such states would take more than `bytes_max`.
 
     Otherwise the files of a large deletion would evict one another, although their own disk has space for them.
     A file has a last state for each `TrashReason`, so another member's version never takes the place of the user's.
     `absorbed` has the size of each file that the store has absorbed already, and is modified.
     """
-    remaining_bytes, kept = bytes_max - sum(absorbed.values()), set()
+    remaining_bytes, whole = bytes_max - sum(absorbed.values()), set()
     for row in {(row.file_key, row.reason): row for row in rows}.values():
         added_bytes = max(0, row.size_bytes - absorbed.get(row.file_key, 0))
         if added_bytes > remaining_bytes or len(absorbed) > ENTRIES_MAX // 2:
-            kept.add(row)
+            whole.add(row)
         else:
             absorbed[row.file_key] = absorbed.get(row.file_key, 0) + added_bytes
             remaining_bytes -= added_bytes
-    return kept
+    return whole

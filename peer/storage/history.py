@@ -37,7 +37,7 @@ from peer.chunks import blake3_digest
 from peer.home.records import GroupKey, WorkingCopy
 from peer.storage.atomic import sync_file_system
 from peer.storage.chunk_store import chunk_name
-from peer.storage.eviction import ENTRIES_MAX, kept_whole, most_valuable_first
+from peer.storage.eviction import ENTRIES_MAX, most_valuable_first, unabsorbable_rows
 from peer.storage.index import FileStatus, Row, TrashReason, TrashRow, disk_bytes
 from peer.storage.store import Store, open_in_copy, open_regular_file
 from peer.storage.threads import OnRead
@@ -108,12 +108,12 @@ class History:
     def absorb(self, rows: Sequence[TrashRow], on_write: OnRead = lambda _: None) -> None:
         """Replace the group's files among these trash entries with chunks. `rows` are oldest first.
 
-        An entry that the store has no room for is deleted, unless it is `kept_whole`.
+        An entry that the store has no room for is deleted, unless it is `unabsorbable_rows`.
         """
         if not (rows := [row for row in self._trash.evictable_rows(rows) if row.scope]):
             return
-        kept = kept_whole(rows, self._index.absorbed_sizes(), self.file_bytes_max())
-        for batch in batched((row for row in rows if row not in kept and is_idle(row)), BATCH_FILES):
+        whole = unabsorbable_rows(rows, self._index.absorbed_sizes(), self.file_bytes_max())
+        for batch in batched((row for row in rows if row not in whole and is_idle(row)), BATCH_FILES):
             with self._admitting(batch) as admitted:
                 copied = []
                 for row in admitted:
@@ -234,13 +234,13 @@ class History:
             sorted(rows, key=lambda row: row.trashed_at),
             self._index.contents_with(FileStatus.UNCHANGED, contents),
         )
-        kept: set[str] = set()
+        retained: set[str] = set()
         evicted = set()
         for position, row in enumerate([*protected, *ranked]):
             parts = self._parts(row)
-            added_bytes = sum(size for name, size in parts.items() if name not in kept)
+            added_bytes = sum(size for name, size in parts.items() if name not in retained)
             if row in protected or (added_bytes <= limit_bytes and position < ENTRIES_MAX):
-                kept.update(parts)
+                retained.update(parts)
                 limit_bytes -= added_bytes
             else:
                 evicted.add(row)
@@ -249,18 +249,18 @@ class History:
     def _sweep(self, evicted: Container[TrashRow], new: Sequence[TrashRow]) -> None:
         """Delete the evicted entries, those that have lost a chunk, and the chunks that no other entry uses."""
         names = self._chunks.names()
-        kept = self._parts(*new, *self._incoming)
-        names.update(kept)  # These may have been written since the directory was listed.
+        retained = self._parts(*new, *self._incoming)
+        names.update(retained)  # These may have been written since the directory was listed.
         deleted = []
         for row in self._index.chunked_trash():
             parts = self._parts(row)
             if row in evicted or set(parts).difference(names, [row.stored]):
                 deleted.append(row)
             else:
-                kept |= parts
+                retained |= parts
         # The chunks go first, because on a full disk the database cannot be written before that.
-        self._chunks.delete(names.difference(kept))
-        self._save_usage(sum(kept.values()))
+        self._chunks.delete(names.difference(retained))
+        self._save_usage(sum(retained.values()))
         self._trash.evict(deleted)
 
     def _parts(self, *rows: TrashRow) -> dict[str, int]:

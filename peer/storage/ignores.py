@@ -128,8 +128,8 @@ class Ignores:
             self._rules = {"": _Rules()} if self._prefix else {}
             with suppress(OSError):  # The changes are applied, and a longer list is safe.
                 # A path stays withheld if its rule returns, because a running scan may have read the previous rules.
-                kept = earlier.union(filter(self._is_exposed, private))
-                self._save({path for path in kept if os.path.lexists(self._parent / path)})
+                withheld = earlier.union(filter(self._is_exposed, private))
+                self._save({path for path in withheld if os.path.lexists(self._parent / path)})
 
     def release(self, paths: Iterable[str]) -> None:
         """Stop withholding these paths. Raises `OSError`."""

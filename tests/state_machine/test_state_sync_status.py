@@ -15,7 +15,7 @@ from testkit.invites import access_key, key_user_of
 from testkit.logins import peer_id
 
 
-class Followers(Fleet):
+class Mirrors(Fleet):
     def put(self, user: str, *notes: SyncNote, group: str = "g") -> c.PutSyncReport:
         now = self.state.revision
         return c.PutSyncReport(group, self.peer[user], SyncReport(now, notes), now, user)
@@ -29,11 +29,11 @@ class Followers(Fleet):
 
 
 @pytest.fixture
-def fleet() -> Followers:
-    return Followers()
+def fleet() -> Mirrors:
+    return Mirrors()
 
 
-def test_done_needs_the_report_and_the_lease(fleet: Followers) -> None:
+def test_done_needs_the_report_and_the_lease(fleet: Mirrors) -> None:
     fleet.ok(fleet.put("two"))
     assert fleet.stand(1) == ["done"], "there may be no room for its holding"
     fetches = c.Announcement(fleet.peer["two"], "two", (), (c.SwarmUpdate("g", "f", M0, False),), False)
@@ -59,7 +59,7 @@ def test_done_needs_the_report_and_the_lease(fleet: Followers) -> None:
     assert fleet.stand(3, "new") == ["offline"]
 
 
-def test_a_sync_status_is_removed_with_its_membership_or_group(fleet: Followers) -> None:
+def test_a_sync_status_is_removed_with_its_membership_or_group(fleet: Mirrors) -> None:
     for user in ("two", "adm"):
         fleet.ok(fleet.put(user))
     fleet.ok(c.RemoveMember("g", "two", "own", 9, 99))
@@ -69,7 +69,7 @@ def test_a_sync_status_is_removed_with_its_membership_or_group(fleet: Followers)
     assert len(fleet.state.sync_reports) == 0
 
 
-def test_the_syncing_devices_of_a_key_are_removed_with_the_key(fleet: Followers) -> None:
+def test_the_syncing_devices_of_a_key_are_removed_with_the_key(fleet: Mirrors) -> None:
     user, peer = (
         key_user_of(fleet.ok(access_key("g", "ci", "7" * 64, False, 0, "own", 9))),
         peer_id("server"),
@@ -84,7 +84,7 @@ def test_the_syncing_devices_of_a_key_are_removed_with_the_key(fleet: Followers)
 
 
 def test_a_device_reports_only_its_own_status_and_within_limits(
-    fleet: Followers, monkeypatch: pytest.MonkeyPatch
+    fleet: Mirrors, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert fleet.code(c.PutSyncReport("g", fleet.peer["two"], None, 999, "adm")) == Code.DENIED
     assert fleet.code(c.PutSyncReport("g", fleet.peer["two"], SyncReport(10**9), 1, "two")) == Code.INVALID

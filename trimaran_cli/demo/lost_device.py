@@ -28,7 +28,7 @@ async def destroy_sharing_device(network: Network, narrator: Narrator) -> bool:
     await network.create_group(GROUP, "ana", ("cho", "dan"))
     # An admin's replica counts without an approval.
     await network.call("ana", lambda ana: ana.members.role(GROUP, "dan", "admin"))
-    await network.call("dan", lambda dan: dan.replicas.add(GROUP, network.folder / "kept-by-dan"))
+    await network.call("dan", lambda dan: dan.replicas.add(GROUP, network.folder / "dans-replica"))
     await network.call("ana", lambda ana: ana.share(file, GROUP, wait=True))
     narrator.say(
         f"In another group, dan's device is a replica. ana shares {file.name}, and waits until it is replicated."

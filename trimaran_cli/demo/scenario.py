@@ -54,15 +54,15 @@ class Scenario:
             report, killed = await self._download(file.name, size_bytes)
         sha256_source, sha256_copy = await self._compare(file, Path(report.path))
         revocation_seconds = await remove_member_during_download(self.network, self.narrator, GROUP)
-        # `is_kept` is None if the step is skipped, which does not count as a failure.
-        is_kept = await destroy_sharing_device(self.network, self.narrator) if self.kill else None
+        # `has_survived` is None if the step is skipped, which does not count as a failure.
+        has_survived = await destroy_sharing_device(self.network, self.narrator) if self.kill else None
         return {
             "path": str(file),
             "size_bytes": size_bytes,
             "sha256_source": sha256_source,
             "sha256_copy": sha256_copy,
-            "equal": sha256_source == sha256_copy and is_kept is not False,
-            "got_after_sharer_was_lost": is_kept,
+            "equal": sha256_source == sha256_copy and has_survived is not False,
+            "got_after_sharer_was_lost": has_survived,
             "seconds": report.seconds,
             "received_bytes": report.received_bytes,
             "sources": report.sources,

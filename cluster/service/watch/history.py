@@ -58,8 +58,8 @@ class WatchHistory:
         self._size_bytes += size
         settings = self._settings
         while (
-            len(self._changes) > settings.watch_kept_changes_max
-            or self._size_bytes > settings.watch_kept_bytes_max
+            len(self._changes) > settings.watch_history_changes_max
+            or self._size_bytes > settings.watch_history_bytes_max
         ):
             oldest, size = self._changes.popleft()
             self._size_bytes -= size

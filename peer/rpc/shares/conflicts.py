@@ -12,7 +12,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Literal
 
-from peer.paths import conflict_original_path, kept_copy_path
+from peer.paths import conflict_original_path, permanent_copy_path
 from peer.rpc.host import Host
 from peer.storage.atomic import Tree, rename_new
 from peer.storage.trash import Trash
@@ -55,7 +55,7 @@ async def resolve_conflict(host: Host, live: LiveCopy, path: str, keep: Keep) ->
                 return
             if keep == "copy" and os.path.lexists(copy.folder / original):
                 trash.put(copy, tree, original)
-            target = original if keep == "copy" else kept_copy_path(conflict_copy)
+            target = original if keep == "copy" else permanent_copy_path(conflict_copy)
             rename_new(tree.at(conflict_copy), tree.at(target))
 
     await change_files(host, live, resolve)

@@ -438,7 +438,7 @@ def _result_of(
         reused_bytes=max(0, download.size_bytes - received_bytes),
         sources=progress.sources,
         sha256=sha256,
-        kept_path=str(location(changes[0])) if changes else None,
+        trash_path=str(location(changes[0])) if changes else None,
         is_own_copy=result.is_own_copy,
         trashed=len(result.trashed),
         trashed_changes=[str(copy.folder / row.path) for row in changes],

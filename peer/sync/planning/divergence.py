@@ -104,10 +104,10 @@ def _relocated(entry: Entry, path: str, stamp: int) -> Entry:
 
 def _drop_superseded(survivors: Survivors, side: Side, other: Side) -> None:
     """Drop the files that a merge has relocated on `side`, and that `other` has replaced or deleted at their old paths."""
-    kept = {file.file_hash for file in map(other.manifest.find, survivors) if file}
+    surviving_hashes = {file.file_hash for file in map(other.manifest.find, survivors) if file}
     for path, entries in survivors.items():
         file = side.manifest.find(path)
-        if file is None or file.source_stamp is None or file.file_hash in kept:
+        if file is None or file.source_stamp is None or file.file_hash in surviving_hashes:
             continue
         if other.has_seen(file.source_stamp, side) and not other.has_seen(file.stamp, side):
             entries[:] = [survivor for survivor in entries if survivor[1] is other]
@@ -132,10 +132,10 @@ def _follow_moves(survivors: Survivors, ours: Side, theirs: Side, stamp: int) ->
     copy next to the moved file.
     """
     deleted = [path for path, entries in survivors.items() if not entries]
-    kept = {path: entries[0] for path, entries in survivors.items() if entries}
+    winners = {path: entries[0] for path, entries in survivors.items() if entries}
     for mover, editor in ((ours, theirs), (theirs, ours)):
-        moves = detect_moves(_only_in(editor, mover, deleted), _only_in(mover, editor, list(kept)))
-        for path, (entry, side) in kept.items():
+        moves = detect_moves(_only_in(editor, mover, deleted), _only_in(mover, editor, list(winners)))
+        for path, (entry, side) in winners.items():
             destination = destination_of(path, moves, editor.label)
             if side is editor and isinstance(entry, FileEntry) and not editor.manifest.has_path(destination):
                 del survivors[path][0]

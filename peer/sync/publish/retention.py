@@ -17,7 +17,7 @@ from cluster.api import types as t
 from peer.manifest import Manifest
 from state_machine import limits
 
-STATES_KEPT: Final = 4  # Of each file, including its current state. As many of its deletions are kept.
+STATES_RETAINED: Final = 4  # Of each file, including its current state. As many of its deletions are kept.
 # A version that changes more is always needed. This bounds the time of a publish, and the size of the cache.
 CHANGED_PAGES_MAX: Final = 32
 CHANGED_PATHS_MAX: Final = 1_000
@@ -45,10 +45,10 @@ class Retention:
             written, deleted = changes
             writes.update(written)
             deletions.update(deleted)
-            recently_deleted = {path for path in deleted if deletions[path] <= STATES_KEPT}
+            recently_deleted = {path for path in deleted if deletions[path] <= STATES_RETAINED}
             if superseded.issuperset(written) and not recently_deleted:
                 redundant.append(version.lineage.stamp)
-            superseded.update(path for path in written if writes[path] >= STATES_KEPT)
+            superseded.update(path for path in written if writes[path] >= STATES_RETAINED)
             superseded -= recently_deleted
         return tuple(redundant)
 

@@ -62,7 +62,7 @@ class VersionSender:
         copy = live.copy
         await asyncio.to_thread(self._store.save_manifest, manifest)
         history = self._agent.views.get(copy.group).history(copy.share_id) or ()
-        if pending.is_automatic and len(history) > limits.AUTOMATIC_VERSIONS_KEPT:
+        if pending.is_automatic and len(history) > limits.AUTOMATIC_VERSIONS_RETAINED:
             redundant = await asyncio.to_thread(self._retention.redundant_stamps, history)
             pending = replace(pending, redundant_stamps=redundant)
         copy.pending = pending

@@ -129,6 +129,6 @@ def unplaced_content(work: Work) -> set[bytes]:
     return {item.content for item in map(work.wanted.get, paths) if item and item.is_file}
 
 
-def kept_files(plan: Plan) -> Iterator[TargetEntry]:
+def unchanged_files(plan: Plan) -> Iterator[TargetEntry]:
     """Yield the wanted files that are in place already, except empty ones."""
     return (step.new for step in plan.keeps if step.new and step.new.size_bytes)

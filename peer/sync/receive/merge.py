@@ -59,7 +59,7 @@ from peer.sync.planning.next_version import Tree
 from peer.sync.private_paths import private_paths_of
 from peer.sync.receive.consent import check_permission
 from peer.sync.receive.guards import Guards, skipped_paths, unwritable_paths
-from peer.sync.receive.job import UpdateJob, Work, kept_files
+from peer.sync.receive.job import UpdateJob, Work, unchanged_files
 from peer.sync.state.copies import WorkingCopies
 
 
@@ -118,7 +118,7 @@ class Merger:
         # download.
         adopts_as_is = job.policy is Policy.ADD or (job.folder is not None and bool(job.folder.name))
         if not adopts_as_is:
-            needed |= {item.number for item in kept_files(plan) if item.content not in trusted}
+            needed |= {item.number for item in unchanged_files(plan) if item.content not in trusted}
         return Work(plan, rows, needed, trusted, takes_all, wanted, checked_by, plan.issues)
 
     def _guarded_plan(self, job: UpdateJob, wanted: Tree, rows: dict[str, Row], on_read: OnRead) -> Plan:
@@ -273,8 +273,10 @@ class Merger:
 
     def _trusted_content(self, job: UpdateJob, plan: Plan, rows: Mapping[str, Row]) -> set[bytes]:
         """Return the content that is in place already, and is known to belong to the group."""
-        kept = {item.content for item in kept_files(plan)}
-        trusted = kept.intersection(row.content for row in rows.values() if row.scope is ContentScope.GROUP)
+        unchanged = {item.content for item in unchanged_files(plan)}
+        trusted = unchanged.intersection(
+            row.content for row in rows.values() if row.scope is ContentScope.GROUP
+        )
         if job.is_two_way:
             # The folder would publish a new file anyway, unless it is ignored or looks secret.
             observation = job.live.local.observation
@@ -288,7 +290,7 @@ class Merger:
                 and not has_same_content(rows.get(step.path), step.new)
                 and not covering_path(step.path, private)
             }
-        return trusted | self._store.index.statuses(job.copy.group, kept - trusted).keys()
+        return trusted | self._store.index.statuses(job.copy.group, unchanged - trusted).keys()
 
 
 @dataclass(frozen=True)

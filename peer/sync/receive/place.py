@@ -27,7 +27,7 @@ from peer.storage.update import Outcome, Updater
 from peer.sync import errors
 from peer.sync.private_paths import ignores_of
 from peer.sync.receive.guards import Guards
-from peer.sync.receive.job import OutdatedPlanError, UpdateJob, Work, kept_files, unplaced_content
+from peer.sync.receive.job import OutdatedPlanError, UpdateJob, Work, unchanged_files, unplaced_content
 from peer.sync.receive.quota import FolderQuota
 from peer.sync.scan.scanner import Scanner
 from peer.sync.state import folder_settings
@@ -150,7 +150,7 @@ class Placer:
             with self._trash.changing(copy.folder):
                 outcome = await self._file_threads.run(apply_plan, author=download.author)
         job.result.trashed += outcome.trashed
-        job.result.is_own_copy |= not all(is_trusted(item.content) for item in kept_files(batch))
+        job.result.is_own_copy |= not all(is_trusted(item.content) for item in unchanged_files(batch))
         assert download.manifest is not None
         await self._offers.offer(copy.group, job.version, download.manifest)
         if outcome.is_outdated and job.outdated_plans + 1 < PLANS_MAX:

@@ -112,7 +112,7 @@ class FolderReports:
         if (problem := self._folder_problem(folder, unavailable)) is not None:
             present = sum(live.copy.base is not None for live in self._copies.in_folder(folder))
             # After a loss of access, the files are still on disk. With any other problem, none are counted.
-            present = present if problem.code in ("access-lost", "session-ended") else 0
+            present = present if problem.code in ("access-lost", "login-ended") else 0
             return replace(
                 report,
                 sync_state=problem.state,
@@ -197,7 +197,7 @@ class FolderReports:
         if view.lost_reason:
             return Status(SyncState.BLOCKED, "access-lost", view.lost_reason)
         if self._agent.credentials.login_error is not None:
-            return Status(SyncState.BLOCKED, "session-ended", "the session has ended; log in again")
+            return Status(SyncState.BLOCKED, "login-ended", "the login has ended; log in again")
         # During an outage, the saved view is good enough to list the local changes.
         if not view.is_listed and not self._agent.is_outage_confirmed:
             return FOLDER_PAUSED if folder.is_paused else STARTING

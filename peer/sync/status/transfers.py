@@ -68,7 +68,7 @@ class TransferReports:
         """Describe one working copy, whether its download is running, stopped or finished."""
         copy, status = live.copy, self._reconciler.status(live)
         folder, head = self._copies.synced_folder(copy), self._copies.current_version(live)
-        is_watched, is_behind = folder is not None and folder.publishes, False
+        is_auto_published, is_behind = folder is not None and folder.publishes, False
         if live.download is not None:
             row = _download_row(live.download, copy.path)
             row = replace(row, reason=errors.with_advice(copy, row.reason))
@@ -79,7 +79,7 @@ class TransferReports:
             row = _resting_row(copy, live.local.observation.modified, exists=exists)
             if (swarm := self._swarms.get((copy.group, row.manifest_id))) is not None:
                 row = _with_uploads(replace(row, peers=len(swarm.connections)), swarm)
-            if is_watched and not copy.is_removed:
+            if is_auto_published and not copy.is_removed:
                 row = replace(row, reason_code=status.code, reason=status.message)
             if problem := self._why_not_seeding(live, row):
                 row = replace(row, state=State.WAITING, reason_code=problem[0], reason=problem[1])
@@ -106,7 +106,7 @@ class TransferReports:
             is_source=copy.is_source,
             is_removed=copy.is_removed,
             sync_state=known_state(self._agent, status.state) if folder is not None else None,
-            is_watched=is_watched,
+            is_auto_published=is_auto_published,
             is_group_lost=bool(self._agent.views.get(copy.group).lost_reason),
         )
 
@@ -125,7 +125,7 @@ class TransferReports:
         if row.state is not State.COMPLETE:
             return None
         if self._agent.credentials.login_error is not None:
-            return "session-ended", "not seeding: the session has ended; log in again"
+            return "login-ended", "not seeding: the login has ended; log in again"
         return None
 
 
@@ -149,7 +149,7 @@ def saved_transfer_rows(database: StateDatabase) -> list[Transfer]:
             is_sent = any(
                 folder.path == copy.path and folder.publishes for folder in database.folders(copy.user)
             )
-            rows.append(replace(row, is_watched=is_sent))
+            rows.append(replace(row, is_auto_published=is_sent))
     return _sorted(rows)
 
 

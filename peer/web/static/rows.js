@@ -68,7 +68,7 @@ export function shareStatus(file, { row, copy, start, problem, failure, missing 
       return { tone: "moving", text: "Syncing…", isHere: true };
     }
     // The panel of synced folders has the reason.
-    if (row?.is_watched && row.state !== "missing") {
+    if (row?.is_auto_published && row.state !== "missing") {
       return isOld ? attention("You have an older version", HERE) : HERE;
     }
   }
@@ -263,7 +263,7 @@ function menuOf({ item, local: { row }, status, group, onOpen, onGet }) {
       showToast(`${file.name} was removed.`);
     }
   };
-  const mayEdit = entry?.kind === "file" && isOnDisk && row?.is_watched && file.may_replace;
+  const mayEdit = entry?.kind === "file" && isOnDisk && row?.is_auto_published && file.may_replace;
   return [
     status.hasConflict && { text: "Resolve the conflict…", onClick: () => location.assign(routeTo("sync")) },
     onOpen && item.kind !== "folder" && { text: "Open", onClick: () => onOpen(item) },

@@ -100,13 +100,13 @@ export function SelectionDialog({ folder, files, onClose }) {
   const [busy, error, run] = useAction();
   const patterns = [...folder.include, ...folder.exclude.filter((pattern) => !EXACT_PATTERN.test(pattern))];
   const apply = async () => {
-    const kept = await callAction("sync.select", {
+    const unpublished = await callAction("sync.select", {
       shared: targetOf(folder),
       path: folder.folder,
       add: before.filter((path) => !deselected.includes(path)),
       remove: deselected.filter((path) => !before.includes(path)),
     });
-    showToast(kept.length ? `Unpublished files stay in ${formatList(kept)}.` : "The selection is saved.");
+    showToast(unpublished.length ? `Unpublished files stay in ${formatList(kept)}.` : "The selection is saved.");
     onClose();
   };
   return html`<${Dialog} title="Choose the files on this device" onClose=${onClose}>

@@ -188,7 +188,7 @@ export async function sharePath(target, { path, name, sync }) {
 
 /** Whether the user has local modifications that they could publish as a new version. */
 export const hasChanges = (group, file, row) =>
-  Boolean(group && file) && group.role !== "reader" && row?.state === "changed" && !row.is_watched;
+  Boolean(group && file) && group.role !== "reader" && row?.state === "changed" && !row.is_auto_published;
 export const shareChanges = (group, file, row) =>
   sharePath({ group, files: [file] }, { path: row.path, name: file.name });
 

@@ -74,7 +74,7 @@ def plan_pruning(
     # This fast path avoids reading the history. The 1 is for the current version, which may come from a file
     # watcher.
     may_prune = (
-        state.automatic_version_counts.get(file_key(group, name), 0) + 1 > limits.AUTOMATIC_VERSIONS_KEPT
+        state.automatic_version_counts.get(file_key(group, name), 0) + 1 > limits.AUTOMATIC_VERSIONS_RETAINED
     )
     if not may_prune and _is_below_all_limits(state, group, name):
         return [], 0
@@ -184,7 +184,7 @@ def _check_key_eviction_rate(state: State, own: list[File], new: File) -> None:
 def _prunable_versions(listed: list[File], new: File, now_ms: int) -> list[File]:
     """Return the versions from file watchers that their age does not protect, oldest first.
 
-    Each member's newest `AUTOMATIC_VERSIONS_KEPT` versions stay. Of the others, the last version of each hour stays for a
+    Each member's newest `AUTOMATIC_VERSIONS_RETAINED` versions stay. Of the others, the last version of each hour stays for a
     day, and after that the last version of each day. A skipped version stays until it has been merged.
     """
     automatic = [version for version in listed if version.is_automatic]
@@ -197,7 +197,7 @@ def _prunable_versions(listed: list[File], new: File, now_ms: int) -> list[File]
         period = (version.shared_by, period_ms, version.shared_ms // period_ms)
         if (
             period in periods
-            and counts[version.shared_by] > limits.AUTOMATIC_VERSIONS_KEPT
+            and counts[version.shared_by] > limits.AUTOMATIC_VERSIONS_RETAINED
             and version.lineage.stamp in new.lineage
         ):
             pruned.append(version)

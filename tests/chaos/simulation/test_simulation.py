@@ -36,7 +36,7 @@ KNOWN_FAILING_SEEDS = {
     "3-compaction_is_one_step": 50,
     "4-wait_for_sync": 10,
     "10-torn_tail_is_dropped": 2,
-    "11-vote_is_kept": 31,
+    "11-vote_is_durable": 31,
     "12-rejections_are_values": 0,
     "13-read_barrier": 0,
     "14-requests_are_remembered": 0,

@@ -138,13 +138,13 @@ async def test_local_changes_are_preserved(devices: Devices, tmp_path: Path, tou
     report = await ben.get("boats/boat", there.parent, replace=True)
     if touched == "linked":
         assert read(tmp_path / "moved") == before
-        assert report.kept_path is not None and Path(report.kept_path).readlink() == tmp_path / "moved"
+        assert report.trash_path is not None and Path(report.trash_path).readlink() == tmp_path / "moved"
     elif "notes" in before:
         assert (there / "notes").read_bytes() == before["notes"]
         (there / "notes").unlink()
     else:
         assert report.trashed_changes == [str(there / "hull")]
-        assert report.kept_path is not None and Path(report.kept_path).read_bytes() == before["hull"]
+        assert report.trash_path is not None and Path(report.trash_path).read_bytes() == before["hull"]
     assert read(there) == read(source)
     assert names(there.parent) <= {"boat", ".trimaran"}
 

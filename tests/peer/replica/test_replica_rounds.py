@@ -23,4 +23,4 @@ async def test_a_replica_whose_session_has_ended_says_how_to_log_in(crew: Crew) 
     await crew.add_replica("ana")
     async with TrackerClient([crew.trackers[0].url], insecure=True, login=load_login(ana.home)) as trackers:
         await trackers.log_out()
-    assert "trimaran login ana" in (await crew.until_reason("ana", "session-ended")).reason
+    assert "trimaran login ana" in (await crew.until_reason("ana", "login-ended")).reason

@@ -71,7 +71,7 @@ def publish_automatically(monkeypatch: pytest.MonkeyPatch) -> None:
 def quick_pruning(monkeypatch: pytest.MonkeyPatch) -> None:
     """Treat every version as one from a synced folder, of which the trackers keep only three."""
     publish_automatically(monkeypatch)
-    monkeypatch.setattr(limits, "AUTOMATIC_VERSIONS_KEPT", 3)
+    monkeypatch.setattr(limits, "AUTOMATIC_VERSIONS_RETAINED", 3)
 
 
 @pytest.mark.usefixtures("quick_pruning")

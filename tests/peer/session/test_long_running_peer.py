@@ -39,7 +39,7 @@ async def test_unneeded_manifests_are_deleted(
     assert {path.name for path in manifests.iterdir()} == set(versions)
     for path in manifests.iterdir():
         os.utime(path, (0, 0))
-    monkeypatch.setattr("peer.sharing.offers.EMPTY_KEPT_SECONDS", 0)
+    monkeypatch.setattr("peer.sharing.offers.EMPTY_RETENTION_SECONDS", 0)
     monkeypatch.setattr("peer.sharing.cleanup.CLEAN_SECONDS", 0.1)
     await ada.stop()
     await ada.start()
@@ -155,7 +155,7 @@ async def test_the_transfer_list_shows_that_nothing_is_seeded_after_the_session_
     # A new password would also end the login.
     await devices.trackers.call("DELETE", "/v1/logins/current", login=load_login(ada.home))
     (row,) = await ada.until_transfers(lambda rows: rows[0].state is not State.COMPLETE)
-    assert (row.state, row.reason_code) == (State.WAITING, "session-ended")
+    assert (row.state, row.reason_code) == (State.WAITING, "login-ended")
 
 
 async def test_a_synced_folder_is_blocked_after_the_session_has_ended(
@@ -167,7 +167,7 @@ async def test_a_synced_folder_is_blocked_after_the_session_has_ended(
     await devices.trackers.call("DELETE", "/v1/logins/current", login=load_login(ada.home))
     await until(lambda: ada.internals.engine.agent.credentials.login_error is not None)
     (folder,) = await ada.sync.list()
-    assert (folder.sync_state, folder.reason_code) == ("blocked", "session-ended")
+    assert (folder.sync_state, folder.reason_code) == ("blocked", "login-ended")
 
 
 async def test_a_failed_share_says_that_it_has_created_its_group(devices: Devices, tmp_path: Path) -> None:

@@ -169,12 +169,12 @@ async def test_a_download_waits_while_its_token_cannot_be_renewed(devices: Devic
         waiting = await row_when(ben, lambda row: row.reason_code == "token-expired")
         # A new `get` can follow the existing download without a tracker and without a token.
         told: list[Progress] = []
-        follower = asyncio.create_task(ben.get("boats/hull.bin", tmp_path / "there", on_progress=told.append))
+        download = asyncio.create_task(ben.get("boats/hull.bin", tmp_path / "there", on_progress=told.append))
         await until(lambda: any(progress.state is State.WAITING for progress in told))
         said = {progress.reason_code for progress in told if progress.state is State.WAITING}
         assert said == {"token-expired"}
         assert told[-1].done_bytes == waiting.done_bytes, "it got pieces without a token"
-    await follower
+    await download
 
 
 async def test_a_download_reports_that_the_token_of_its_seeder_expired(

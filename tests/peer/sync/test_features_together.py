@@ -82,7 +82,7 @@ async def test_a_watch_does_not_undo_a_revert(ana: Device, ben: Device, tmp_path
     await ana.log("boats/plan")  # This announces the old versions that she has.
     await ben.restore("boats/plan@1")
     await ana.until_transfers(
-        lambda rows: any(row.is_watched and row.has_new_version and row.reason for row in rows)
+        lambda rows: any(row.is_auto_published and row.has_new_version and row.reason for row in rows)
     )
     write(plan, one="edited")
     await until_watch_is_blocked(ana, "3, by ben")

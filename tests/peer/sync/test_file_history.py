@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from cluster.api import types as t
 from peer.manifest import FileEntry, Manifest
-from peer.sync.publish.retention import STATES_KEPT, Retention
+from peer.sync.publish.retention import STATES_RETAINED, Retention
 from state_machine import limits
 from state_machine.schema.lineage import Lineage
 from testkit.files import arrives, read, write
@@ -65,11 +65,11 @@ def test_pruning_all_redundant_versions_keeps_the_promised_states(
 
     kept = {version.lineage.stamp for version in history}
     for changes in states.values():
-        assert kept.issuperset([stamp for stamp, is_written in changes if is_written][-STATES_KEPT:])
+        assert kept.issuperset([stamp for stamp, is_written in changes if is_written][-STATES_RETAINED:])
         deletions = [
             (before, stamp) for (before, _), (stamp, is_written) in pairwise(changes) if not is_written
         ]
-        assert all(kept.issuperset(pair) for pair in deletions[-STATES_KEPT:])
+        assert all(kept.issuperset(pair) for pair in deletions[-STATES_RETAINED:])
 
 
 async def summaries(device: Device, shared: str) -> list[tuple[int, str]]:
@@ -79,7 +79,7 @@ async def summaries(device: Device, shared: str) -> list[tuple[int, str]]:
 async def test_autosaves_of_one_file_do_not_erase_the_history_of_another(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(limits, "AUTOMATIC_VERSIONS_KEPT", 1)
+    monkeypatch.setattr(limits, "AUTOMATIC_VERSIONS_RETAINED", 1)
     monkeypatch.setattr("state_machine.rules.content.history.HOUR_MS", 1 << 60)  # No hour may end.
     ana, work = await devices.add("ana"), write(tmp_path / "work", readme="hello")
     await ana.sync.add(SHARE, work)
@@ -92,7 +92,7 @@ async def test_autosaves_of_one_file_do_not_erase_the_history_of_another(
 
     await save("contract", "agreed")
     await save("contract", "mistake")
-    for number in range(STATES_KEPT + 2):
+    for number in range(STATES_RETAINED + 2):
         await save("draft", f"autosave {number}")
 
     assert await summaries(ana, f"{SHARE}/contract") == [

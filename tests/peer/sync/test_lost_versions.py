@@ -378,7 +378,7 @@ async def test_removing_a_version_after_a_restore_does_not_block_lost_work(
     devices: Devices, ana: Device, monkeypatch: pytest.MonkeyPatch, how: str
 ) -> None:
     if how == "pruned":
-        monkeypatch.setattr(limits, "AUTOMATIC_VERSIONS_KEPT", 1)
+        monkeypatch.setattr(limits, "AUTOMATIC_VERSIONS_RETAINED", 1)
         monkeypatch.setattr(limits, "HISTORY_RETENTION_MS", -limits.DAY_MS)  # No version counts as recent.
     ben = await start_syncing(devices, "ben")
     await ana.stop()

@@ -94,7 +94,7 @@ async def test_a_response_from_restored_trackers_does_not_look_like_a_deletion(t
 async def test_the_view_converges_with_a_lagging_stream_and_across_restarts(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
-    monkeypatch.setattr(limits, "AUTOMATIC_VERSIONS_KEPT", 2)
+    monkeypatch.setattr(limits, "AUTOMATIC_VERSIONS_RETAINED", 2)
     rng, database, responses = random.Random(seed), SettingsInMemory(), list[t.FileView]()
     async with running(tmp_path) as trackers:
         ada, state = await trackers.user("ada"), trackers[0].machine.state

@@ -334,7 +334,7 @@ async def test_a_file_is_undeleted_and_another_gets_yesterdays_version(
         first = table.get(key, "1")
         assert first is not None
         table.put(key, "1", replace(first, shared_ms=first.shared_ms - limits.DAY_MS))
-    for save in range(limits.AUTOMATIC_VERSIONS_KEPT + 3):
+    for save in range(limits.AUTOMATIC_VERSIONS_RETAINED + 3):
         (write(tmp_path, saved=f"attempt {save}") / "saved").replace(anas / "brief.md")
         await arrives(bens / "brief.md", f"attempt {save}")
     listed = await ana.log("boats/work")

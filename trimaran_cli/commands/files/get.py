@@ -279,7 +279,7 @@ def _get_torrent(
 
 def _print_report(out: Output, report: DownloadResult) -> None:
     document = msgspec.to_builtins(report)
-    for field in ("sha256", "is_own_copy", "kept_path"):
+    for field in ("sha256", "is_own_copy", "trash_path"):
         if not getattr(report, field):
             del document[field]
     lines = [
