@@ -9,10 +9,7 @@ Every proposal completes by its deadline with one of three outcomes:
 * `Rejected`: the command did not take effect, and never will.
 * `Unknown`: the command may or may not take effect. Retrying with the same request id is safe.
 
-A tracker is a server that stores users, groups and file lists, and each tracker is one Raft node. Raft treats
-commands as opaque bytes: the request id is inside the command, and the state machine deduplicates by it. The
-cluster version is the feature level of the replicated state, which allows rolling upgrades. A node has
-diverged if a bug has made its state differ from the majority's.
+Raft treats commands as opaque bytes: the request id is inside the command, and the state machine deduplicates by it.
 """
 
 from __future__ import annotations

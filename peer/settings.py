@@ -1,9 +1,8 @@
 """The typed settings of the daemon, parsed from `HomeOptions`.
 
-A *home* is the directory with one device's keys, settings and database. `HomeOptions` holds its settings as
-text, from flags, environment variables and `config.toml`. `peer_settings` parses them into `PeerSettings`,
-which is immutable: the daemon applies new settings, other than rate limits, by restarting its transfer
-engine.
+`HomeOptions` holds a home's settings as text, from flags, environment variables and `config.toml`. `peer_settings`
+parses them into `PeerSettings`, which is immutable: the daemon applies new settings, other than rate limits, by
+restarting its transfer engine.
 """
 
 from __future__ import annotations

@@ -13,8 +13,6 @@ UI call the same RPC methods.
 
 The names in `__all__` are imported lazily. `python -m trimaran` loads this module while `sys.path` still contains the working
 directory, where a downloaded file could shadow a real module.
-
-The daemon is the background process that shares this device's files, and any call starts it on demand.
 """
 
 from trimaran.version import __version__ as __version__

@@ -6,9 +6,8 @@ and a fork. Sequential reads increase the size of each fetch.
 `io.BufferedReader` is unsuitable. It fetches the tail of a large read in a second call, which looks sequential and
 triggers read-ahead, and it loses buffered bytes on an error.
 
-The daemon is Trimaran's background process, which fetches and verifies the bytes. `Files.read_bytes` either
-raises or returns the whole range up to the end of the file, and the read loops here rely on that to
-terminate.
+The daemon fetches and verifies the bytes. `Files.read_bytes` either raises or returns the whole range up to the end
+of the file, and the read loops here rely on that to terminate.
 """
 
 from __future__ import annotations

@@ -2,9 +2,6 @@
 
 Commands check the home and the paths in their settings. Downloads and synced folders create their hidden directories
 here, because those names are predictable. All functions block.
-
-A home is Trimaran's state directory, with a device's keys, its settings and the daemon's socket. It is not
-the user's home directory.
 """
 
 from __future__ import annotations

@@ -8,8 +8,7 @@ events; they are never dropped, so a slow client applies backpressure.
 Client and daemon must be the same build. Only the call `EXIT` and the `Failure` with the code `other-version` must
 stay compatible across builds.
 
-HOME is the directory with a device's keys and state, and the daemon is its background process. An on-demand
-daemon is one that a call has started, as opposed to one that runs in the foreground.
+An on-demand daemon is one that a call has started, as opposed to one that runs in the foreground.
 """
 
 from __future__ import annotations

@@ -5,10 +5,8 @@ A flag overrides the environment, which overrides `config.toml` and the defaults
 `SETTINGS` lists all settings. The setting `limit_upload` is `TRIMARAN_LIMIT_UPLOAD` in the environment. The arguments
 of a single command are not settings, and come only from its command line.
 
-A home is the directory with a device's keys, settings and state, and the daemon is its background process.
-The settings in `CLUSTER_KEYS` select the cluster of trackers, the servers that store accounts and groups.
-"Key" means the name of a setting, except in `KEY_VARIABLES` and `key_in_environment`. Those concern an access
-key, the secret with which a device uses one group without an account.
+The settings in `CLUSTER_KEYS` select the cluster. "Key" means the name of a setting, except in `KEY_VARIABLES` and
+`key_in_environment`. Those concern an access key.
 """
 
 from __future__ import annotations

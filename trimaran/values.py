@@ -2,8 +2,7 @@
 
 Invalid input raises `UsageError`, with a hint that shows the expected form.
 
-A share is a named file or folder in a group. GROUP/NAME is its current version, GROUP/NAME@N is version N,
-and GROUP/NAME/PATH is a path inside it. A send link (`trimaran:...`) names a download that needs no group.
+GROUP/NAME is a share's current version, GROUP/NAME@N is version N, and GROUP/NAME/PATH is a path inside it.
 """
 
 from __future__ import annotations

@@ -4,9 +4,8 @@ The certificate and the trackers' addresses are in a node's data directory. Comm
 remember its path in `HOME/tracker-folder`, so that an operator needs no options on the machine where the cluster was
 created.
 
-An operator is an administrator of the tracker cluster, and needs no account. HOME is this device's state
-directory, which may itself host a tracker. An empty `folder` argument selects the remembered directory. An
-explicit directory may be a node's, the root of `tracker local`, or the output of `cluster operator add`.
+An empty `folder` argument selects the remembered directory. An explicit directory may be a node's, the root of
+`tracker local`, or the output of `cluster operator add`.
 """
 
 from __future__ import annotations

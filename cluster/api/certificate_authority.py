@@ -4,9 +4,7 @@ peers.
 In a cluster, each node has a `PeerAuthority`, an intermediate CA under the cluster's root CA. Peers that
 transfer a file without a cluster derive their CA from the secret in the send link.
 
-A node is one tracker server, and a peer is a user's file-sharing process, whose id is derived from its key. A
-send link is the secret that `trimaran send` gives to recipients. This module only signs: callers decide who
-may get a certificate.
+This module only signs: callers decide who may get a certificate.
 """
 
 from __future__ import annotations

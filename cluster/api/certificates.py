@@ -8,8 +8,7 @@ A certificate identifies its holder by a URI in the subject alternative name: `t
 SubjectPublicKeyInfo in base32 (RFC 4648, lower case, no padding). Because the id is derived from the key, not
 even a CA can assign one peer's id to another key.
 
-A node is one tracker server, an operator is an administrator of the tracker cluster, and a peer is a user's
-file-sharing process. Each node has a peer CA, an intermediate CA with which it certifies peers.
+Each node has a peer CA, an intermediate CA with which it certifies peers.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
 The tracker uses the id to count replicas: copies of a file are redundant only if they are on different
 devices.
 
-Here a device is a physical machine. It can have several homes, each a state directory with its own peer.
+Here a device is a physical machine. It can have several homes.
 """
 
 from __future__ import annotations

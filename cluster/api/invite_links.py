@@ -14,9 +14,8 @@ base64url-encoded, so that chat programs do not turn parts of the link into hype
 SHA-256 of the cluster CA's public key. A new device uses the pin to authenticate the cluster before it sends
 the secret.
 
-An invite is a secret that admits a group member, another device of a user, or a new tracker node. An access
-key lets many devices use one group without an account. A link is the text form of either, and `WHERE` lists
-the trackers, the servers that redeem it. The prefix `join` corresponds to the type "group".
+A link is the text form of an invite or an access key, and `WHERE` lists the trackers that redeem it. The prefix
+`join` corresponds to the type "group".
 """
 
 from __future__ import annotations

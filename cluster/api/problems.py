@@ -3,9 +3,8 @@
 Handlers raise `ProblemError` with one of these kinds and the details of the case. Clients branch on `code`.
 The error reference in the manual is generated from this module.
 
-The API is that of the trackers, the Raft-replicated servers that store accounts, groups and file lists. An operator is a cluster administrator, and a revision counts the changes to
-the state. A new constant of type `ProblemType` is added to `KINDS` automatically. Mark a kind as "definite" only if
-the request cannot have taken effect, because clients report that to the user as a fact.
+A new constant of type `ProblemType` is added to `KINDS` automatically. Mark a kind as "definite" only if the request
+cannot have taken effect, because clients report that to the user as a fact.
 """
 
 from __future__ import annotations

@@ -6,9 +6,6 @@ A tracker streams this format, `trimaran cluster snapshot` saves it, and `trimar
     {"cluster_id": ...}       `SnapshotDescription` as one line of JSON
     ...                       the replicated state, in the state machine's snapshot format
     32 bytes                  SHA-256 of all preceding bytes
-
-The state is the trackers' metadata (users, groups and file lists), and its revision counts the changes so
-far. The cluster version is the state's feature level, which rises once every node supports a newer one.
 """
 
 from __future__ import annotations

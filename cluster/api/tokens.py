@@ -7,9 +7,8 @@ for `peer_id` until it expires.
 A revocation invalidates the tokens whose epoch is lower than its own. Trackers read the verifying keys and
 revocations from the replicated state; peers receive them through the event stream.
 
-A token's epoch is a revision, the number of changes to the trackers' state, which only increases. A removal
-revokes with an epoch above that of the member's tokens, and a user who joins again gets a later epoch, so new
-tokens are valid while old ones stay revoked. A manifest id identifies one version of a file.
+A removal revokes with an epoch above that of the member's tokens, and a user who joins again gets a later epoch, so
+new tokens are valid while old ones stay revoked. A manifest id identifies one version of a file.
 """
 
 from __future__ import annotations

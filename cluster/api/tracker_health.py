@@ -1,8 +1,4 @@
-"""A one-line summary of the health of the tracker cluster, for `status`, errors and the web UI.
-
-Trackers are the nodes of the Raft cluster, so changes need a majority of them. An operator is an
-administrator of the cluster, and only an operator can invite another tracker.
-"""
+"""A one-line summary of the health of the tracker cluster, for `status`, errors and the web UI."""
 
 from __future__ import annotations
 

@@ -4,9 +4,8 @@ The tracker pushes its addresses to peers with a PUT, and peers that cannot reac
 with a GET. The addresses are untrusted hints: a peer adopts them only after a node has authenticated itself
 at one of them (`fetch_node_status`).
 
-A tracker may run on a laptop, so its addresses can change. `call_daemon` calls a peer, a user's file-sharing
-process. It passes the peer id as the TLS server name, which the context from `peer_client_context` checks
-against the remote key.
+A tracker may run on a laptop, so its addresses can change. `call_daemon` calls a peer. It passes the peer id as the
+TLS server name, which the context from `peer_client_context` checks against the remote key.
 """
 
 from __future__ import annotations

@@ -6,9 +6,8 @@
 
 `Failover` makes one exchange for each attempt.
 
-Trackers are the servers of a Raft cluster. A failure must be
-marked `is_indefinite` unless the request certainly had no effect, because callers report the other case to
-the user as "nothing was done".
+A failure must be marked `is_indefinite` unless the request certainly had no effect, because callers report the other
+case to the user as "nothing was done".
 """
 
 from __future__ import annotations

@@ -8,7 +8,7 @@ without progress, the stream reconnects to the next tracker.
 The stream retries forever. To detect an outage, measure the time since the last heartbeat.
 `TrackerClient.watch` is the public entry point.
 
-A revision counts the changes to the trackers' replicated state, and is the same on all nodes. A stream carries:
+Revisions are the same on all nodes. A stream carries:
 
     ": hb"          A comment, which is a heartbeat.
     "data: JSON"    A `WatchMessage` with the events of one revision. Revocations are the exception to the

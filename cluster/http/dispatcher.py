@@ -11,12 +11,10 @@ generic `internal` problem.
 The callers are:
 
 - devices, which present a login certificate, and act for an account or an access key;
-- *operators*, who administer the cluster with a client certificate;
+- operators;
 - unauthenticated clients, which are told apart by their network.
 
-`request.owner` is the *quota owner*, under which a caller's use of the node is counted. All keys that one
-admin has created share an owner. A *watch* is a long-lived stream of events, and a *barrier* waits until this
-node has applied every committed write.
+`request.owner` is the quota owner.
 
 A request passes through these methods of `Dispatcher`, each of which calls the next:
 

@@ -6,8 +6,8 @@ between pages, so any node can serve the next page.
 The pages do not form a snapshot. Together they contain every row whose key did not change in the meantime,
 and a client can bring them up to date by watching from the first page's revision.
 
-The *revision* counts the changes to the replicated state. `service.row_rate` limits the rows that one caller
-reads per second, and `METER` counts the actual table accesses, so that expensive views are charged too.
+`service.row_rate` limits the rows that one caller reads per second, and `METER` counts the actual table accesses, so
+that expensive views are charged too.
 """
 
 from __future__ import annotations

@@ -6,8 +6,7 @@ A full pool evicts a connection of its heaviest client network or quota owner (s
 
 The port is shared with the `Relay`, which takes over the connections that are meant for a peer behind NAT.
 
-A *quota owner* is the name under which an authenticated caller's resources are counted, usually the user. The slot of a connection affects only
-eviction and scheduling: the dispatcher authenticates every request again.
+The slot of a connection affects only eviction and scheduling: the dispatcher authenticates every request again.
 """
 
 from __future__ import annotations

@@ -6,10 +6,8 @@ In order of precedence, a setting comes from a flag, an environment variable (`T
 Fields of `ServiceSettings` and `RaftSettings` can be overridden in the file's `[service]` and
 `[raft_settings]` tables, or with `TRIMARAN_SERVICE_<NAME>` and `TRIMARAN_RAFT_SETTINGS_<NAME>`.
 
-A tracker is a server in the Raft cluster that stores users, groups and file lists. It is either standalone or
-embedded, which means that a user's daemon runs it inside the user's home (the daemon's state directory). Only
-an embedded tracker has the file `folder.owner`. A clone is a second process that runs from a copy of the same
-data folder. The setting `peers` refers to other Raft nodes, not to file-sharing peers.
+A tracker is either standalone or embedded, which means that a user's daemon runs it inside the home. Only an embedded
+tracker has the file `folder.owner`. The setting `peers` refers to other Raft nodes, not to file-sharing peers.
 """
 
 from __future__ import annotations

@@ -22,10 +22,9 @@ An embedded tracker (one that the daemon runs inside a user's home) also has:
     device.txt      the id of the device on which the tracker last started
     new-device      marks that the folder came from another device, and no member has connected since
 
-A home is the state directory of a user's daemon. An operator is an administrator of the cluster, who is
-identified by a client certificate. "Member" means a Raft node in the first list, and a user in the second.
-Other modules test for files: `cluster.json` is written last and so marks a complete folder, and `owner.json`
-marks an embedded tracker. Messages call the data folder a data directory too.
+"Member" means a Raft node in the first list, and a user in the second. Other modules test for files: `cluster.json`
+is written last and so marks a complete folder, and `owner.json` marks an embedded tracker. Messages call the data
+folder a data directory too.
 """
 
 from __future__ import annotations

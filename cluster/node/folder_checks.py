@@ -2,8 +2,8 @@
 
 The checks are read-only, except for a temporary file that is used to measure fsync latency.
 
-A node is one tracker server. Its folder has the cluster's CA, the node's own certificate, an intermediate CA
-with which it certifies peers, and possibly the client certificate of an operator (a cluster administrator).
+A node's folder has the cluster's CA, the node's own certificate, an intermediate CA with which it certifies peers,
+and possibly the client certificate of an operator.
 """
 
 from __future__ import annotations

@@ -7,10 +7,9 @@ Shutdown on SIGTERM or SIGINT is graceful. The node first transfers leadership w
 It then closes the event streams, so that their clients reconnect to another node, finishes the requests in
 flight, and finally stops Raft.
 
-A tracker stores users, groups, permissions and file lists, and coordinates the peers that hold the files.
-`Service` is the layer between HTTP and Raft. `authority` issues certificates, and is None with `--insecure`.
-An embedded tracker runs on a user's device: `load_tracker_owner` names that user, and `AddressMonitor` follows the
-device's changing addresses. A clone is a second process that runs from a copy of this node's data folder.
+`Service` is the layer between HTTP and Raft. `authority` issues certificates, and is None with `--insecure`. An
+embedded tracker runs on a user's device: `load_tracker_owner` names that user, and `AddressMonitor` follows the
+device's changing addresses.
 """
 
 from __future__ import annotations

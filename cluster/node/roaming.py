@@ -5,9 +5,8 @@ After a change, this module updates the node's configuration and certificate, an
 peers, where `TrackerSearch` receives them. The node separately proposes its primary address to the Raft
 membership. Other nodes need no notification, because this node dials them and they recognize its key.
 
-A home is the state directory of a user's daemon, and that user is the tracker's owner (`service.claim`). A
-peer holds a lease while it keeps contacting a tracker. A clone is a second process that runs from a copy of
-this node's data folder; no peers are notified while one is detected.
+The user of the home is the tracker's owner (`service.claim`). No peers are notified while a clone of the node is
+detected.
 """
 
 from __future__ import annotations

@@ -3,12 +3,8 @@
 The dispatcher calls `authorize` before every handler to enforce the access rules that the `Route` declares.
 Handlers call the other functions for checks that depend on the request body, or that apply to a single route.
 
-The terms are:
-
-- A *barrier* waits until this node has applied every committed write.
-- A *replica* is a peer that stores a group's files for redundancy.
-- The *relay* forwards connections to peers behind NAT. On a tracker that a user hosts, it is denied to
-  *uninvited* users, who registered before registration was closed and share no group with a tracker's owner.
+On a tracker that a user hosts, the relay is denied to *uninvited* users, who registered before registration was
+closed and share no group with a tracker's owner.
 """
 
 from __future__ import annotations

@@ -3,9 +3,8 @@
 The service and the HTTP handlers depend only on these protocols. The node package, which owns the keys and
 certificates on disk, provides the implementations.
 
-The CA certifies three kinds of client: tracker *nodes*, *peers* (users' devices, whose id is the hash of
-their key), and *operators*, who administer the cluster. A node that joins with an invite receives the CA's
-private key, so a leak is repaired by *rotating* to a new CA. A *pin* is a hash that identifies a CA.
+A node that joins with an invite receives the CA's private key, so a leak is repaired by *rotating* to a new CA. A
+*pin* is a hash that identifies a CA.
 """
 
 from __future__ import annotations

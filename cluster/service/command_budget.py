@@ -9,9 +9,8 @@ Each command type has its own buckets and queues, so removing a member, revoking
 never waits behind other kinds of request. This state is local to the node, and never affects the result of a
 command.
 
-A caller is a user or an *access key*, with which many servers use one group without an account. A key's
-*creator* is the admin who made it. An empty user name is neither queued nor charged. Costs are measured in
-accesses to the state's tables, and charged in *rows*, the unit of the rate limits.
+An empty user name is neither queued nor charged. Costs are measured in accesses to the state's tables, and charged in
+*rows*, the unit of the rate limits.
 """
 
 from __future__ import annotations

@@ -6,8 +6,7 @@ share.
 
 All state is in memory and local to one node. Use these classes only on the event loop.
 
-An *access key* lets many servers use one group without an account, under one generated user name. Its
-*creator* is the admin who made it. A *row* is the unit of cost for reads: about the work of listing one file.
+A *row* is the unit of cost for reads: about the work of listing one file.
 """
 
 from __future__ import annotations

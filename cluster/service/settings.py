@@ -3,10 +3,7 @@
 The node's configuration loader fills them from flags, environment variables and the config file. The settings
 reference is generated from the trailing comments, so each must stay on the line of its field.
 
-An
-*access key* lets servers use a group without an account, and its creator is the admin who made it. A *watch*
-is a client's stream of events. A *row* is the unit of cost for large requests: about the work of listing one
-file.
+A *row* is the unit of cost for large requests: about the work of listing one file.
 """
 
 from __future__ import annotations

@@ -5,15 +5,13 @@ token. Every announce response contains the latest number. A daemon that sees a 
 still alive, so it reclaims the key. The later run sees the reclaim, and concludes that it is the clone. After a
 restart, a move or a restore from backup, the earlier run is dead and nothing reclaims the key.
 
-A *home* is the directory with a device's private key and login, so a copy of it (a cloned disk or virtual
-machine) impersonates the original. A run number is the cluster revision at which the claim was committed,
-which is why it can be compared with a response's `revision`. In an announce response, `run` owns the key now,
-and the runs after it, up to and including `copy_run`, are known clones.
+A run number is the cluster revision at which the claim was committed, which is why it can be compared with a
+response's `revision`. In an announce response, `run` owns the key now, and the runs after it, up to and including
+`copy_run`, are known clones.
 
-The clone stages its new key, certificate and login in `Home.next_identity`. The login file is written last,
-because its presence commits the switch. A home that is logged in with an *access key* (a group's credential
-for unattended devices) certifies its login key for the new peer key. A person's home creates a device invite
-that only its new login key can redeem, so neither sends a secret.
+The clone stages its new key, certificate and login in `Home.next_identity`. The login file is written last, because
+its presence commits the switch. A home that is logged in with an access key certifies its login key for the new peer
+key. A person's home creates a device invite that only its new login key can redeem, so neither sends a secret.
 """
 
 from __future__ import annotations

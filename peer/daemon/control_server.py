@@ -4,9 +4,8 @@ Each connection carries one call as length-prefixed MessagePack. The server send
 and `Data` messages, and then a `Result` or a `Failure`. A client cancels its call by closing the connection. The only
 access control is the socket's file mode, 0600.
 
-A *home* is the directory with one device's keys, settings and database, and has at most one daemon. `Host` is
-the daemon as RPC handlers see it. Each call carries the caller's options, which `Host.merge_options` merges into the
-daemon's, and a build id: client and daemon must be the same build. `EXIT` skips that check, so that an
+`Host` is the daemon as RPC handlers see it. Each call carries the caller's options, which `Host.merge_options` merges
+into the daemon's, and a build id: client and daemon must be the same build. `EXIT` skips that check, so that an
 upgraded client can stop an old daemon.
 """
 

@@ -1,7 +1,6 @@
 """Logging set-up for the daemon and the CLI: a rotating file, `HOME/peer.log`. Trackers log to stderr instead.
 
-`HOME` is the directory with the device's keys, settings and database. Every handler that writes output must
-use `SafeFormatter`, which redacts secrets.
+Every handler that writes output must use `SafeFormatter`, which redacts secrets.
 """
 
 from __future__ import annotations

@@ -5,9 +5,7 @@ happens only when a tracker confirms that the node runs elsewhere, because the h
 If both copies start at the same time, the check before the start misses the duplicate. The Raft layer then detects
 it, and keeps both from participating until one is set aside.
 
-A *home* is the directory with a device's keys and settings. It can contain the data folder of an embedded
-tracker, a Raft node that the daemon runs as a child process. Copying the home (a cloned disk or virtual
-machine) therefore copies the node's identity and log.
+Copying a home (a cloned disk or virtual machine) also copies the identity and log of its embedded tracker.
 """
 
 from __future__ import annotations

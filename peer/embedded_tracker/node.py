@@ -6,11 +6,9 @@ it to an existing cluster. The daemon runs the node in a child process, and rest
 The node tracks changes of the device's addresses itself. With `--map-port`, it also gets an external address through
 port forwarding on the router.
 
-The *home* is the directory with the device's keys and settings. A tracker is a Raft node that also stores the
-cluster's accounts and groups. The daemon and the node communicate through files in the node's data folder
-(`DataFolder`): the daemon writes `owner`, `external_url_file` and `device`, and the node touches `last_contact_file` when a
-member contacts it. The *owner* is the user on whose device the node runs, and the *founder* is the node that
-created the cluster.
+The daemon and the node communicate through files in the node's data folder (`DataFolder`): the daemon writes `owner`,
+`external_url_file` and `device`, and the node touches `last_contact_file` when a member contacts it. The *owner* is
+the user on whose device the node runs, and the *founder* is the node that created the cluster.
 """
 
 from __future__ import annotations

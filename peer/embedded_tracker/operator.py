@@ -1,7 +1,6 @@
 """Operator certificates that a tracker node authorizes, and the operator client of a home with a tracker.
 
-An *operator* administers the cluster with a client certificate. Any member node can have one issued, so the user of
-a device that runs a tracker is an operator. The *home* is the directory with the device's keys and settings.
+Any member node can have one issued, so the user of a device that runs a tracker is an operator.
 """
 
 from __future__ import annotations

@@ -17,9 +17,7 @@
 
 Of these files, other local users can read only the certificate, whatever the mode of the folder.
 
-A *home* is the directory with the persistent state of one device, for one user in one tracker cluster. The
-user is either a person or an *access key*, a group's credential for unattended devices that acts as a
-pseudo-user (`is_key_user`). In this module, the *owner* of a home is that user, not the owner of a group.
+A home belongs to one cluster, and to one person or access key, which this module calls its *owner*.
 """
 
 from __future__ import annotations

@@ -1,10 +1,9 @@
 """Writes a home's settings file, `config.toml`, preserving the user's formatting and comments.
 
-A *home* is the directory with one device's keys and settings. `HomeOptions` are the settings in effect, which
-flags and environment variables may override. A home belongs to one tracker cluster, identified by its CA
-certificate. Three functions save tracker addresses: `save_trackers` only the first time, `replace_trackers`
-only later and without checking the cluster, and `save_new_addresses` after checking that the cluster is the
-same.
+`HomeOptions` are the settings in effect, which flags and environment variables may override. A home belongs to one
+tracker cluster, identified by its CA certificate. Three functions save tracker addresses: `save_trackers` only the
+first time, `replace_trackers` only later and without checking the cluster, and `save_new_addresses` after checking
+that the cluster is the same.
 """
 
 from __future__ import annotations

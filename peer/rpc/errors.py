@@ -2,9 +2,8 @@
 
 The RPC dispatcher and the CLI both use `user_error`. An unexpected exception is written to a crash log.
 
-`home` is the directory with the device's keys and settings. The CLI also creates and runs tracker nodes, so
-their exceptions are converted here too. An error's `outcome` is "indefinite" if the operation may have taken
-effect.
+The CLI also creates and runs tracker nodes, so their exceptions are converted here too. An error's `outcome` is
+"indefinite" if the operation may have taken effect.
 """
 
 from __future__ import annotations

@@ -1,11 +1,7 @@
 """`Host`, the context that every RPC handler receives, and the decorator that registers a handler.
 
-A host is the daemon as handlers see it. It belongs to the event loop, is not thread-safe, and provides:
-
-- The *home*: the directory with this device's keys, settings and database.
-- The *session* (`LocalSession`): the home while it is locked and open.
-- The *engine*: the components that transfer files. `engine` starts it, and `running_engine` does not.
-- The *trackers*: the Raft cluster that stores accounts, groups, permissions and file versions.
+A host is the daemon as handlers see it. It belongs to the event loop, and is not thread-safe. Its *session*
+(`LocalSession`) is the home while it is locked and open. `engine` starts the engine, and `running_engine` does not.
 
 Use `write` for a change at the trackers, because it saves an idempotency key. Use `read` for one query,
 `account` for several queries or for a write that contains a secret, and `trackers` for requests that need no

@@ -1,9 +1,7 @@
 """Offline fallback for RPC handlers: serves groups and files from the local cache while no tracker is reachable.
 
-The trackers store the groups and their file lists. The *engine* (the daemon's transfer components) caches
-what it sees of them in the device's database, together with a *token* for each group, the trackers' signed
-proof of membership. A cached group is shown only while a token is saved for it, so losing access also hides
-the cache.
+The engine caches the groups, their file lists and their tokens in the device's database. A cached group is shown only
+while a token is saved for it, so losing access also hides the cache.
 """
 
 from __future__ import annotations

@@ -4,10 +4,9 @@
 addresses and discovery flags), and a 4-byte checksum that detects truncation. A link contains no shell
 metacharacters.
 
-A send link shares one file or folder without an account or a tracker. The secret grants access, and the
-manifest id (the hash of the file list) fixes the content, so a receiver need not trust the peers. `_Content`
-is encoded by position: add fields only at the end, with defaults. The checksum covers the name too, but is
-not a signature.
+The secret grants access, and the manifest id (the hash of the file list) fixes the content, so a receiver need not
+trust the peers. `_Content` is encoded by position: add fields only at the end, with defaults. The checksum covers the
+name too, but is not a signature.
 """
 
 from __future__ import annotations

@@ -1,11 +1,10 @@
 """The account operations of an open home: registration, login, logout and password changes.
 
-A *home* is the directory with a device's key, login and database, and the trackers store the accounts.
-`AccountSession` is the open home; `LocalSession` extends it with file transfers, and overrides `_set_sign_in`
-to restart them.
+`AccountSession` is the open home; `LocalSession` extends it with file transfers, and overrides `_set_sign_in` to
+restart them.
 
-An *access key* is a group's credential for unattended devices. It acts as a pseudo-user (`is_key_user`), and
-its text takes the place of the password. `PendingWrites.run_once` makes a write idempotent across crashes.
+An access key acts as a pseudo-user (`is_key_user`), and its text takes the place of the password.
+`PendingWrites.run_once` makes a write idempotent across crashes.
 """
 
 from __future__ import annotations

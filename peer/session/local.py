@@ -3,9 +3,7 @@
 The engine starts on first use, and restarts whenever the login, the settings or the device key change. Status queries
 read the state database while the engine is stopped.
 
-A *home* is the directory with a device's keys, settings and database, and the *engine* is the set of
-components that transfer files for the logged-in user. A `LocalSession` is a home while it is locked and open.
-It outlives logins.
+A `LocalSession` is a home while it is locked and open. It outlives logins.
 """
 
 from __future__ import annotations

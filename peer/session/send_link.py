@@ -3,9 +3,7 @@
 It runs the same engine as a group does, but gives it `SendLinkTrackers` instead of a tracker client, and a CA that is
 derived from the link's secret.
 
-A *send link* shares one file or folder with anyone who has its secret. The *engine* is the set of components
-that transfer files, and the base class `LocalSession` owns it. Each transfer has a temporary *home* (state
-directory). `places` are the ways to discover other peers (LAN, DHT).
+Each transfer has a temporary home. `places` are the ways to discover other peers (LAN, DHT).
 """
 
 from __future__ import annotations

@@ -4,9 +4,8 @@ Trimaran's own keys can never be shared. A folder that holds them is recognized 
 files can be shared individually. Other secrets are recognized by name or content, and the user must allow
 them explicitly.
 
-Trimaran's keys are in a *home* (a device's state directory), in a tracker's data folder, or in the folder of
-an *operator* (a cluster administrator). `_SECRET_FOLDERS` repeats their file names, and must follow changes
-to those layouts.
+`_SECRET_FOLDERS` repeats the file names of a home, a tracker's data folder and an operator's folder, and must follow
+changes to those layouts.
 """
 
 from __future__ import annotations

@@ -10,11 +10,8 @@
 The agent also detects tracker outages. The engine starts and stops the agent, and sharing and downloads reach
 the components through it.
 
-Unlike BitTorrent trackers, these trackers also store accounts, groups and permissions. The *login*
-authenticates the user to them. A *token* is their signed, expiring permission to download from one group,
-which peers verify offline. The `Authorizer` *holds* (delays) a group's requests until this peer has fetched
-its revocations, or an outage is confirmed. `join_group` and `leave_group` change only what this peer tracks,
-not the user's membership.
+The `Authorizer` *holds* (delays) a group's requests until this peer has fetched its revocations, or an outage is
+confirmed. `join_group` and `leave_group` change only what this peer tracks, not the user's membership.
 """
 
 from __future__ import annotations

@@ -1,11 +1,11 @@
 """Obtains and renews this peer's credentials: a token for each group, and its certificate.
 
-The peer presents a token to other peers to prove that it may download the group's pieces. A token is renewed
-halfway through its lifetime, or after `TOKEN_AGE_MS_MAX` if that is sooner. `TrackerAgent` calls `renew_due` about once a second.
+A token is renewed halfway through its lifetime, or after `TOKEN_AGE_MS_MAX` if that is sooner. `TrackerAgent` calls
+`renew_due` about once a second.
 
-The trackers issue both. The certificate authenticates this device to other peers. Tokens are persisted in `SavedPermissions` (`rights`), and peers
-verify them offline, so transfers continue during a tracker outage until they expire. A deleted group's name
-can be reused, so a token also carries a group id.
+The certificate authenticates this device to other peers. Tokens are persisted in `SavedPermissions` (`rights`), so
+transfers continue during a tracker outage until they expire. A deleted group's name can be reused, so a token also
+carries a group id.
 """
 
 from __future__ import annotations

@@ -1,11 +1,6 @@
 """The callback interface through which the tracker agent notifies the rest of the peer.
 
 `Engine` implements it. Changes to shares are not events; subscribe to `GroupViews` for those.
-
-The trackers store groups, their members and their *shares* (named files or folders, called files here). A
-*manifest id* identifies the content of one version. The *login* authenticates the user to the trackers, and
-a *token* lets this peer download from the other peers of one group. A *replica* is a device that stores a
-group's files for redundancy.
 """
 
 from __future__ import annotations

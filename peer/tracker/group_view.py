@@ -1,9 +1,6 @@
 """This peer's copy of the trackers' shares and version histories, like the cache of a Kubernetes informer.
 
-A *share* is a named file or folder in a group, and is identified by its `file_id`. Its *history* is the list of
-versions that the trackers still list, and its *head* is the newest version. A *revision* is a position in the
-trackers' log. Share ids and version ids are revisions too. A group's *era* changes when the trackers are restored
-from a snapshot, which may lose recent versions.
+A share is identified by its `file_id`. Share ids and version ids are revisions.
 
 `GroupWatch` feeds in the listings and events, and code that reads or writes a share feeds in the response. Every
 change carries a revision, so the order of arrival does not matter. The rest of the peer subscribes to the views and

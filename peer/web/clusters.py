@@ -4,10 +4,8 @@ A home that has joined several clusters has a separate home folder, daemon and w
 document `elsewhere/HOME` lists the user's groups in one of the other clusters. The sidebar shows those
 groups too, and selecting one redirects the browser to that cluster's web UI.
 
-A *home* is the directory with a device's keys and account for one tracker cluster. The homes of further
-clusters are nested in the primary one. A *document* is a JSON value that the server streams to the browser.
-`open_web_ui` receives a path from the browser and starts a daemon there, so it must accept only the known
-homes.
+The homes of further clusters are nested in the primary one. `open_web_ui` receives a path from the browser and starts
+a daemon there, so it must accept only the known homes.
 """
 
 from __future__ import annotations

@@ -13,10 +13,9 @@ The queue reports to the browser through these documents:
     gets/GROUP/NAME      The number of finished jobs. A small download can start and finish between two
                          polls of the transfer list.
 
-A *share* is a named file or folder in a group, and its *working copy* is its files on this device. A
-*document* is a JSON value that the server streams to the browser. A download that would overwrite a user's
-file, or create a path that other programs execute (such as `.git`), raises `ConsentError`. Its `consent`
-value identifies the prompt, and the job is repeated with that value once the user agrees.
+A download that would overwrite a user's file, or create a path that other programs execute (such as `.git`), raises
+`ConsentError`. Its `consent` value identifies the prompt, and the job is repeated with that value once the user
+agrees.
 """
 
 from __future__ import annotations

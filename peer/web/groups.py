@@ -11,10 +11,8 @@ This is the list-and-watch pattern: an event from `groups.watch` names a group o
 again. `WebUiServer` runs it while a tab is open. Invites, keys, replicas and redundancy are not documents.
 The browser polls them while they are visible, and whenever `changes` increases.
 
-A *document* is a JSON value that the server streams to the browser. The trackers store groups, members and
-file lists. The roles are owner, admin, member and reader, and a `role` of None means that a join request is
-pending. An *access key* is a group's credential for devices without an account. A `Change` without a name
-concerns a whole group, and one without a group concerns everything.
+The roles are owner, admin, member and reader, and a `role` of None means that a join request is pending. A `Change`
+without a name concerns a whole group, and one without a group concerns everything.
 """
 
 from __future__ import annotations

@@ -4,10 +4,9 @@ The browser identifies a share, a conflict or a trash entry, and any other path 
 token therefore cannot use these actions to move a file to an arbitrary location or to probe the disk.
 `Actions` dispatches to the handlers in `LocalFiles`.
 
-A *share* is a named file or folder in a group, and the *token* is the browser tab's bearer token. The trash
-holds the local files that updates replaced. In a sync conflict, the local file and the group's file both
-exist until the user keeps one. Every action that writes must first pass `check_share_path`, which rejects
-locations from which programs load code.
+The *token* is the browser tab's bearer token. In a sync conflict, the local file and the group's file both exist
+until the user keeps one. Every action that writes must first pass `check_share_path`, which rejects locations from
+which programs load code.
 """
 
 from __future__ import annotations

@@ -9,10 +9,8 @@
 
 `WebUiServer` runs both polling loops on the event loop while a tab is open.
 
-A *document* is a JSON value that the server streams to the browser. The JavaScript looks documents up by these
-keys and field names, so change both together. `replace_all(prefix, ...)` also deletes the other documents under
-the prefix. A *manifest id* identifies the content of
-one version, and a *replica* is background storage of a group's files for redundancy.
+The JavaScript looks documents up by these keys and field names, so change both together. `replace_all(prefix, ...)`
+also deletes the other documents under the prefix.
 """
 
 from __future__ import annotations

@@ -3,8 +3,8 @@ UI.
 
 The daemon serves this page while the home knows no tracker, because the web UI needs an account.
 
-The *home* is the directory with this device's keys and account. The secret in the URL's fragment serves as
-the bearer token, which the middleware of `create_app` checks together with the OS user and the origin.
+The secret in the URL's fragment serves as the bearer token, which the middleware of `create_app` checks together with
+the OS user and the origin.
 """
 
 from __future__ import annotations

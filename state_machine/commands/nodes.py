@@ -1,6 +1,5 @@
 """Commands that operators send, or that the nodes propose themselves.
 
-An *operator* administers the cluster with a client certificate from the cluster's certificate authority (CA).
 A *tracker owner* is an ordinary user on whose device a node runs, and may invite new users.
 
 Except for `RevokeOperator`, these commands have no route and no actor: the proposing node has already

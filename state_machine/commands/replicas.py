@@ -1,8 +1,6 @@
 """Commands for replicas, and for the sync status of devices.
 
-The Raft log stores commands as arrays, so never change a tag or reorder fields. The tracker fills in `actor`,
-`at_ms` and `stale_after_ms`. `own_peer` requires the caller to be the peer in the path. The
-docstrings of routed commands appear in the HTTP API reference.
+The tracker fills in `actor`, `at_ms` and `stale_after_ms`. `own_peer` requires the caller to be the peer in the path.
 """
 
 from __future__ import annotations

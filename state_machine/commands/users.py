@@ -1,8 +1,7 @@
 """Commands for accounts, logins and the cluster's policies.
 
-The Raft log stores commands as arrays, so never change a tag or reorder fields. `token_expiry_ms` is when the
-tokens issued so far expire. With its default of 0, the user's tokens are not revoked as a whole, so proposers
-must set it.
+`token_expiry_ms` is when the tokens issued so far expire. With its default of 0, the user's tokens are not revoked as
+a whole, so proposers must set it.
 """
 
 from __future__ import annotations

@@ -4,9 +4,7 @@
 is used up, expired or revoked gets the same error as one that never existed, so the error reveals nothing
 about a group or user.
 
-An invite is a bearer secret, and its *grant* says what it admits. A group invite admits members, a device
-invite signs one more device in to an account, and a tracker invite adds a node to the cluster. A rule that
-raises `RuleError` is rolled back, so a failed redemption neither uses up the invite nor creates an account.
+A failed redemption neither uses up the invite nor creates an account.
 """
 
 from __future__ import annotations

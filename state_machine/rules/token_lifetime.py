@@ -4,8 +4,8 @@ The tracker service uses the lifetime to issue tokens, and the rules use it to d
 revocations. A group without its own lifetime uses the maximum in a cluster with a founder, and otherwise the
 nodes' `token_seconds` setting.
 
-A revocation must be stored until every token that it covers has expired. The times returned here may
-therefore be too late, but never too early. A *founder* is the user who created a self-hosted cluster.
+A revocation must be stored until every token that it covers has expired. The times returned here may therefore be too
+late, but never too early.
 """
 
 from __future__ import annotations

@@ -5,9 +5,7 @@ such owners is *closed* unless an operator opens registration: only invites from
 admins that they appointed create accounts. In a cluster that `trimaran tracker init` created, the first user
 counts as the founder. In a cluster without owners, every group invite can create accounts.
 
-The trackers store the accounts, so this module decides who can use someone's private tracker at all. A
-*tracker owner* is an ordinary user, and is distinct from the owner of a group and from an *operator*, who
-administers the cluster with a certificate. The *founder* is the tracker owner who created the cluster.
+The *founder* is the tracker owner who created the cluster.
 """
 
 from __future__ import annotations

@@ -22,9 +22,6 @@ declaration:
 
 An operation that is also a `Command` is written to the log as it is, so it needs only a rule. Every other
 operation needs a handler.
-
-A *rule* applies a command to the
-replicated state, and the *revision* counts the changes to that state.
 """
 
 from __future__ import annotations

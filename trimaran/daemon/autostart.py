@@ -4,8 +4,7 @@ desktop launcher that opens the web UI.
 `trimaran start --at-login` writes the service file, and `trimaran stop` removes it. Both service managers discover
 the file at the next login, so this module never runs `systemctl` or `launchctl`.
 
-A home is the directory with a device's keys, settings and state, not the user's home directory. Each home has
-its own daemon, and so its own service.
+Each home has its own daemon, and so its own service.
 """
 
 from __future__ import annotations

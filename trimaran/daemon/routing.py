@@ -3,10 +3,9 @@
 Each additional cluster has a nested home with its own daemon. A call goes to the cluster of the group that it names,
 or as its method's `Routing` says.
 
-A home is the directory with a device's keys, settings and state, and a cluster is an independent set of
-trackers with its own accounts and groups. Group names are unique only within a cluster. A nested home records
-the names that refer to it, and all other names refer to the primary cluster. Calls are routed by parameter
-name: `group`, `shared` (GROUP/NAME) or `entry`. The paths `shared` and `other` may also be `trimaran://` URLs.
+Group names are unique only within a cluster. A nested home records the names that refer to it, and all other names
+refer to the primary cluster. Calls are routed by parameter name: `group`, `shared` (GROUP/NAME) or `entry`. The paths
+`shared` and `other` may also be `trimaran://` URLs.
 """
 
 from __future__ import annotations

@@ -1,10 +1,5 @@
 """Result types for the user's account and devices, and for the status of this device.
 
-A device is one home (a state directory with its own key and peer id) that is logged in to an account, and the
-daemon is its background process. Trackers are the Raft-replicated servers that store accounts and groups; a
-daemon can host one. An access key replaces an account for one
-group, and an invite is a secret that admits a member, device or tracker.
-
 Field names are public: they appear in `--json` and in the web UI's responses.
 """
 

@@ -1,8 +1,6 @@
 """RPC methods for the user's account and login.
 
-`@rpc` methods have no body: a call goes to the daemon, the background process of this device's home (its
-state directory). The trackers store the accounts, and logging in saves a login key in the home. An access key logs a home in to one group without an account.
-Docstrings appear in the API reference.
+Logging in saves a login key in the home. Docstrings appear in the API reference.
 """
 
 from __future__ import annotations

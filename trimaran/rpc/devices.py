@@ -1,9 +1,7 @@
 """RPC methods for the devices on which the user is logged in.
 
-`@rpc` methods have no body: a call goes to the daemon, and `web_ui` lets the web UI make it too. A device is
-one home, a state directory with its own key and peer id. Other peers check permissions offline, so they may
-serve a removed device until they hear of the removal. Access keys are the credentials that the user has
-created for servers. Docstrings appear in the API reference.
+Other peers check permissions offline, so they may serve a removed device until they hear of the removal. Docstrings
+appear in the API reference.
 """
 
 from __future__ import annotations

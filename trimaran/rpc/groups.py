@@ -1,10 +1,6 @@
 """RPC methods for groups, invites and access keys. Parentheses name who may call a method.
 
-`@rpc` methods have no body: a call goes to the daemon, this device's background process. The trackers store
-the groups and enforce the roles. `web_ui` lets the web UI call a method, and `routing` applies if the device
-uses several tracker clusters, of which its first is the primary one. An invite is a secret that admits its
-holder. An access key lets many devices use one group without an account. Docstrings appear in the API
-reference.
+Docstrings appear in the API reference.
 """
 
 from __future__ import annotations

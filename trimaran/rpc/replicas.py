@@ -2,9 +2,8 @@
 
 Parentheses name who may call.
 
-`@rpc` methods have no body: a call goes to the daemon, this device's background process. `web_ui` lets the
-web UI call a method, and `routing` applies if the device uses several tracker clusters. A replica "counts" if
-the trackers rely on it for the group's replication factor. Docstrings appear in the API reference.
+A replica "counts" if the trackers rely on it for the group's replication factor. Docstrings appear in the API
+reference.
 """
 
 from __future__ import annotations

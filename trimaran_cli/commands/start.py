@@ -1,9 +1,6 @@
 """The `start` and `stop` commands, which control the daemon.
 
-A home is the directory with a device's keys, settings and state, and its daemon is the background process
-that shares its files. The daemon can also host a tracker, the server that stores accounts, groups and file
-lists. With `--foreground`, `start` returns a coroutine for the dispatcher to run. The docstrings of the
-commands are their `--help` text.
+With `--foreground`, `start` returns a coroutine for the dispatcher to run.
 """
 
 from __future__ import annotations

@@ -1,11 +1,7 @@
 """API operations that read files, their versions, and removed files.
 
-A file here is what users call a share: a named file or folder in a group, with numbered versions. The
-trackers store only its metadata. A copy is a device that has a complete version, and a replica is a device
-that stores a group's files for redundancy.
-
-On a route, `role` is the least role that the caller needs in the group. `allows_keys` also admits access
-keys, the credentials of devices without an account. Docstrings appear in the API reference.
+On a route, `role` is the least role that the caller needs in the group. `allows_keys` also admits access keys.
+Docstrings appear in the API reference.
 """
 
 from __future__ import annotations

@@ -1,9 +1,7 @@
 """API operations that read groups, their members, settings and audit logs.
 
-A group is a set of users and the files that they share. A route needs a login, and its `role` is the
-least role that the caller needs in the group. `allows_keys` also admits access keys, the credentials of
-devices without an account. A `Page` is continued with its `next` cursor. Docstrings appear in the API
-reference.
+A route needs a login, and its `role` is the least role that the caller needs in the group. `allows_keys` also admits
+access keys. A `Page` is continued with its `next` cursor. Docstrings appear in the API reference.
 """
 
 from __future__ import annotations

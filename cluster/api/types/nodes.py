@@ -1,10 +1,8 @@
 """API operations on the cluster's nodes: status, membership, certificates, snapshots and monitoring.
 
-A node is one tracker server of the Raft cluster. `Access.OPERATOR` requires the client certificate of an
-operator, a cluster administrator, and `Access.OPEN` requires nothing. `retry="safe"` marks an idempotent
-request, and `retry="never"` one that clients must not repeat after an unknown outcome. The cluster version is
-the feature level of the replicated state, unlike `version`, which is a software release. Docstrings appear in
-the API reference.
+`Access.OPERATOR` requires the client certificate of an operator, and `Access.OPEN` requires nothing. `retry="safe"`
+marks an idempotent request, and `retry="never"` one that clients must not repeat after an unknown outcome. `version`
+is a software release, not the cluster version. Docstrings appear in the API reference.
 """
 
 from __future__ import annotations

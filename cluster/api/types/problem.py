@@ -1,7 +1,6 @@
 """The API's error response.
 
-`node`, `leader` and `term` describe the responding tracker's view of Raft, and `revision` counts the changes
-that it has applied. A rule is the state machine's code for one command.
+`node`, `leader`, `term` and `revision` describe the responding tracker.
 """
 
 from __future__ import annotations

@@ -1,12 +1,8 @@
 """API operations on access tokens, their revocations, and the public keys that verify them.
 
-A token is a signed, expiring proof of group membership, which
-other peers verify offline. Its epoch is the revision (the count of state changes) at which the membership
-began, and a revocation invalidates the tokens with a lower epoch. Peers acknowledge the revocations that they
-have saved, and "unconfirmed" peers are those that have not.
+Peers acknowledge the revocations that they have saved, and "unconfirmed" peers are those that have not.
 
-Signing keys are unrelated to the access keys that `allows_keys` admits, which are the credentials of devices
-without an account. Docstrings appear in the API reference.
+Signing keys are unrelated to the access keys that `allows_keys` admits. Docstrings appear in the API reference.
 """
 
 from __future__ import annotations

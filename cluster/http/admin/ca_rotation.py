@@ -3,10 +3,9 @@
 The operator's client calls `next_ca` on one node to generate the new CA, and then passes the key to each node
 with `use_ca`. The key never goes through the Raft log, because snapshots would then contain it.
 
-An *operator* administers the cluster with a client certificate, which the dispatcher has already checked.
-Rotation is the remedy for a leaked CA key. A *tracker invite* hands the CA's key to a joining node, so these
-invites are revoked before the new key exists. The other invites are revoked at the end, because the old key
-could have been used to impersonate a tracker and collect their secrets. Access keys survive a planned rotation.
+Rotation is the remedy for a leaked CA key. A tracker invite hands the CA's key to a joining node, so these invites
+are revoked before the new key exists. The other invites are revoked at the end, because the old key could have been
+used to impersonate a tracker and collect their secrets. Access keys survive a planned rotation.
 """
 
 from __future__ import annotations

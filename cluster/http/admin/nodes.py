@@ -1,9 +1,8 @@
 """HTTP handlers for cluster administration: status, Raft membership, leadership transfer and snapshots.
 
-The CA and /v1/status are public. The other routes are for *operators*, who administer the cluster with a
-client certificate. The dispatcher authenticates an operator, records a change in the audit log, and waits for
-a read barrier before a linearizable read, so the handlers do none of this. Each node has *signing keys* for
-the tokens that it issues. `service.authority` is None in a cluster without TLS.
+The CA and /v1/status are public. For the other routes, the dispatcher authenticates an operator, records a change in
+the audit log, and waits for a read barrier before a linearizable read, so the handlers do none of this.
+`service.authority` is None in a cluster without TLS.
 """
 
 from __future__ import annotations

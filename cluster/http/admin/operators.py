@@ -7,9 +7,8 @@ An operator authenticates with a client certificate from the cluster's CA (mutua
 registered in the replicated state. A member node may create an operator with its own node certificate, so the
 data directory of any member is enough to regain access to the cluster.
 
-Operators administer the cluster, and are separate from user accounts. A *barrier* waits until this node has
-applied every committed write. In an insecure cluster, which has no CA (`service.authority` is None), every
-local program is an operator. An `Operator` with an empty key is such a program or a member node.
+In an insecure cluster, which has no CA (`service.authority` is None), every local program is an operator. An
+`Operator` with an empty key is such a program or a member node.
 """
 
 from __future__ import annotations

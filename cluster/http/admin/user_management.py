@@ -1,8 +1,7 @@
 """HTTP handlers for operators to administer users: password resets, listing, data export and quotas.
 
-An *operator* administers the cluster with a client certificate. The dispatcher has already authenticated the
-operator and made reads linearizable, so the handlers check no permissions. `request.owner` is the name under
-which the caller's use of the node's resources is counted, not the owner of a group or file.
+The dispatcher has already authenticated the operator and made reads linearizable, so the handlers check no
+permissions.
 """
 
 from __future__ import annotations

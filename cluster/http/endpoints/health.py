@@ -1,8 +1,7 @@
 """HTTP handlers for monitoring: liveness and readiness probes, Prometheus metrics and the OpenAPI document.
 
-All values describe this node's local state, without consulting the other nodes. The *revision* counts the
-changes to the replicated state. A *watch* is a client's stream of events, and an *operator* administers the
-cluster with a client certificate. The dashboards and alerts in `deploy/` depend on the metric names.
+All values describe this node's local state, without consulting the other nodes. The dashboards and alerts in
+`deploy/` depend on the metric names.
 """
 
 from __future__ import annotations

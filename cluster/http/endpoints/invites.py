@@ -4,11 +4,9 @@ The client generates an invite's secret and sends only the hash, so the trackers
 it is redeemed. The invite's grant determines what it gives access to: a group, an account, a new device or a
 new node.
 
-An *access key* is a reusable invite with which servers use one group without an account. Users manage group
-invites, access keys and device invites. *Operators*, who administer the cluster with a client certificate,
-manage account and tracker invites, and have the user name "". The state machine's rules check who may create
-or revoke an invite, so only the list handler checks that itself. A *barrier* waits until this node has
-applied every committed write.
+Users manage group invites, access keys and device invites. Operators manage account and tracker invites, and have the
+user name "". The state machine's rules check who may create or revoke an invite, so only the list handler checks that
+itself.
 """
 
 from __future__ import annotations

@@ -3,9 +3,7 @@
 Every redemption needs a write or a linearizable read, so a node without a quorum grants nothing. Only the
 hash of an invite's secret is written to the Raft log.
 
-An invite is a bearer secret, and its *grant* says what it admits. The authoritative check of an invite
-is in the state machine's rule, which redeems it atomically. A *barrier* waits until this node has applied
-every committed write. `request.owner` is the name under which the caller's quotas are counted.
+The authoritative check of an invite is in the state machine's rule, which redeems it atomically.
 
 `service.write` executes a command at most once per caller name and Idempotency-Key, and recognizes a retry by
 its request hash. That hash is written to the Raft log, so pass `request.request_hash` a replacement for each

@@ -1,8 +1,6 @@
 """HTTP handlers for replication: replicas, their assignments, the copies of files, and removed files.
 
-A *replica* is a peer that stores a group's files for redundancy. It asks for its *assignments*, *claims* the
-files that lack copies, and *releases* those that have too many. A `CopyCounter` does the counting, and is
-valid only until the next `await`.
+A `CopyCounter` does the counting, and is valid only until the next `await`.
 
 The dispatcher has already checked the caller's membership on current state. `service.row_rate` limits the
 rows that a caller reads: `take` charges in advance, and `admit` followed by `charge_after` charges afterwards. A

@@ -1,8 +1,7 @@
 """HTTP handlers for sync status: devices report how far they have synced, and members query a rollout.
 
-A *rollout* is the progress of one version across the devices that sync its group. The dispatcher has already
-enforced the access checks that the routes declare. Reports are ordered by *revision*, the counter of changes
-to the replicated state: a report is not accepted if the stored one is newer than its `after_revision`.
+The dispatcher has already enforced the access checks that the routes declare. A report is not accepted if the stored
+one is newer than its `after_revision`.
 """
 
 from __future__ import annotations

@@ -1,10 +1,7 @@
 """HTTP handlers for access tokens, their revocations, and the public keys that verify them.
 
-A token is a signed statement that a peer belongs to a member of a group. Other peers verify it without
-contacting a tracker, so they also fetch the revocations and acknowledge which ones they have stored.
-
-A token carries an *epoch*: the revision at which the membership began, or at which the user's tokens were
-last revoked. A revocation invalidates the tokens with a lower epoch. An *access key* lets servers use one group without an account.
+Peers verify tokens without contacting a tracker, so they also fetch the revocations and acknowledge which ones they
+have stored.
 
 For the routes within a group, the dispatcher has just checked the caller's membership on current state.
 `issue_token` relies on that check, so it must not await before it signs.

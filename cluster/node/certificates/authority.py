@@ -12,9 +12,8 @@ can create operators and nodes: `authenticated_operator` and `node_key_fingerpri
 `tracker init` creates the CA, `NodeAuthority` uses it in a running node, and `CertificateRenewal` renews the
 node's certificates.
 
-A node is one tracker server, a peer is a user's file-sharing process, and an operator is an administrator of
-the cluster. This module only proves who holds a certificate. Whether that key is still a Raft member or an
-unrevoked operator is replicated state, which the caller must check.
+This module only proves who holds a certificate. Whether that key is still a Raft member or an unrevoked operator is
+replicated state, which the caller must check.
 """
 
 from __future__ import annotations

@@ -6,9 +6,7 @@ logins, so peers continue automatically. Further nodes join with invites as usua
 
 Both functions write `cluster.json` last, so an interrupted command can be run again.
 
-The state is the trackers' replicated metadata: users, groups, permissions and file lists. A token lets a peer download from other peers, which verify it offline.
-`begin_new_cluster` revokes all tokens, because the old cluster may have removed members after the state was
-saved. An operator is a cluster administrator with a client certificate.
+`begin_new_cluster` revokes all tokens, because the old cluster may have removed members after the state was saved.
 """
 
 from __future__ import annotations

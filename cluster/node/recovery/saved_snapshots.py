@@ -2,8 +2,8 @@
 
 Used by `trimaran cluster snapshot` and `trimaran tracker restore`.
 
-A snapshot holds the trackers' replicated metadata (users, groups and file lists), not the shared files. Its
-revision counts the changes to that state, so revisions are comparable only within one cluster.
+A snapshot holds the trackers' replicated metadata (users, groups and file lists), not the shared files. Revisions are
+comparable only within one cluster.
 """
 
 from __future__ import annotations

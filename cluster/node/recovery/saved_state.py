@@ -2,9 +2,6 @@
 either.
 
 `trimaran tracker doctor` reports on this state, and `trimaran tracker restore` creates a new cluster from it.
-
-The state is the trackers' metadata: users, groups and file lists. `revision` counts its changes. The cluster
-version is the feature level of that state, which rises once every node supports a newer one.
 """
 
 from __future__ import annotations

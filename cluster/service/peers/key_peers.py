@@ -6,10 +6,8 @@ periodically expires the leases of revoked keys and deletes the peers that have 
 The login certificate of such a peer proves that it had the key. The certificate stays valid after the peer was
 deleted, so the peer is simply bound again on its next request.
 
-An *access key* is a secret with which any number of devices use one group without an account. `user` is the
-generated name under which a key acts, and its *creator* is the admin who made it. To *bind* a peer is to add
-its row to the replicated state. A peer is online while it has a *lease*, which its announcements renew.
-All methods run on the event loop.
+`user` is the generated name under which a key acts, and its *creator* is the admin who made it. To *bind* a peer is
+to add its row to the replicated state. All methods run on the event loop.
 """
 
 from __future__ import annotations

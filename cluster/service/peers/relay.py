@@ -15,8 +15,7 @@ peers authorize each other, as on a direct connection.
 Traffic is charged to the target's user, and all access keys of one creator count as one user. A connection is
 closed when that user's quota is exhausted, or when the target loses permission to use the relay.
 
-Throughout this module, `user` is therefore a quota owner rather than an account name. An *access key* lets
-servers use a group without an account, and its creator is the admin who made it. A *circuit* is one relayed
+Throughout this module, `user` is therefore a quota owner rather than an account name. A *circuit* is one relayed
 connection, from a *caller* to the *target* peer.
 """
 

@@ -1,8 +1,8 @@
 """Fair queuing for the watch hub: every account gets an equal turn, however many keys and streams it has.
 
-The hub queues event streams that have fallen behind. A *user* is a person or an access key (a credential that
-many servers share). An *owner* groups users: all keys of one creator have the same owner, and each person is
-a separate one. Do not call `add` while iterating over `drain`.
+The hub queues event streams that have fallen behind. A *user* is a person or an access key. An *owner* groups users:
+all keys of one creator have the same owner, and each person is a separate one. Do not call `add` while iterating over
+`drain`.
 """
 
 from __future__ import annotations

@@ -22,9 +22,6 @@ The hub guarantees the following:
 - The total size of the send buffers is bounded. A slow stream is closed only if the client stops reading, the
   total is near its limit, or the history no longer has the stream's events.
 - An error during delivery closes streams, but never stops the node.
-
-A *revocation* is an event that takes access away, such as the removal of a member, and tells peers to stop
-uploading. A *quota owner* is a user, or all access keys (credentials for servers) that one user has created.
 """
 
 from __future__ import annotations

@@ -14,8 +14,7 @@ A `View` holds only those permissions of a user that are relevant to a set of ev
 depends on nothing but the view, so users with equal views see the same events and can share the encoded
 frames.
 
-A *revision* counts the changes to the replicated state, and a member's `epoch` is the revision at which the
-membership began. Replayed events are checked against the user's current role, not the role at the time.
+Replayed events are checked against the user's current role, not the role at the time.
 """
 
 from __future__ import annotations

@@ -1,9 +1,8 @@
 """RPC handlers that show and change the settings of a home.
 
-A *home* is the directory with one device's keys and `config.toml`. Flags and environment variables take
-precedence over that file, and are held in `host.options.overrides`. A change is first applied as an override,
-so that an invalid value is never saved. `save` then writes it to the file and drops the override. Values are
-text, and "" resets a setting to its default. The *engine* is the part of the daemon that transfers files.
+Flags and environment variables take precedence over `config.toml`, and are held in `host.options.overrides`. A change
+is first applied as an override, so that an invalid value is never saved. `save` then writes it to the file and drops
+the override. Values are text, and "" resets a setting to its default.
 """
 
 from __future__ import annotations

@@ -4,8 +4,7 @@ The impact is the invites and access keys that would be revoked, the replicas th
 that would lose their last copy. The CLI and the web UI show it before they ask for confirmation. The handlers change
 nothing, and must be kept consistent with the membership rules of the state machine.
 
-An *access key* is a group's credential for unattended devices, and a *replica* is a device that stores the
-group's files for redundancy. These rules are mirrored here:
+Those rules are:
 
 - A user who stops being an admin, or who removes a device, loses the invites and keys that they created.
 - Removing a member revokes all of the group's invites. Demoting one to reader revokes those that allow

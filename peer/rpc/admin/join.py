@@ -4,11 +4,11 @@ Each cluster has its own home. The primary home serves the user's first cluster,
 the others. The handler picks the home whose CA matches the invite's pin, redeems the invite there, starts that home's
 daemon, and records which home the group's name routes to.
 
-A *home* is a directory with a device's keys and account, and has its own daemon. A group invite admits the
-user to a group, a device invite adds this device to an existing account, and a tracker invite adds a Raft
-node on this device. An `InviteLink` is a parsed invite: its `pin` is a hash of the cluster's CA certificate,
-and its `subject` is the group or the user. Group names are unique only within a cluster, so each name routes
-to one home, by default the primary one. `asked` means that the join awaits an admin's approval.
+Each home has its own daemon. A group invite admits the user to a group, a device invite adds this device to an
+existing account, and a tracker invite adds a Raft node on this device. An `InviteLink` is a parsed invite: its `pin`
+is a hash of the cluster's CA certificate, and its `subject` is the group or the user. Group names are unique only
+within a cluster, so each name routes to one home, by default the primary one. `asked` means that the join awaits an
+admin's approval.
 """
 
 from __future__ import annotations

@@ -4,7 +4,6 @@ Anyone can forge an invite, so its address, its CA and the new account are saved
 have accepted it. Until the outcome is known, the credentials stay in the staging folder `HOME/joining-PIN`, from
 which a repeated command resumes.
 
-- The *home* is the directory with this device's keys and account. The trackers store accounts and groups.
 - `link` is the parsed invite. A group invite admits a user to the group `subject`. A device invite adds this
   device to the account `subject`. A tracker invite adds a Raft node in this
   home.

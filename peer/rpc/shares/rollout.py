@@ -2,10 +2,9 @@
 
 With `wait`, it polls the trackers until all of them have the version, the rollout fails, or the timeout expires.
 
-Each syncing device reports its status to the trackers, which count the devices that are `done`,
-`fetching`, `failed` or `offline`. `long_offline` is the part of `offline` that has been offline for an
-hour, and is not waited for. `key` restricts the count to the devices of one access key, a group's credential
-for unattended devices; "" counts all devices.
+Each syncing device reports its status to the trackers, which count the devices that are `done`, `fetching`, `failed`
+or `offline`. `long_offline` is the part of `offline` that has been offline for an hour, and is not waited for. `key`
+restricts the count to the devices of one access key; "" counts all devices.
 """
 
 from __future__ import annotations

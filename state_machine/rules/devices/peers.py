@@ -10,8 +10,6 @@ compare-and-swap, and therefore cannot expire a lease that was renewed in the me
 
 Removing a peer is how a user locks out a stolen device. Its login ends with its row. The user's tokens are revoked,
 and its clones are removed: the peers whose home directory was copied from this peer's (`copy_of`).
-
-A rule that raises `RuleError` is rolled back.
 """
 
 from __future__ import annotations

@@ -3,8 +3,7 @@
 Accounts are stored by the tracker cluster. Logging in saves a login key in this device's home. `start` and
 `join` create an account without a password.
 
-An access key is a secret with which servers use a group without an account. Changing the password revokes the
-keys that the user created. The docstrings of the commands are their `--help` text.
+Changing the password revokes the access keys that the user created.
 """
 
 from __future__ import annotations

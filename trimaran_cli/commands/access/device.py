@@ -1,11 +1,7 @@
 """The `device` commands.
 
-A device is one home (a state directory with its own key) that is logged in to an account, and its peer id is
-derived from that key. The trackers remove a device at once, but other peers check permissions offline, and
-may serve the device until they hear of the removal. `unconfirmed` lists those unconfirmed peers. A tracker is a
-server of the cluster that stores accounts and groups, and may itself run on a user's device.
-
-The docstrings of the commands are their `--help` text.
+The trackers remove a device at once, but other peers check permissions offline, and may serve the device until they
+hear of the removal. `unconfirmed` lists those unconfirmed peers.
 """
 
 from __future__ import annotations

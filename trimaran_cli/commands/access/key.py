@@ -1,8 +1,7 @@
 """The `key` commands.
 
-An access key is a secret with which many devices use one group without an account. All of them act as one
-synthetic user, which `is_key_user` recognizes. `AccessKey.running` counts the key's devices that are online,
-and `AccessKey.devices` those of the last hour. The docstrings of the commands are their `--help` text.
+All devices of a key act as one synthetic user, which `is_key_user` recognizes. `AccessKey.running` counts the key's
+devices that are online, and `AccessKey.devices` those of the last hour.
 """
 
 from __future__ import annotations

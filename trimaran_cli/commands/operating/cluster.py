@@ -1,12 +1,9 @@
 """The `cluster` commands.
 
-The cluster is the Raft group of tracker nodes, which stores accounts, groups, permissions and file lists. An
-operator is its administrator, identified by a client certificate rather than an account. These commands call
-the nodes directly over HTTP, and all but `status` need that certificate. The parameter `operator` is its
-folder; if empty, `operator_client` uses the folder that was remembered on this device. A revision is the
-number of changes to the replicated state.
+These commands call the nodes directly over HTTP, and all but `status` need an operator's certificate. The parameter
+`operator` is its folder; if empty, `operator_client` uses the folder that was remembered on this device.
 
-`confirm` asks only on a terminal. The docstrings of the commands are their `--help` text.
+`confirm` asks only on a terminal.
 """
 
 from __future__ import annotations

@@ -1,9 +1,7 @@
 """The `cluster operator` commands.
 
-An operator administers the tracker cluster, and is identified by the key of a client certificate rather than
-by an account. Names need not be unique. `add` authenticates with a node's own certificate, so it works even
-if every operator is lost. A home is the directory with this device's keys and state, and may host a tracker
-node. The docstrings of the commands are their `--help` text.
+An operator is identified by the key of a certificate, so names need not be unique. `add` authenticates with a node's
+own certificate, so it works even if every operator is lost.
 """
 
 from __future__ import annotations

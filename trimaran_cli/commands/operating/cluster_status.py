@@ -1,8 +1,7 @@
 """Collects the cluster's status by querying every node, and formats it for `cluster status` and `tracker doctor`.
 
-The cluster is the Raft group of tracker nodes. Its revision counts the changes to the replicated state. Each
-node periodically hashes that state, and different digests for the same moment reveal divergence. `version` is
-a node's software release, and `cluster_version` is the feature level that all nodes support.
+Each node periodically hashes the replicated state, and different digests for the same moment reveal divergence.
+`version` is a node's software release, unlike `cluster_version`.
 """
 
 from __future__ import annotations

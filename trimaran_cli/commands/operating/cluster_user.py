@@ -1,10 +1,9 @@
 """The `cluster user` commands.
 
-The tracker cluster stores the accounts. These commands call it directly as an operator, an administrator with
-a client certificate, and the parameter `operator` names the certificate's folder. A device invite (`link`) is a secret that logs one new device in to an account; it is
-generated here, and the cluster gets only its hash.
+These commands call the trackers directly as an operator, and the parameter `operator` names the certificate's folder.
+A device invite (`link`) is generated here, and the cluster gets only its hash.
 
-`confirm` asks only on a terminal. The docstrings of the commands are their `--help` text.
+`confirm` asks only on a terminal.
 """
 
 from __future__ import annotations

@@ -2,10 +2,8 @@
 
 Each function passes its result to `show`, which prints it.
 
-An invite is a secret, and its grant says what it allows: registering an account, or adding a node to the
-tracker cluster. An operator is an administrator of that cluster, and the parameter `operator` names the
-certificate's folder. A home is the directory with this device's keys and state, and may host a tracker.
-Without `valid_seconds`, an invite gets the default lifetime of its type.
+The parameter `operator` names the folder of the operator's certificate. Without `valid_seconds`, an invite gets the
+default lifetime of its type.
 """
 
 from __future__ import annotations

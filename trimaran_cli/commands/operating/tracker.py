@@ -1,12 +1,9 @@
 """The `tracker` commands, which create and run the nodes of a cluster.
 
-A tracker node is a server in the Raft cluster that stores accounts, groups, permissions and file lists. These
-commands work on a node's data folder, without the user's daemon. `record_data_folder` notes that folder in
-the home (this device's state directory), where operator commands later find the cluster's addresses and the
-administrator's certificate.
+These commands work on a node's data folder, without the user's daemon. `record_data_folder` notes that folder in the
+home, where operator commands later find the cluster's addresses and the operator's certificate.
 
-An empty option means "not given", and falls back to the environment or `node.toml`. The docstrings of the
-commands are their `--help` text.
+An empty option means "not given", and falls back to the environment or `node.toml`.
 """
 
 from __future__ import annotations

@@ -1,9 +1,7 @@
 """The `tracker doctor` command, which runs read-only health checks on a node, its cluster or a snapshot.
 
-A node is one tracker server of the Raft cluster, and a snapshot is a backup of the replicated state. An
-operator is a cluster administrator with a client certificate. The checks authenticate with the node's own
-certificate, so they need no operator. Each yields a `Finding`, whose hint is the next step. The docstring of
-`doctor` is its `--help` text.
+The checks authenticate with the node's own certificate, so they need no operator. Each yields a `Finding`, whose hint
+is the next step.
 """
 
 from __future__ import annotations

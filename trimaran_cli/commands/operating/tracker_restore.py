@@ -1,9 +1,7 @@
 """The `tracker restore` command.
 
-This is disaster recovery for the tracker cluster, the Raft group that stores accounts, groups and file lists.
-`new_cluster.recover` rewrites a node's data directory in place, and `new_cluster.restore` fills a new one
-from a snapshot. A home is the directory with this device's keys and state; its daemon may host a tracker.
-`confirm` asks only on a terminal. The docstring of the command is its `--help` text.
+`new_cluster.recover` rewrites a node's data directory in place, and `new_cluster.restore` fills a new one from a
+snapshot. `confirm` asks only on a terminal.
 """
 
 from __future__ import annotations
