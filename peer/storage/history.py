@@ -225,11 +225,12 @@ class History:
         - the last state of each file that this device published before another device replaced it, so that no member
           can destroy another's work by flooding the store.
         """
-        own = {row.file_key: row for row in self._index.trash() if row.reason is TrashReason.SHARED}
+        # Entries are compared by name, because the row of one that is being absorbed differs from the saved row.
+        own = {row.file_key: row.stored for row in self._index.trash() if row.reason is TrashReason.SHARED}
         contents = {row.content for row in rows}
         wanted = self._index.contents_with(FileStatus.MISSING, contents)
         wanted.update(*list(self._store.pinned_lists.values()))
-        protected = {row for row in rows if own.get(row.file_key) == row or row.content in wanted}
+        protected = {row for row in rows if own.get(row.file_key) == row.stored or row.content in wanted}
         ranked = most_valuable_first(
             sorted(rows, key=lambda row: row.trashed_at),
             self._index.contents_with(FileStatus.UNCHANGED, contents),

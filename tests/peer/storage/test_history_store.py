@@ -145,6 +145,21 @@ def test_a_deletion_larger_than_the_budget_can_be_undone_while_the_disk_has_spac
     assert all(serves(ben, blob(number)) for number in range(10))
 
 
+def test_a_full_store_absorbs_the_last_state_that_this_device_published(ben: Receiver) -> None:
+    ben.history.configured_bytes = 200_000
+    for save in range(10):
+        update(ben, thesis=blob(100), notes=blob(save))
+    path = "boat/thesis"
+    published = replace(ben.store.index.rows(ben.copy)[path], is_published=True)
+    ben.store.index.apply_row_changes(ben.copy, {path: published})
+    ben.get({"thesis": b"spoiled", "notes": blob(9)})
+    # Before the file is absorbed, a flood of versions makes the trackers prune the one that had it.
+    ben.store.index.set_scope(CREW, 0, [published.content], ContentScope.WITHDRAWN)
+    ben.store.index.release_withdrawn(CREW, 0)
+    ben.history.absorb(ben.trash.rows())
+    assert published.content in {row.content for row in ben.trash.rows()}
+
+
 def test_a_file_that_is_open_for_writing_is_neither_absorbed_nor_evicted(ben: Receiver) -> None:
     update(ben, file=b"old")
     with (ben.target / "file").open("ab") as file:
