@@ -19,6 +19,8 @@ from cluster.api.durable_files import write_durably
 from peer.manifest import Manifest, ManifestError, ManifestMismatchError, Page, Root
 
 PAGE_SUFFIX: Final = ".page"
+# Matches a hash in a file name. A home may be an existing folder, in which files without a hash belong to the user.
+HASH_GLOB: Final = "[0-9a-f]" * 64
 
 
 def page_name(page_hash: bytes) -> str:
@@ -81,7 +83,7 @@ class ManifestFolder:
     def delete_unused_pages(self) -> None:
         """Delete the pages that no intact root refers to. Raises OSError."""
         with self._lock:
-            names = {file.name for file in self.path.glob("[!.]*")}
+            names = {file.name for file in self.path.glob(f"{HASH_GLOB}*")}
             pages = {name for name in names if name.endswith(PAGE_SUFFIX)}
             used: set[bytes] = set()
             for manifest_id in names - pages if pages else ():

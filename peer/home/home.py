@@ -33,7 +33,7 @@ import msgspec
 
 from cluster.api.durable_files import write_durably
 from peer.manifest import Manifest
-from peer.manifest_folder import PAGE_SUFFIX, ManifestFolder
+from peer.manifest_folder import HASH_GLOB, PAGE_SUFFIX, ManifestFolder
 from state_machine.schema.names import ANY_KEY, is_key_user, name_error
 from trimaran.errors import ConflictError, UsageError
 from trimaran.home import STATE_FILE, check_home_format, has_tracker
@@ -150,7 +150,7 @@ class Home:
         Manifests younger than an hour stay: they may belong to a share or download that has no record yet.
         """
         oldest = time.time() - UNUSED_SECONDS
-        for file in self.manifests.iterdir():
+        for file in self.manifests.glob(f"*{HASH_GLOB}*"):
             with contextlib.suppress(FileNotFoundError):  # A temporary file may have been renamed meanwhile.
                 if file.suffix != PAGE_SUFFIX and file.name not in needed and file.stat().st_mtime < oldest:
                     file.unlink()

@@ -6,6 +6,7 @@ Deleting needs no free space. Writes are neither atomic nor durable, so every re
 
 from __future__ import annotations
 
+import fnmatch
 import os
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
@@ -15,6 +16,7 @@ from pathlib import Path
 from cluster.api.durable_files import drop_cache
 from peer.chunks import Chunk, blake3_digest
 from peer.home.records import GroupKey
+from peer.manifest_folder import HASH_GLOB
 
 
 def chunk_name(group: GroupKey, chunk: Chunk) -> str:
@@ -59,8 +61,9 @@ class ChunkStore:
         return False
 
     def names(self) -> set[str]:
-        """Return the names of all files. Raises OSError."""
-        return set(os.listdir(self.folder) if self.folder.exists() else ())  # noqa: PTH208 - faster
+        """Return the names of the files that `chunk_name` has named. Raises OSError."""
+        names = os.listdir(self.folder) if self.folder.exists() else ()  # noqa: PTH208 - faster
+        return set(fnmatch.filter(names, f"*.{HASH_GLOB}"))
 
     def delete(self, names: Iterable[str]) -> None:
         """Delete files, ignoring errors."""

@@ -63,27 +63,27 @@ async def test_the_manifest_of_an_unfinished_download_is_not_deleted(
     await asyncio.gather(getting, return_exceptions=True)
     await ben.stop()
     manifests = tmp_path / "ben" / "manifests"
-    (manifests / "unneeded").write_bytes(b"")
+    (manifests / ("0" * 64)).write_bytes(b"")
     for path in manifests.iterdir():
         os.utime(path, (0, 0))
     await ben.start()
-    await until(lambda: not (manifests / "unneeded").exists())
+    await until(lambda: not (manifests / ("0" * 64)).exists())
     assert (manifests / needed).exists()
     await ben.stop()
     await ben.start()
     assert (await ben.get("boats/hull.bin", tmp_path / "got")).received_bytes < 3_000_000
 
 
-def test_a_new_manifest_is_not_deleted(tmp_path: Path) -> None:
-    """A share or download that is being prepared has no record yet."""
+def test_only_old_and_unused_manifests_are_deleted(tmp_path: Path) -> None:
+    """A new manifest may have no record yet, and a home in an existing folder may contain the user's files."""
     home = Home(tmp_path)
-    home.manifest_file("needed").write_bytes(b"")
-    home.manifest_file("fresh").write_bytes(b"")
-    home.manifest_file("old").write_bytes(b"")
-    for name in ("needed", "old"):
+    needed, fresh, unused, users = "a" * 64, "b" * 64, "c" * 64, "deployment.yaml"
+    for name in (needed, unused, f".{unused}.1234abcd.new", users):
+        home.manifest_file(name).touch()
         os.utime(home.manifest_file(name), (0, 0))
-    home.delete_unused_manifests({"needed"})
-    assert {path.name for path in home.manifests.iterdir()} == {"needed", "fresh"}
+    home.manifest_file(fresh).touch()
+    home.delete_unused_manifests({needed})
+    assert {path.name for path in home.manifests.iterdir()} == {needed, fresh, users}
 
 
 async def test_a_share_is_seeded_again_when_its_disk_is_back(devices: Devices, tmp_path: Path) -> None:

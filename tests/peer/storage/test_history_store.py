@@ -19,6 +19,7 @@ from peer.storage.history import History
 from peer.storage.index import ContentScope, TrashReason
 from peer.storage.plan import Policy
 from peer.storage.trash import TRASH, Trash
+from testkit.files import write
 from testkit.peers.manifests import Shared, write_content
 from testkit.peers.receiver import CREW, Killed, Receiver, before_each_call, kill_at
 
@@ -158,6 +159,14 @@ def test_a_full_store_absorbs_the_last_state_that_this_device_published(ben: Rec
     ben.store.index.release_withdrawn(CREW, 0)
     ben.history.absorb(ben.trash.rows())
     assert published.content in {row.content for row in ben.trash.rows()}
+
+
+def test_a_collection_leaves_the_files_of_a_user_who_chose_an_existing_folder_as_the_home(
+    ben: Receiver,
+) -> None:
+    own = write(ben.store.history_chunks.folder, {"rome.txt": "an essay"})
+    ben.history.collect()
+    assert (own / "rome.txt").exists()
 
 
 def test_a_file_that_is_open_for_writing_is_neither_absorbed_nor_evicted(ben: Receiver) -> None:
