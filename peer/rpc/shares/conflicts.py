@@ -12,7 +12,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Literal
 
-from peer.paths import conflict_original_path, permanent_copy_path
+from peer.paths import conflict_original_path, permanent_copy_paths
 from peer.rpc.host import Host
 from peer.storage.atomic import Tree, rename_new
 from peer.storage.trash import Trash
@@ -53,9 +53,12 @@ async def resolve_conflict(host: Host, live: LiveCopy, path: str, keep: Keep) ->
             if keep == "original":
                 trash.put(copy, tree, conflict_copy)
                 return
-            if keep == "copy" and os.path.lexists(copy.folder / original):
+            target = original
+            if keep == "both":
+                candidates = permanent_copy_paths(conflict_copy)
+                target = next(free for free in candidates if not os.path.lexists(copy.folder / free))
+            elif os.path.lexists(copy.folder / original):
                 trash.put(copy, tree, original)
-            target = original if keep == "copy" else permanent_copy_path(conflict_copy)
             rename_new(tree.at(conflict_copy), tree.at(target))
 
     await change_files(host, live, resolve)
