@@ -5,12 +5,15 @@
     HOME/peer.key           the device's private key
     HOME/peer.pem           the device's certificate, renewed automatically
     HOME/login.pem          the login key and its certificate, with which the device authenticates to the trackers
+    HOME/next-login.pem     a new login key, until the trackers have enrolled it
     HOME/login.json         the logged-in user
     HOME/pending-user       the user of a login that `start` or `join` has yet to complete
     HOME/next-identity/     the staged key and login of a cloned home
     HOME/cluster.json       the home's cluster and user
     HOME/state.db           the state database (SQLite)
     HOME/manifests/         manifests and their pages, named by their hashes
+    HOME/history/           the chunks of the history store
+    HOME/restored/          the files that `restore` has collected, until the history store absorbs them
     HOME/control.sock       the daemon's RPC socket
     HOME/peer.log           the log
     HOME/background.log     the standard error of an on-demand daemon
@@ -25,6 +28,7 @@ from __future__ import annotations
 import contextlib
 import fcntl
 import os
+import shutil
 import time
 from collections.abc import Container, Iterable, Sequence
 from pathlib import Path
@@ -34,6 +38,7 @@ import msgspec
 from cluster.api.durable_files import write_durably
 from peer.manifest import Manifest
 from peer.manifest_folder import HASH_GLOB, PAGE_SUFFIX, ManifestFolder
+from peer.paths import staging_name
 from state_machine.schema.names import ANY_KEY, is_key_user, name_error
 from trimaran.errors import ConflictError, UsageError
 from trimaran.home import STATE_FILE, check_home_format, has_tracker
@@ -71,6 +76,7 @@ class Home:
         self.next_identity = self.folder / "next-identity"
         self.state_file = self.folder / STATE_FILE
         self.manifests = self.folder / "manifests"
+        self.restored = self.folder / "restored"
         self.manifest_folder = ManifestFolder(self.manifests)
         self._lock: int | None = None  # The descriptor of the lock file, while it is locked.
         self._lock_count = 0
@@ -110,6 +116,8 @@ class Home:
         # Delete the temporary files that a killed process left behind.
         for unfinished in self.folder.glob(".*.new"):
             unfinished.unlink(missing_ok=True)
+        for staging in self.restored.glob(staging_name("?" * 16)):
+            shutil.rmtree(staging, ignore_errors=True)
 
     def unlock(self) -> None:
         """Undo one call of `lock`. The last one releases the lock."""

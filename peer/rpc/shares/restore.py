@@ -305,7 +305,7 @@ async def _collect(engine: Engine, version: t.FileView, only: Container[bytes] |
     Raises UnfinishedError if no peer has some of them, and NoSpaceError.
     """
     await engine.agent.ensure_token(version.group)
-    key, folder = engine.agent.credentials.require_group(version.group), engine.home.folder / "restored"
+    key, folder = engine.agent.credentials.require_group(version.group), engine.home.restored
     origin = Origin(key, version.file_id, version.name, folder, version.version)
     staging_path = folder / staging_name(secrets.token_hex(12))
 

@@ -17,6 +17,8 @@ from cluster.api.durable_files import write_durably
 from peer.home.home import Home
 from peer.home.records import FolderConfig, GroupKey, WorkingCopy
 from peer.home.state_db import StateDatabase
+from peer.paths import staging_name
+from testkit import files
 from trimaran.errors import Exit, TrimaranError
 
 
@@ -112,6 +114,15 @@ def test_a_file_is_replaced_completely(tmp_path: Path) -> None:
     write_durably(tmp_path / "file", b"new")
     assert (tmp_path / "file").read_bytes() == b"new"
     assert len(list(tmp_path.iterdir())) == 1
+
+
+def test_what_a_killed_restore_has_downloaded_is_deleted(tmp_path: Path) -> None:
+    staging, collected = f"{staging_name('0' * 24)}/content", ".trimaran/trash/collected"
+    folder = files.write(tmp_path / "restored", {staging: "partial", collected: "whole"})
+    home = Home(tmp_path)
+    home.lock()
+    home.unlock()
+    assert not (folder / staging).parent.exists() and (folder / collected).exists()
 
 
 def test_other_users_cannot_read_a_home_in_an_existing_folder(tmp_path: Path) -> None:
