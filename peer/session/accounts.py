@@ -41,6 +41,8 @@ from peer.home.saved_login import delete_login, load_login
 from peer.home.state_db import StateDatabase
 from peer.settings import PeerSettings
 from state_machine.schema.names import is_key_user
+from trimaran.errors import TrimaranError
+from trimaran.hints import command_line
 from trimaran.reports import LoginResult
 
 log = logging.getLogger("trimaran.peer")
@@ -220,5 +222,10 @@ class AccountSession:
                 lambda key: trackers.with_idempotency_key(key).change_password(new_password, password),
             )
         # A password change revokes all logins, including this one.
-        await self.login(sign_in.user, new_password)
+        try:
+            await self.login(sign_in.user, new_password)
+        except TrimaranError as error:
+            error.message = f"The password was changed, but the login failed: {error.message}"
+            error.hint = f"Log in with the new password: {command_line('login', sign_in.user)}"
+            raise
         return done.revision
