@@ -46,7 +46,7 @@ class Timings(FrozenStruct):
     peer_retry_seconds: float = 1.0  # Before the known peers are asked for a manifest again.
     reachability_check_seconds: float = 2.0  # Between checks of whether this device's addresses have changed.
     reachability_retry_seconds: float = 60.0  # After a tracker could not connect to this device.
-    certify_seconds: float = 60.0  # Between requests for a new certificate and session.
+    certify_seconds: float = 60.0  # Between requests for a new certificate.
     flush_seconds: float = 2.0  # Between fsyncs of an unfinished download.
     stall_seconds: float = 2.0  # A download without progress and without a source then frees its slot.
     turn_seconds: float = 60.0  # A slow download then frees its slot, and continues beside the next one.

@@ -41,14 +41,14 @@ _SECRET_FOLDERS: Final = (
         "the home of a peer, with its keys",
         frozenset({"peer.key", "state.db"}),
         frozenset(
-            {"peer.key", "login.pem", "next-login.pem", "links", "manifests", "maps"}
+            {"peer.key", "login.pem", "next-login.pem", "links", "manifests", "history", "restored"}
             | {"state.db", "state.db-wal", "state.db-shm", "next-identity", "joining-*", "tracker-request"}
         ),
     ),
     _SecretFolder(
         "the data folder of a tracker, with its keys",
         frozenset({"node.toml", "cluster.json"}),
-        frozenset({"ca", "tls", "operator", "signing", "invites", "raft"}),
+        frozenset({"ca", "tls", "operator", "signing", "raft"}),
     ),
     _SecretFolder(
         "an operator's key",

@@ -61,9 +61,6 @@ Version = Annotated[int, Meta(ge=1, le=VERSION_MAX)]
 Message = Annotated[str, Meta(max_length=limits.MESSAGE_CHARS_MAX, extra_json_schema=MESSAGE_SCHEMA)]
 # The number of changes to the replicated state so far.
 Revision = Annotated[int, Meta(ge=0, le=2**63 - 1)]
-DeviceName = Annotated[
-    str, Meta(min_length=1, max_length=limits.DEVICE_NAME_CHARS_MAX, extra_json_schema=NAME_SCHEMA)
-]
 InviteGroup = Annotated[str, Meta(description="The group, for the invite types `group` and `key`")]
 InviteSecret = Annotated[str, Meta(min_length=1, max_length=128)]
 # Who may replace a file: all members who can write, or the member who first shared it and the admins.

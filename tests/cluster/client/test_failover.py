@@ -185,7 +185,7 @@ async def test_an_indefinite_problem_stays_indefinite(tracker: StartTracker, cli
 async def test_login_rejection_after_a_lost_response_leaves_the_outcome_unknown(
     tracker: StartTracker, client: MakeClient
 ) -> None:
-    """Signing out revokes the session, so the retry is rejected because the first attempt succeeded."""
+    """Logging out ends the login, so the retry is rejected because the first attempt succeeded."""
 
     async def signed_out(request: web.Request, body: bytes) -> web.StreamResponse:
         return problem(401, "session-unknown")
