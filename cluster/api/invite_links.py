@@ -58,7 +58,7 @@ class InviteLink(NamedTuple):
     """A parsed link. `str` returns the link text; `repr` omits the secret."""
 
     type: LinkType
-    subject: str  # The group, or the user that a device signs in as. May be empty for a tracker invite.
+    subject: str  # The group, or the user that a device logs in as. May be empty for a tracker invite.
     tracker: str  # The URL of a tracker node.
     secret: str
     pin: str

@@ -49,9 +49,9 @@ class ProblemType:
 UNAUTHENTICATED = ProblemType(
     "unauthenticated",
     401,
-    "Not signed in",
+    "Not logged in",
     "The request has no login certificate, or the device is not logged in with that certificate's key.",
-    f"Sign in again: `{command_line('login', 'USER')}`.",
+    f"Log in again: `{command_line('login', 'USER')}`.",
 )
 BAD_CREDENTIALS = ProblemType(
     "bad-credentials",
@@ -167,7 +167,7 @@ RATE_LIMITED = ProblemType(
     "rate-limited",
     429,
     "Too many attempts",
-    "This account or address exceeded a rate limit on failed sign-ins, invalid links, changes or new accounts.",
+    "This account or address exceeded a rate limit on failed logins, invalid links, changes or new accounts.",
     "Wait for `retry_after_seconds`.",
     retry=True,
 )

@@ -17,7 +17,7 @@ _SECRET: Final = re.compile(
     | (?P<before>
           /s/                                               # a public link
         | Bearer[ ]                                         # the web UI's token
-        | /\#                                               # the web UI's sign-in code
+        | /\#                                               # the web UI's login code
         | trimaran-\w{1,16}:                                # an invite or an access key
         | trimaran:[^\s/]{0,1024}/                          # a send link
       ) [^\s'"]{16,}

@@ -39,7 +39,7 @@ def reachability_warning(link: InviteLink) -> str | None:
 async def new_invite_link(trackers: TrackerClient, link_type: LinkType, subject: str = "") -> InviteLink:
     """Return a link with a new secret, which the caller must then register. Raises `TrackerError`.
 
-    `subject` is the group, or the user that a device signs in as. It may be empty for a tracker invite.
+    `subject` is the group, or the user that a device logs in as. It may be empty for a tracker invite.
     """
     first, *others = await addresses_for_link(trackers)
     status = await _current_status(trackers)

@@ -84,7 +84,7 @@ def check_access_key(request: Request) -> None:
         raise ProblemError(
             kinds.DENIED,
             "An access key may not do this.",
-            hint="Unset TRIMARAN_KEY, and use a home that is signed in to a user account.",
+            hint="Unset TRIMARAN_KEY, and use a home that is logged in to a user account.",
         )
     peer_id = request.params.get("peer_id")
     if peer_id not in (None, request.login.peer_id):

@@ -70,12 +70,12 @@ class ServiceSettings(FrozenStruct):
     token_seconds: float = 30 * 60  # token lifetime in groups that do not set their own
     skew_seconds: float = 60.0  # tolerated clock skew between devices
     signing_key_seconds: float = 7 * 86_400  # rotation interval of a node's signing key
-    attempts_per_account: int = 10  # failed sign-ins per account and address within `attempts_seconds`
-    attempts_per_address: int = 100  # failed sign-ins per address within `attempts_seconds`
+    attempts_per_account: int = 10  # failed logins per account and address within `attempts_seconds`
+    attempts_per_address: int = 100  # failed logins per address within `attempts_seconds`
     registrations_per_address: int = 200  # new accounts per address within `attempts_seconds`
-    attempts_seconds: float = 300.0  # rate limit window for failed sign-ins and new accounts
+    attempts_seconds: float = 300.0  # rate limit window for failed logins and new accounts
     hash_threads: int = 1  # threads for password hashing; each can use a full core
-    hash_queue_max: int = 64  # queued password checks; half of the queue is reserved for sign-ins
+    hash_queue_max: int = 64  # queued password checks; half of the queue is reserved for logins
     hash_memory_kib: int = 19_456  # argon2id memory cost, as recommended by OWASP
     hash_passes: int = 2  # argon2id time cost
 

@@ -54,7 +54,7 @@ GROUPS_MAX: Final = 100  # The limit on groups that are watched only because the
 
 
 class TrackerAgent:
-    """The tracker components of one signed-in user. Call `start`, then `stop`. Use only from the event loop."""
+    """The tracker components of one logged-in user. Call `start`, then `stop`. Use only from the event loop."""
 
     def __init__(
         self,

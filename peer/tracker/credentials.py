@@ -84,7 +84,7 @@ class Credentials:
             return False
         if self.login_error is None:
             self.login_error = error
-            log.warning("the login has ended; sign in again to continue sharing")
+            log.warning("the login has ended; log in again to continue sharing")
             self._rights.invalidate()
             self._events.login_ended()
             self._run_in_background(self._save_login_rejection())

@@ -2,10 +2,10 @@
 
     group/GROUP       The group with its `members` and, for admins, its join `requests`. Writers also get
                       its settings. `changes` counts the events that concern no file, `newest` is the
-                      latest version as NAME@N, and `is_key` is true if an access key is signed in.
+                      latest version as NAME@N, and `is_key` is true if an access key is logged in.
     file/GROUP/NAME   A file as `client.files.shares` returns it, with `may_replace` and `may_manage`.
     trackers          The nodes and whether they have a quorum, or `error` while none is reachable.
-    account           The signed-in user. `as_of` is present while the groups come from the offline cache.
+    account           The logged-in user. `as_of` is present while the groups come from the offline cache.
 
 This is the list-and-watch pattern: an event from `groups.watch` names a group or file, which is then read
 again. `WebUiServer` runs it while a tab is open. Invites, keys, replicas and redundancy are not documents.

@@ -69,7 +69,7 @@ class DisableUser(Command, Operation[Done], tag="user.disable"):
 
 @Route("DELETE", "/v1/cluster/users/{user}/disabled", Access.OPERATOR)
 class EnableUser(Command, Operation[Done], tag="user.enable"):
-    """Let a disabled user sign in again."""
+    """Let a disabled user log in again."""
 
     user: str
     at_ms: Milliseconds = 0

@@ -75,7 +75,7 @@ class GroupGrant(Grant, tag="group"):
 
 
 class KeyGrant(Grant, tag="key"):
-    """An access key, with which any number of devices sign in to a group. Without `write`, they are readers."""
+    """An access key, with which any number of devices log in to a group. Without `write`, they are readers."""
 
     type = "key"
     default_seconds = None
@@ -91,7 +91,7 @@ class KeyGrant(Grant, tag="key"):
 
 
 class DeviceGrant(Grant, tag="device"):
-    """Lets one more device sign in as a user."""
+    """Lets one more device log in as a user."""
 
     type = "device"
     default_seconds = 900

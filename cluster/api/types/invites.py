@@ -41,7 +41,7 @@ ClusterInviteType = Literal["account", "tracker"]
 
 
 class DeviceGrantBody(Body, kw_only=True, tag="device"):
-    """Lets one more device sign in as the caller.
+    """Lets one more device log in as the caller.
 
     `is_for_copy` marks an invite that a clone of the caller's home redeems to get its own key.
     """

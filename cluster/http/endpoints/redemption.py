@@ -36,7 +36,7 @@ from state_machine.schema.invites import InvitedNode, TrackerGrant
 
 @handler
 async def enter_group(service: Service, request: Request, args: t.EnterGroup) -> t.GroupEntryResponse:
-    """Redeem a group invite for the signed-in user."""
+    """Redeem a group invite for the logged-in user."""
     secret_hash = hash_secret(args.secret)
     command = EnterGroup(args.group, secret_hash, request.user, service.wall_ms())
     return await _redeem_group_invite(
@@ -65,7 +65,7 @@ async def _redeem_group_invite(
 ) -> t.GroupEntryResponse:
     """Propose a command that redeems a group invite. Raises `ProblemError`.
 
-    Wrong secrets are throttled like failed sign-ins.
+    Wrong secrets are throttled like failed logins.
     """
     account = f"/invites/{request.group}"  # This cannot collide with a user, because user names have no "/".
     # `begin` counts the attempt as failed in advance, and `cancel` or `succeed` takes that back. So only a

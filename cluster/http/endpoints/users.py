@@ -175,7 +175,7 @@ async def change_password(service: Service, request: Request, args: t.ChangePass
                 kinds.BAD_CREDENTIALS,
                 "The current password is wrong.",
                 field="password",
-                hint="Nothing was changed. Try again with the password that you sign in with.",
+                hint="Nothing was changed. Try again with the password that you log in with.",
             )
     new_hash = await service.passwords.hash(
         args.new_password, owner=request.owner, user=request.user, request_id=request.request_id

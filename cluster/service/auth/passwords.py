@@ -20,7 +20,7 @@ from cluster.service.settings import ServiceSettings
 
 _R = TypeVar("_R")
 _WINDOWS_MAX: Final = 100_000
-# An account with fewer failures than this may still sign in from a throttled address.
+# An account with fewer failures than this may still log in from a throttled address.
 _FEW_FAILURES: Final = 3
 
 
@@ -37,7 +37,7 @@ class Passwords:
         )
         self._executor = ThreadPoolExecutor(settings.hash_threads, thread_name_prefix="argon2id")
         self._queue = Pool("waiting password checks", settings.hash_queue_max, retry_after_seconds=1.0)
-        # Serializes registrations, so that they cannot crowd out sign-ins.
+        # Serializes registrations, so that they cannot crowd out logins.
         self._registration = asyncio.Lock()
         # Verified in place of an unknown user's hash, so that timing does not reveal which users exist.
         self._dummy_hash = self._hasher.hash(secrets.token_urlsafe(16))
@@ -48,7 +48,7 @@ class Passwords:
         """Return the password's hash as a PHC string. Raises `ProblemError` if the queue is full.
 
         The salt is derived from the request id, which has 74 random bits, so a retry produces the same hash
-        on every node. Registrations may fill only half of the queue, and a sign-in waits for at most one of
+        on every node. Registrations may fill only half of the queue, and a login waits for at most one of
         them. The queue slot is charged to the quota owner `owner`.
         """
         salt = hashlib.sha256(f"trimaran password\0{request_id}\0{user}".encode("utf-8", "surrogatepass"))
@@ -91,7 +91,7 @@ class SignInThrottle:
     """Throttles password guessing with fixed-window counters, per account and address, and per address.
 
     A school or an office shares one address. When an address reaches its limit, existing accounts with few
-    failures may therefore still sign in from there, up to twice that limit.
+    failures may therefore still log in from there, up to twice that limit.
 
     The counters are in memory and local to each node.
     """

@@ -1,4 +1,4 @@
-"""Lifecycle and quotas of the peers that sign in with an access key, such as the servers of a fleet.
+"""Lifecycle and quotas of the peers that log in with an access key, such as the servers of a fleet.
 
 The HTTP handlers use `KeyPeers` to bind such peers and to rate-limit their writes. On the leader, `Service`
 periodically expires the leases of revoked keys and deletes the peers that have been offline for too long.

@@ -111,7 +111,7 @@ function AddDeviceDialog({ me, onClose }) {
     <p>Open Trimaran on the other device, or run <code>trimaran join</code>, and paste this link. It works once, until ${formatTime(invite.expires_at)}.</p>`;
   return html`<${SecretDialog} title="Add a device" yes="Create invite" create=${() => callAction("invites.create", { device: true })}
       renderResult=${renderResult} onClose=${onClose}>
-    <p>This invite signs in one more device as <strong>${me}</strong>, in all your groups. Do not give it to anyone else.</p><//>`;
+    <p>This invite logs in one more device as <strong>${me}</strong>, in all your groups. Do not give it to anyone else.</p><//>`;
 }
 
 function deviceStatus(device) {

@@ -172,7 +172,7 @@ export function Settings({ limits, me, reachability }) {
     <${Autostart}/><${Devices} me=${me}/>
     ${reachability && html`<section class="card"><h2>Connections</h2><p>${reachability}</p></section>`}
     <section class="card"><h2>Account</h2>
-      <p>You are signed in as <strong>${me}</strong>. To set a password, run in a terminal: <code>trimaran passwd</code></p></section>
+      <p>You are logged in as <strong>${me}</strong>. To set a password, run in a terminal: <code>trimaran passwd</code></p></section>
     <section class="card"><h2>Files</h2>
       <p>Files that you download or drop here go to the folder <code>Trimaran</code> in your home folder.</p></section>`;
 }
