@@ -11,7 +11,7 @@ PYTEST := $(BIN)/python -m pytest -n $(JOBS)
 # Tests start thousands of Python processes. With this variable set, each would recompile the product.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help setup demo lint lint-web docs test test-slow test-wheel test-deploy test-all chaos campaign bench clean
+.PHONY: help setup demo lint lint-web docs test test-tools test-slow test-wheel test-deploy test-all chaos campaign bench clean
 .NOTPARALLEL:
 
 help: ## List the targets.
@@ -38,7 +38,9 @@ docs: $(VENV)/.docs ## Build the manual, build/manual/index.html. A broken link 
 test: setup ## Run the quick tests, including a real failover and a real transfer (about 3 minutes).
 	$(PYTEST) -m "not slow and not long"
 
-test-slow: $(VENV)/.test-tools $(VENV)/axe/.installed ## Run the remaining tests. Some need root, npm or Chromium.
+test-tools: $(VENV)/.test-tools $(VENV)/axe/.installed ## Install the Python and npm packages that only `make test-slow` needs.
+
+test-slow: test-tools ## Run the remaining tests. Some need root, npm or Chromium.
 	$(PYTEST) -m "slow and not long"
 
 test-wheel: setup ## Install the wheel in a new environment and run it. PYTHONS="python3.12 python3.14" tests others.
