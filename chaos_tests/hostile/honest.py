@@ -31,6 +31,7 @@ SERVER_QUOTA_BYTES: Final = 8 << 20
 DATASET_BYTES: Final = 1 << 20
 NOTES_BYTES: Final = 4 << 10
 STUCK_SECONDS: Final = 120.0  # An operation that takes this long counts as never completing.
+POLL_SECONDS: Final = 0.005  # The resolution of the measured latencies.
 PAUSE_SECONDS: Final = 0.25  # Between two operations of one kind.
 
 
@@ -122,7 +123,12 @@ class HonestUsers:
         assert not shared.is_waiting, "the version was only queued"
         self.record("publish", start)
         start = time.monotonic()
-        await until(lambda: synced.exists() and synced.read_bytes() == content, STUCK_SECONDS, "sync")
+        await until(
+            lambda: synced.exists() and synced.read_bytes() == content,
+            STUCK_SECONDS,
+            "sync",
+            poll_seconds=POLL_SECONDS,
+        )
         self.record("sync", start)
 
     async def download(self) -> None:
@@ -167,4 +173,6 @@ class HonestUsers:
         async def has_status() -> bool:
             return await credentials.request_piece(self._http, self.seeder) == status
 
-        await until(has_status, STUCK_SECONDS, f"the seeder responds with {status}")
+        await until(
+            has_status, STUCK_SECONDS, f"the seeder responds with {status}", poll_seconds=POLL_SECONDS
+        )
