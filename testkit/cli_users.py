@@ -13,7 +13,7 @@ from typing import Any
 
 import orjson
 
-from testkit.forked_cli import run_captured
+from testkit.forked_cli import fork_or_spawn, run_captured
 from testkit.network_namespaces import LOOPBACK, Host
 from testkit.processes import Process, wait_until
 
@@ -53,7 +53,7 @@ class Person:
     def on_terminal(self, *words: str, typed: str = "") -> str:
         """Run a command on a pseudo-terminal with the input `typed`. Return its output, including escape sequences."""
         controller, terminal = pty.openpty()
-        with subprocess.Popen(
+        with fork_or_spawn(
             [sys.executable, "-m", "trimaran", *words],
             env=self.environment | {"TERM": "xterm"},
             cwd=self.home.parent,

@@ -5,7 +5,6 @@ from __future__ import annotations
 import errno
 import os
 import shutil
-import subprocess
 import sys
 from contextlib import suppress
 from pathlib import Path
@@ -19,6 +18,7 @@ from peer.home.records import FolderConfig, GroupKey, WorkingCopy
 from peer.home.state_db import StateDatabase
 from peer.paths import staging_name
 from testkit import files
+from testkit.forked_cli import fork_or_spawn
 from trimaran.errors import Exit, TrimaranError
 
 
@@ -105,7 +105,7 @@ def test_commands_report_a_full_disk_and_work_when_there_is_space_again(tmp_path
 
 
 def run(*command: str | Path) -> int:
-    return subprocess.run(command, check=False).returncode
+    return fork_or_spawn([str(word) for word in command]).wait()
 
 
 def test_a_file_is_replaced_completely(tmp_path: Path) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
+import subprocess
 import sys
 import time
 from collections.abc import Awaitable, Callable
@@ -22,6 +23,7 @@ from cluster.client.idempotency import new_idempotency_key
 from peer.home.pending_writes import KEY_SECONDS_MAX, PendingWrites
 from peer.home.state_db import StateDatabase
 from state_machine import limits
+from testkit.forked_cli import fork_or_spawn
 from testkit.peers.devices import Devices
 from testkit.trackers.in_memory import PASSWORD
 from trimaran.errors import Exit
@@ -69,14 +71,14 @@ class Withholding:
             writer.close()
 
 
-async def command(home: Path, trackers: str, *argv: str) -> asyncio.subprocess.Process:
+def command(home: Path, trackers: str, *argv: str) -> subprocess.Popen[bytes]:
     kept = {name: value for name, value in os.environ.items() if not name.startswith("TRIMARAN_")}
-    return await asyncio.create_subprocess_exec(
-        *(sys.executable, "-m", "trimaran", *argv, "--json", "--insecure"),
-        *("--home", str(home), "--trackers", trackers),
+    options = ["--json", "--insecure", "--home", str(home), "--trackers", trackers]
+    return fork_or_spawn(
+        [sys.executable, "-m", "trimaran", *argv, *options],
         env=kept | {"TRIMARAN_PASSWORD": PASSWORD, "TRIMARAN_NEW_PASSWORD": PASSWORD + "!"},
-        stdout=asyncio.subprocess.PIPE,
-        stderr=asyncio.subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
     )
 
 
@@ -117,16 +119,16 @@ async def test_a_repeated_command_gets_the_original_response(
     await ada.stop()
     way = Withholding(devices.trackers[0].port)
     home = tmp_path / ("yan" if argv == ("register", "yan") else "ada")  # A home belongs to one user.
-    first = await command(home, await way.start(), *argv)
+    first = command(home, await way.start(), *argv)
     try:
         async with asyncio.timeout(60):
             await way.answered.wait()
     finally:
         first.send_signal(signal.SIGKILL)
-        await first.wait()
+        await asyncio.to_thread(first.wait)
         await way.stop()
-    again = await command(home, devices.trackers[1].url, *argv)
-    printed, errors = await again.communicate()
+    again = command(home, devices.trackers[1].url, *argv)
+    printed, errors = await asyncio.to_thread(again.communicate)
     assert again.returncode == Exit.DONE, errors
     assert orjson.loads(printed)
 
