@@ -5,17 +5,28 @@ import importlib
 import os
 import pkgutil
 import random
+import ssl
 
 import trimaran_cli
+from trimaran_cli.cli.command_tree import COMMANDS, build_app
 
 gc.set_threshold(50_000)  # The installed command does the same.
 for name in (
     "cluster.raft.node",
+    "encodings.idna",
     "peer.daemon.on_demand",
     "testkit.forked_cli",
     *(module.name for module in pkgutil.walk_packages(trimaran_cli.__path__, "trimaran_cli.")),
 ):
     importlib.import_module(name)
+# Every process would otherwise build its command's parser, fill the caches of `typing` and initialize OpenSSL.
+for commands in COMMANDS.values():
+    for entry in commands:
+        command = entry.split()[0]
+        parser = build_app(command)[command]
+        if parser.default_command is not None:
+            parser.assemble_argument_collection()
+ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
 # Each process must draw its own jitter, and Python reseeds only the global generator after a fork.
 for candidate in gc.get_objects():
     if type(candidate) is random.Random:
