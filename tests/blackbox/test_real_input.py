@@ -1,6 +1,7 @@
 """End-to-end transfers of real data. `TRIMARAN_FULL=1` selects the full sizes, which take minutes and gigabytes.
 
-The scenarios are two seeders at once, resuming after SIGKILL, and three leechers behind one slow seeder.
+The scenarios are two seeders at once, resuming after SIGKILL, and three leechers behind one slow seeder. CI runs
+them at smaller sizes, in `tests/peer/session/test_share_and_get.py` and `tests/peer/download/test_interruptions.py`.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ RESUMED_RATE = "20M" if FULL else "3M"
 EACH_SEEDERS_RATE = "0" if FULL else "20M"
 SWARM_BYTES = 256 * MIB if FULL else 64 * MIB
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(900 if FULL else 240)]
+pytestmark = [pytest.mark.long, pytest.mark.timeout(900 if FULL else 240)]
 
 
 def random_file(path: Path, size_bytes: int) -> Path:
