@@ -57,6 +57,7 @@ def wait_until_equal(folders: dict[Device, Path]) -> Content:
     return content
 
 
+@pytest.mark.long
 def test_three_devices_edit_one_project(deployment: Deployment) -> None:
     devices = [deployment.owner, deployment.add_member("ben"), deployment.add_member("cho")]
     chapters = {f"chapters/{number}.txt": "draft\n" for number in range(3)}
