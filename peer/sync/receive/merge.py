@@ -93,7 +93,7 @@ class Merger:
         reject_homes(self._store.home.folder, Path(copy.path), folders)
         if job.request is not None:
             copy.folder.mkdir(parents=True, exist_ok=True)
-        recover(copy, self._store)
+        job.live.local.recovered |= recover(copy, self._store)
         rows = self._store.index.rows_around(copy, subtrees)
         if rows and job.policy is Policy.MERGE and not os.path.lexists(copy.path):
             raise errors.folder_missing(copy)  # A merge must not bring back what the user has deleted.

@@ -153,6 +153,7 @@ class Scanner:
             user = copy.base.shared_by if may_hash and copy.base else ""
             author = Author(copy.group.name, user)
             found = await self._scan_threads.run(compare, author=author)
+            local.recovered.clear()
             if comparison.only is not None and found.presence is Presence.PRESENT:
                 # After a partial scan, the paths outside the scanned subtrees keep their previous results.
                 found = found.completed_by(local.observation, comparison.only)
@@ -210,7 +211,7 @@ class Scanner:
         # Checking so many changes again would walk the whole tree, although an event reports any that differs.
         if len(known) > PATHS_MAX and self._is_watched(live):
             known = ()
-        subtrees = outermost_paths({*paths, *ruled, *known})
+        subtrees = outermost_paths({*paths, *ruled, *known, *live.local.recovered})
         return None if live.copy.top in subtrees or len(subtrees) > PATHS_MAX else subtrees
 
     def _is_watched(self, live: LiveCopy) -> bool:

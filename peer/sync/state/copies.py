@@ -498,7 +498,7 @@ class WorkingCopies:
         Call this before saving any rows, because saving them discards the journal.
         """
         async with live.lock:
-            await finish_in_thread(recover, live.copy, self._store)
+            live.local.recovered |= await finish_in_thread(recover, live.copy, self._store)
 
     async def forget_excluded_deletions(
         self, live: LiveCopy, folder: FolderConfig, *, new_top: str = ""

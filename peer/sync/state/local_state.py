@@ -71,6 +71,8 @@ class LocalState:
     unsettled: set[str] = field(default_factory=set)
     # The hashes of changes that are not published yet.
     hashes: dict[str, tuple[ScannedFile, Row]] = field(default_factory=dict)
+    # The paths that have got their rows from a journal since the last scan. No event reports them.
+    recovered: set[str] = field(default_factory=set)
     scanned_at: float = -math.inf  # The monotonic time at which the last full scan began.
     # Whether no partial scan has followed that scan, and it found neither changes nor issues.
     is_quiet: bool = False

@@ -300,6 +300,26 @@ async def test_the_paths_of_a_batch_that_cannot_be_saved_stay_outstanding(
     await team.ben.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
 
 
+async def test_a_change_to_a_file_of_an_interrupted_update_is_noticed(
+    team: Team, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    save = Index.apply_row_changes
+
+    def fail(index: Index, copy: Any, rows: Any, **options: Any) -> None:
+        if "work/draft" in rows and copy.path == str(team.bens):
+            raise OSError(errno.ENOSPC, "No space left on device")
+        save(index, copy, rows, **options)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Index, "apply_row_changes", fail)
+        write(team.anas, draft="new")
+        await arrives(team.bens / "draft", "new")
+        await team.ben.stop()
+    write(team.bens, draft=None)
+    await team.ben.start(timings=fast(rescan_seconds=3600))
+    await until(lambda: not (team.anas / "draft").exists())
+
+
 @pytest.mark.parametrize(("old", "new", "path"), [("shoot", "2026", "2026/raw"), ("shoot/raw", "cut", "cut")])
 async def test_a_file_that_moves_during_its_update_stays_available(
     team: Team, old: str, new: str, path: str
