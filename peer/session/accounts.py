@@ -50,6 +50,7 @@ log = logging.getLogger("trimaran.peer")
 STATUS_SECONDS_MAX: Final = 2.0  # How long a login waits for the addresses of the other trackers.
 KEY_SIGN_IN_SECONDS_MAX: Final = 60.0  # Thousands of devices may log in at once.
 WHOAMI_SECONDS_MAX: Final = 2.0  # After this, `whoami` falls back to the saved login.
+_NEXT_LOGIN_FILE: Final = "next-login.pem"
 
 
 def _cluster_of(user: str, trackers: list[str], status: StatusResponse) -> HomeCluster:
@@ -142,7 +143,9 @@ class AccountSession:
         home = self._home
         # A person and an access key must not share a home.
         await asyncio.to_thread(check_home_account_type, home.folder, user)
-        async with self._logging_in:
+        async with self._logging_in, contextlib.AsyncExitStack() as cleanup:
+            # The staged key may be valid even if this login fails, and `logout` would not delete it.
+            cleanup.callback((home.folder / _NEXT_LOGIN_FILE).unlink, missing_ok=True)
             # A new key locks out anyone who has copied the previous one.
             login = await asyncio.to_thread(self._login_for, user, password)
             with translated_errors():
@@ -166,7 +169,7 @@ class AccountSession:
             return load_login(self._home.folder)
         link = parse_access_key(password) if is_key_user(user) else None
         pem = new_login(self.identity.key, device_name(), link and (link.subject, link.secret))
-        return Login.save(self._home.folder / "next-login.pem", pem)
+        return Login.save(self._home.folder / _NEXT_LOGIN_FILE, pem)
 
     async def _save_cluster(self, user: str) -> None:
         """Save the user that this home belongs to, and the addresses of all trackers of the cluster."""
