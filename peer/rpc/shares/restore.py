@@ -1,4 +1,4 @@
-"""The RPC handler of `restore`: brings back a deleted share, an earlier version, or one path of an earlier version.
+"""The RPC handlers of `restore` and `rm`, which bring back or delete a share, a version or one path.
 
 Peers exchange content only within the swarm of one version. A restored version therefore needs a seeder. If it would
 have none, this device first collects the content from the peers that have parts of it, and keeps it as hidden trash
@@ -50,6 +50,27 @@ from trimaran.hints import command_line
 from trimaran.values import parse_path_in_group, split_version
 
 POLL_SECONDS: Final = 0.2
+
+
+@handles(Client.rm)
+async def remove(host: Host, shared: str) -> t.Done:
+    group, typed_name, path = parse_path_in_group(shared)
+    name, number = split_version(typed_name)
+    if not path:
+        return await host.write(
+            c.RemoveFile(group, name) if number is None else c.RemoveVersion(group, name, number)
+        )
+    if number is not None:
+        raise usage_error("Only a whole version can be withdrawn. Nothing was changed.")
+    engine, history = await host.engine(), await read_history(host, group, name)
+    with translated_errors():
+        parent = await engine.downloads.fetch_manifest(history[-1], engine.timings.give_up_seconds)
+        if not (paths := [entry.path for entry in parent.subtree(path)]):
+            raise _no_such_path(history[-1], path)
+        manifest = await asyncio.to_thread(parent.edited, dict.fromkeys(paths), parent.busy)
+        published = await _publish_edit(engine, history, parent, manifest, "", is_completed=False)
+    await _update_send_only_folders(host, published)
+    return t.Done(revision=published.version_id)
 
 
 @handles(Client.restore)
@@ -233,20 +254,40 @@ async def _restore_path(
         )
     # A replica of the current version completes the new one, provided that it finds this device in the swarm.
     is_replicated = (await host.read(t.ListCopies(group, name, version=head.version))).copies.replicas > 0
-    # Synced folders bring their files to the new swarm automatically.
-    is_synced = any(version.is_automatic for version in history)
-    if not is_synced and not (is_replicated and restored):
-        await _collect(engine, head, {entry.file_hash for entry in manifest.files})
-    key = engine.agent.credentials.require_group(group)
     message = message or f"Restore a path from version {number}"
+    return await _publish_edit(
+        engine,
+        [*history, head],
+        head_manifest,
+        manifest,
+        message,
+        is_completed=is_replicated and bool(restored),
+    )
+
+
+async def _publish_edit(
+    engine: Engine,
+    history: Sequence[t.FileView],
+    parent: Manifest,
+    manifest: Manifest,
+    message: str,
+    *,
+    is_completed: bool,
+) -> t.FileView:
+    """Publish an edited copy of the head's manifest `parent`. `is_completed` says that a replica will seed it."""
+    head = history[-1]
+    # Synced folders bring their files to the new swarm automatically.
+    if not is_completed and not any(version.is_automatic for version in history):
+        await _collect(engine, head, {entry.file_hash for entry in manifest.files})
+    key = engine.agent.credentials.require_group(head.group)
     lineage = next_lineage(engine.agent.views.get(key).era, head.lineage, [head.lineage])
-    manifest = await asyncio.to_thread(manifest.stamped, head_manifest, lineage.stamp)
+    manifest = await asyncio.to_thread(manifest.stamped, parent, lineage.stamp)
     published = await publish_manifest(
         engine.agent,
         engine.store,
         engine.offers,
         key,
-        name,
+        head.name,
         manifest,
         parent_id=head.version_id,
         message=message,
@@ -278,11 +319,7 @@ def _with_entries(head: Manifest, restored: Sequence[Entry], path: str, version:
     """
     shared = f"{share_label(version)}@{version.version}"
     if not restored:
-        raise NotFoundError(
-            f"{shared} has no {path}.",
-            code="not-found",
-            hint=f"To list its files: {command_line('ls', shared)}",
-        )
+        raise _no_such_path(version, path)
     entries = {entry.path: entry for entry in chain(head.subtree(""), restored)}
     parents = set(with_ancestors(map(parent_of, entries)))
     # A manifest lists a directory only while it is empty.
@@ -297,6 +334,13 @@ def _with_entries(head: Manifest, restored: Sequence[Entry], path: str, version:
             code="conflict",
             hint=f"Download it instead: {command_line('get', f'{shared}/{path}')}",
         ) from error
+
+
+def _no_such_path(version: t.FileView, path: str) -> NotFoundError:
+    shared = f"{share_label(version)}@{version.version}"
+    return NotFoundError(
+        f"{shared} has no {path}.", code="not-found", hint=f"To list its files: {command_line('ls', shared)}"
+    )
 
 
 async def _collect(engine: Engine, version: t.FileView, only: Container[bytes] | None = None) -> None:

@@ -14,7 +14,7 @@ import pytest
 from cluster.client.client import TrackerClient
 from state_machine import limits
 from testkit.files import arrives, read, write
-from testkit.peers.devices import Device, Devices, fast
+from testkit.peers.devices import Device, Devices, fails, fast
 from testkit.waiting import eventually, until
 from trimaran.reports import SyncState
 
@@ -144,6 +144,19 @@ async def test_a_conflict_copy_survives_if_its_author_has_only_moved_the_file(
     files = read(directory_of(ben))
     assert sorted(files.values()) == [b"2000", b"3000", b"monday"]
     assert files["costs"] == b"3000"
+
+
+async def test_a_member_can_give_up_a_file_whose_only_device_is_lost(devices: Devices, ana: Device) -> None:
+    ben = await start_syncing(devices, "ben", exclude=["results"])
+    await edit(ana, results="only on this device", plan="tuesday")
+    await arrives(directory_of(ben) / "plan", "tuesday")
+    await ana.stop()
+    await ben.sync.add(SHARE, directory_of(ben), reset=["exclude"])
+    await ben.until_sync(lambda report: report.sync_state is SyncState.WAITING and report.missing)
+    await fails("not-found", ben.rm(f"{SHARE}/typo"))
+    await ben.rm(f"{SHARE}/results")
+    await until_current(ben)
+    assert sorted(read(directory_of(ben))) == ["budget", "plan"]
 
 
 async def test_a_withdrawn_version_is_not_merged(devices: Devices, ana: Device) -> None:

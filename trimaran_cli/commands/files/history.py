@@ -14,7 +14,7 @@ from trimaran.errors import NotFoundError, usage_error
 from trimaran.formatting import format_names, format_size, format_time
 from trimaran.hints import command_line
 from trimaran.reports import Difference, Done
-from trimaran.values import parse_shared_name, split_version
+from trimaran.values import parse_path_in_group, split_version
 from trimaran_cli.client import CommandClient
 from trimaran_cli.commands.common.arguments import SharedName, Yes
 from trimaran_cli.commands.common.prompts import confirm
@@ -148,12 +148,14 @@ def rm(
     yes: Yes = False,
     common: CommonOptions = DEFAULTS,
 ) -> None:
-    """Delete a share, or one version of it, from its group.
+    """Delete a share, one version of it, or one path in it, from its group.
 
     The share's owner and the group's admins can do this. Members keep their working copies. For 30 days, `restore` brings
     the share back from a replica or from any other device that still has it.
 
     GROUP/NAME@N withdraws only that version, which its author can do too. It must not be the current version.
+
+    GROUP/NAME/PATH deletes a file or directory for everyone, even if the only device that has it is lost.
 
     `--purge` also works on a share that is already deleted. With `--file-id` or `--orphaned` it leaves the current
     share of that name alone.
@@ -164,21 +166,22 @@ def rm(
         trimaran rm crew/model@3
         trimaran rm crew/leaked.env --purge
     """
-    _, version = split_version(parse_shared_name(shared)[1])
+    _, name, path = parse_path_in_group(shared)
+    _, version = split_version(name)
     keeps_current = file_id is not None or orphaned
     if keeps_current and not purge:
         raise usage_error("--file-id and --orphaned need --purge.")
-    if purge and version is not None:
+    if purge and (path or version is not None):
         raise usage_error(
             "--purge is for a whole share. A withdrawn version is always erased from the replicas."
         )
     out = common.output
     if not purge:
-        confirm(f"Only an admin can restore it. Delete {shared} from the group, for all members?", yes=yes)
+        warning = "" if path else "Only an admin can restore it. "
+        confirm(f"{warning}Delete {shared} from the group, for all members?", yes=yes)
+        effect = "Synced folders move it to the trash." if path else "Members keep their working copies."
         with CommandClient(common) as client:
-            out.result(
-                client.rm(shared), f"Deleted {shared} from the group. Members keep their working copies."
-            )
+            out.result(client.rm(shared), f"Deleted {shared} from the group. {effect}")
         return
     confirm(f"This cannot be undone. Purge {shared} from the group and its replicas?", yes=yes)
     with CommandClient(common) as client:
