@@ -27,9 +27,6 @@ from peer.paths import staging_name
 from peer.storage.index import Signature
 
 _DIRECTORY_FLAGS: Final = os.O_RDONLY | os.O_DIRECTORY
-# Flag values as (Linux renameat2(2), macOS renameatx_np(2)).
-_NO_REPLACE: Final = (1, 4)
-_EXCHANGE: Final = (2, 2)
 _FICLONE: Final = 0x40049409  # See ioctl_ficlone(2).
 # The types of ext4, XFS, Btrfs, ZFS, F2FS, tmpfs and overlayfs; see statfs(2).
 _LOCAL_FILE_SYSTEMS: Final = (0xEF53, 0x58465342, 0x9123683E, 0x2FC12FC1, 0xF2F52010, 0x01021994, 0x794C7630)
@@ -42,6 +39,10 @@ os.umask(PROCESS_UMASK)
 
 _libc = ctypes.CDLL(None, use_errno=True)
 HAS_SYNCFS: Final = hasattr(_libc, "syncfs")
+_rename_with_flag: Final = getattr(_libc, "renameat2", None) or getattr(_libc, "renameatx_np", None)
+# The flags of renameat2(2) on Linux, and of renameatx_np(2) on macOS.
+_NO_REPLACE: Final = 1 if hasattr(_libc, "renameat2") else 4
+_EXCHANGE: Final = 2
 
 
 class DirEntryRef(NamedTuple):
@@ -65,39 +66,34 @@ class Tree:
     def __init__(self, folder: Path | int) -> None:
         """Open the root. A descriptor is duplicated, so the caller keeps its own. Raises OSError."""
         self.root = os.dup(folder) if isinstance(folder, int) else os.open(folder, _DIRECTORY_FLAGS)
-        # The parent of the last path stays open, because the next path often has the same parent.
-        self._parent = ""
-        self._parent_descriptor = os.dup(self.root)
+        # The folders above the last path stay open, because the next path is usually near it. Each has a path that
+        # ends with a slash, and a descriptor.
+        self._open_folders = [("", self.root)]
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
-        os.close(self._parent_descriptor)
-        os.close(self.root)
+        for _path, folder in self._open_folders:
+            os.close(folder)
 
     def at(self, path: str, *, folder_mode: int | None = None) -> DirEntryRef:
         """Open the parent of `path` and return the entry, which is valid until the next call.
 
         With `folder_mode`, missing parents are created with that mode. Raises OSError.
         """
-        parent, _, name = path.rpartition("/")
-        if parent != self._parent:
-            folder = os.dup(self.root)
-            try:
-                for component in filter(None, parent.split("/")):
-                    if folder_mode is not None:
-                        with suppress(FileExistsError):
-                            make_folder(DirEntryRef(folder, component), folder_mode)
-                    child = os.open(component, _DIRECTORY_FLAGS | os.O_NOFOLLOW, dir_fd=folder)
-                    os.close(folder)
-                    folder = child
-            except OSError:
-                os.close(folder)
-                raise
-            os.close(self._parent_descriptor)
-            self._parent, self._parent_descriptor = parent, folder
-        return DirEntryRef(self._parent_descriptor, name)
+        while not path.startswith(self._open_folders[-1][0]):
+            os.close(self._open_folders.pop()[1])
+        prefix, folder = self._open_folders[-1]
+        *parents, name = path.removeprefix(prefix).split("/")
+        for parent in filter(None, parents):
+            if folder_mode is not None:
+                with suppress(FileExistsError):
+                    make_folder(DirEntryRef(folder, parent), folder_mode)
+            folder = os.open(parent, _DIRECTORY_FLAGS | os.O_NOFOLLOW, dir_fd=folder)
+            prefix += f"{parent}/"
+            self._open_folders.append((prefix, folder))
+        return DirEntryRef(folder, name)
 
 
 def make_folder(at: DirEntryRef, mode: int) -> None:
@@ -220,16 +216,16 @@ def exchange(one: DirEntryRef, other: DirEntryRef) -> bool:
     return _rename(one, other, _EXCHANGE)
 
 
-def _rename(source: DirEntryRef, target: DirEntryRef, flags: tuple[int, int]) -> bool:
-    for name, flag in zip(("renameat2", "renameatx_np"), flags, strict=True):
-        rename = getattr(_libc, name, None)
-        if rename is None:
-            continue
-        if not rename(source.folder, os.fsencode(source.name), target.folder, os.fsencode(target.name), flag):
-            return True
-        code = ctypes.get_errno()
-        if code not in _UNSUPPORTED:
-            raise OSError(code, os.strerror(code), target.name)
+def _rename(source: DirEntryRef, target: DirEntryRef, flag: int) -> bool:
+    if _rename_with_flag is None:
+        return False
+    if not _rename_with_flag(
+        source.folder, os.fsencode(source.name), target.folder, os.fsencode(target.name), flag
+    ):
+        return True
+    code = ctypes.get_errno()
+    if code not in _UNSUPPORTED:
+        raise OSError(code, os.strerror(code), target.name)
     return False
 
 
