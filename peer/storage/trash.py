@@ -334,9 +334,13 @@ class Trash:
         Those are the group's files, unless an unfinished update needs them. A `LOCAL`
         file, as in a replica, must have a replacement of at least half its size, which rules out a truncation.
         """
-        journaled, evictable = self._index.journaled_paths(), []
+        journaled, evictable = self._index.journaled_shares(), []
         for row in rows:
-            if not is_file(row.content) or row.is_chunked or (row.folder, row.path) in journaled:
+            if (
+                not is_file(row.content)
+                or row.is_chunked
+                or (row.folder, row.group_key, row.share_id) in journaled
+            ):
                 continue
             with suppress(OSError):
                 if row.scope is ContentScope.LOCAL:

@@ -16,12 +16,13 @@ import pytest
 from peer.paths import conflict_original_path
 from peer.storage import atomic
 from peer.storage.atomic import DirEntryRef, Tree, rename_new
-from peer.storage.index import TrashReason
+from peer.storage.index import ContentScope, TrashReason
 from peer.storage.plan import Policy
 from peer.storage.switch import switch
 from peer.storage.trash import TRASH, location
+from peer.storage.update import recover
 from testkit.peers.manifests import Content, Shared, read_content, write_content
-from testkit.peers.receiver import LABEL, Killed, Receiver, before_each_call, kill_at
+from testkit.peers.receiver import CREW, LABEL, Killed, Receiver, before_each_call, kill_at
 
 OLD: Content = {
     "same": b"same", "changed": b"old", "edited": b"old edited", "dropped": b"dropped", "link": "same",
@@ -94,7 +95,7 @@ def test_crash_at_any_system_call_leaves_whole_files_and_loses_nothing(
         assert set(before.values()) - set(after.values()) <= set(ben.trashed()), number
         assert renames != "exchange" or len(ben.trashed()) == 5 + (policy is Policy.REPLACE), number
         assert not (ben.target / "added/one").samefile(ben.target / "added/two"), number
-        assert not ben.store.index.rows(ben.copy, pending=True)
+        assert not ben.store.index.journal(ben.copy)
         if not is_killed:
             assert number > 30
             break
@@ -336,6 +337,39 @@ def test_an_edit_after_a_crash_conflicts_only_if_the_new_file_had_not_arrived(
             assert set(ben.content().values()) == {b"new", b"saved just now"}, number
         if not is_killed:
             break
+
+
+@pytest.mark.parametrize("renames", ["exchange"], indirect=True)
+def test_a_new_file_is_served_throughout_an_update(ben: Receiver, renames: str) -> None:
+    shared = Shared({"sub/new": b"new"})
+    plan = ben.plan(shared, Policy.ADD)
+    ben.prepare(shared, plan)
+    ben.fetch(shared)
+    served: list[bool] = []
+
+    def read(_: int) -> None:
+        served.append(ben.store.read_range(CREW, shared.manifest.files[0], 0, 3) == b"new")
+
+    with before_each_call(read):
+        ben.apply(plan)
+    assert served and all(served)
+
+
+def test_a_withdrawal_between_a_crash_and_the_recovery_is_not_undone(ben: Receiver) -> None:
+    def kill_after_the_rename(_: int) -> None:
+        if ben.target.exists():
+            raise Killed
+
+    shared = Shared({"kept": b"kept", "leak": b"leak"})
+    with pytest.raises(Killed), before_each_call(kill_after_the_rename):
+        ben.get(shared.content)
+    kept, leak = shared.manifest.files
+    assert leak.file_hash in ben.store.lists_of_downloads()
+    ben.store.index.set_scope(CREW, 0, [leak.file_hash], ContentScope.WITHDRAWN)
+    assert ben.store.read_range(CREW, leak, 0, 4) is None
+    recover(ben.copy, ben.store)
+    assert ben.store.read_range(CREW, leak, 0, 4) is None
+    assert ben.store.read_range(CREW, kept, 0, 4) == b"kept"
 
 
 def test_a_new_file_that_is_deleted_after_a_crash_stays_deleted(tmp_path: Path) -> None:
