@@ -10,9 +10,8 @@ from msgspec.structs import replace
 from peer.chunks import blake3_digest
 from peer.home.records import Selection
 from peer.manifest import FileEntry
-from peer.storage.index import FileStatus
+from peer.storage.index import NEW_TREE, FileStatus
 from peer.storage.plan import Policy
-from peer.storage.store import NEW_TREE
 from peer.sync.scan.comparison import Comparison
 from testkit.peers import receiver
 from testkit.peers.manifests import Shared, write_content
@@ -40,9 +39,7 @@ def test_a_link_does_not_confirm_a_guess(ben: Receiver, link: str, target: str, 
     assert found.modified["boat/a/b/c"].status is FileStatus.MISSING
 
     # An update that assembles a new tree has the same paths in its staging folder.
-    ben.store.index.update_file_states(
-        ben.copy, {"boat/a/b/c": replace(found.modified["boat/a/b/c"], status=FileStatus.CHANGED)}
-    )
+    ben.store.index.write_journal(ben.copy, found.modified, [])
     (ben.staging_path / NEW_TREE).mkdir(parents=True)
     ben.target.rename(ben.staging_path / NEW_TREE / "boat")
     assert not is_served(ben)
