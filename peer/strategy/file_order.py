@@ -10,30 +10,41 @@ from collections.abc import Iterable, Sequence
 from itertools import accumulate
 from typing import Final
 
+from cluster.api.batching import batched
 from peer.bitfield import PieceSet, mask_from_indices
 from peer.manifest import Manifest
 
 # The first round takes about a second on a link of 1 MiB/s.
 FIRST_ROUND_BYTES: Final = 1 << 20
 FIRST_ROUND_FILES: Final = 100
+# A download's memory grows with the files of a round, and each round ends with a pass over all files.
+BATCH_FILES_MIN: Final = 20_000
+BATCHES_MAX: Final = 10
 # Rarest first needs a choice, or the downloaders would have no pieces to exchange.
 PRIORITY_PIECES_MIN: Final = 32
 PRIORITIES_MAX: Final = 64  # Each request searches the priorities in order.
 
 
-def first_round(manifest: Manifest, numbers: Sequence[int]) -> list[int]:
-    """Return the most recently modified small files, which are fetched before all others.
+def early_rounds(manifest: Manifest, numbers: Sequence[int]) -> list[Sequence[int]]:
+    """Return the sets of files to fetch and place one after another, before a last round takes all that remain.
+
+    They are the newest small files, and then batches of the small files if there are very many.
+    """
+    files = zip(numbers, manifest.files.pick(numbers), strict=True)
+    small = [number for number, file in files if file.size_bytes <= FIRST_ROUND_BYTES]
+    batches = list(batched(small, max(BATCH_FILES_MIN, len(small) // BATCHES_MAX + 1)))
+    first = _first_round(manifest, small)
+    return [] if first == numbers else [first, *batches[:-1]]
+
+
+def _first_round(manifest: Manifest, numbers: Sequence[int]) -> list[int]:
+    """Return the most recently modified of these small files, which are fetched before all others.
 
     A priority would not do, because a small file can share its piece with megabytes of a large one.
     """
     files = zip(numbers, manifest.files.pick(numbers), strict=True)
     newest = heapq.nlargest(
-        FIRST_ROUND_FILES,
-        (
-            (file.mtime_ns, file.size_bytes, number)
-            for number, file in files
-            if file.size_bytes <= FIRST_ROUND_BYTES
-        ),
+        FIRST_ROUND_FILES, ((file.mtime_ns, file.size_bytes, number) for number, file in files)
     )
     totals = accumulate(size_bytes for _, size_bytes, _ in newest)
     return sorted(

@@ -43,7 +43,7 @@ class Work:
     needed: set[int]  # The indexes in the manifest of the files to stage.
     trusted: set[bytes]  # Content that is in place already, and may be served.
     takes_all: bool  # Whether the selection leaves nothing out.
-    wanted: dict[str, TargetEntry]  # The selected entries of the planned subtrees, by path.
+    wanted: dict[str, TargetEntry]  # The selected entries of the planned subtrees by path, until placed.
     checked_by: FolderConfig | None  # The folder whose check must pass before the plan is applied.
     issues: dict[str, PathIssue]  # Those of the plan, and those of the batches so far.
     has_unlisted_issues: bool = False  # There were too many issues to record them all.

@@ -137,6 +137,8 @@ class Placer:
                 issues = work.issues | dict(islice(rejected, 1))
                 work.has_unlisted_issues = True
             work.issues = issues
+            for path in outcome.rows.keys() - issues.keys():
+                work.wanted.pop(path, None)  # The later batches of a large share need this memory.
             job.advance_base(work)
             try:
                 self._store.index.apply_row_changes(copy, outcome.rows, saves_copy=True)

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from peer.bitfield import mask_from_indices
 from peer.manifest import FileEntry, Manifest
-from peer.strategy.file_order import FIRST_ROUND_FILES, PRIORITY_PIECES_MIN, first_round, piece_priorities
+from peer.strategy.file_order import FIRST_ROUND_FILES, PRIORITY_PIECES_MIN, early_rounds, piece_priorities
 
 MIB = 1 << 20
 
@@ -23,12 +23,12 @@ def manifest_of(sizes: list[int]) -> Manifest:
 
 def test_the_first_round_has_the_newest_wanted_files_that_fit() -> None:
     manifest = manifest_of([MIB // 2, MIB // 2, 10, 100 * MIB, 10])
-    assert first_round(manifest, [0, 1, 2, 3]) == [1, 2]
+    assert early_rounds(manifest, [0, 1, 2, 3]) == [[1, 2]]
 
 
 def test_the_first_round_has_a_limited_number_of_files() -> None:
     count = FIRST_ROUND_FILES + 5
-    assert first_round(manifest_of([1] * count), range(count)) == list(range(5, count))
+    assert early_rounds(manifest_of([1] * count), range(count)) == [list(range(5, count))]
 
 
 def test_a_small_file_does_not_share_its_priority_with_a_large_one() -> None:

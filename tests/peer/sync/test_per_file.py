@@ -16,6 +16,7 @@ from peer.chunks import chunk_file
 from peer.storage import update
 from peer.storage.atomic import DirEntryRef, rename_new
 from peer.storage.index import Index
+from peer.strategy import file_order
 from testkit.files import arrives, write
 from testkit.peers.devices import Device, Devices, fails, fast
 from testkit.waiting import until
@@ -93,6 +94,25 @@ async def test_a_first_sync_places_the_smaller_files_first(
     await (await devices.add("cy")).sync.add("boats/work", cys := tmp_path / "cys/work")
     await arrives(cys / "photo", photo)
     assert (cys / "doc1").exists() and not (cys / "film").exists()
+
+
+async def test_many_small_files_are_fetched_and_placed_in_batches(
+    team: Team, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(file_order, "FIRST_ROUND_FILES", 1)
+    monkeypatch.setattr(file_order, "BATCH_FILES_MIN", 4)
+    batches, write_journal = [], Index.write_journal
+
+    def record_batch(index: Index, copy: Any, rows: Any, trashed: Any) -> None:
+        batches.append(len(rows))
+        write_journal(index, copy, rows, trashed)
+
+    monkeypatch.setattr(Index, "write_journal", record_batch)
+    files = {f"new{number}": f"new {number}" for number in range(14)}
+    write(team.anas, files)
+    for name, text in files.items():
+        await arrives(team.bens / name, text)
+    assert max(batches) <= 4
 
 
 @pytest.mark.parametrize("has_chunk_list", [True, False])
