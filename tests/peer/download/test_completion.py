@@ -21,6 +21,12 @@ from trimaran.errors import Exit, TrimaranError
 from trimaran.reports import Progress, State
 
 
+@pytest.fixture(autouse=True)
+def whole_trash(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep the history store from absorbing large files before `trashed` has read them."""
+    monkeypatch.setattr("peer.sharing.cleanup.PROMPT_BYTES_MIN", 1 << 40)
+
+
 def trashed(folder: Path) -> list[bytes]:
     """Return the contents of the files in the trash of a folder."""
     return sorted(path.read_bytes() for path in (folder / TRASH).rglob("*") if path.is_file())

@@ -351,7 +351,7 @@ async def test_a_file_that_moves_during_its_update_stays_available(
     await until_downloading(team.ben)
     (team.anas / old).rename(team.anas / new)
     await until(lambda: not (team.bens / old).exists())
-    assert (team.bens / path).read_text() == "first take"
+    await arrives(team.bens / path, "first take")  # A move takes two renames.
     await team.ana.limit(upload=0)
     await arrives(team.bens / path, video)
     report = await team.ben.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
