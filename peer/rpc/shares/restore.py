@@ -47,7 +47,7 @@ from trimaran.errors import (
 )
 from trimaran.formatting import format_names
 from trimaran.hints import command_line
-from trimaran.values import parse_path_in_group, split_version
+from trimaran.values import parse_path_in_group, parse_shared_name, split_version
 
 POLL_SECONDS: Final = 0.2
 
@@ -57,6 +57,7 @@ async def remove(host: Host, shared: str) -> t.Done:
     group, typed_name, path = parse_path_in_group(shared)
     name, number = split_version(typed_name)
     if not path:
+        parse_shared_name(shared)  # This rejects "NAME/", which may come from an empty variable in a script.
         return await host.write(
             c.RemoveFile(group, name) if number is None else c.RemoveVersion(group, name, number)
         )

@@ -14,7 +14,7 @@ from trimaran.errors import NotFoundError, usage_error
 from trimaran.formatting import format_names, format_size, format_time
 from trimaran.hints import command_line
 from trimaran.reports import Difference, Done
-from trimaran.values import parse_path_in_group, split_version
+from trimaran.values import parse_path_in_group, parse_shared_name, split_version
 from trimaran_cli.client import CommandClient
 from trimaran_cli.commands.common.arguments import SharedName, Yes
 from trimaran_cli.commands.common.prompts import confirm
@@ -166,8 +166,8 @@ def rm(
         trimaran rm crew/model@3
         trimaran rm crew/leaked.env --purge
     """
-    _, name, path = parse_path_in_group(shared)
-    _, version = split_version(name)
+    _, _, path = parse_path_in_group(shared)
+    version = None if path else split_version(parse_shared_name(shared)[1])[1]
     keeps_current = file_id is not None or orphaned
     if keeps_current and not purge:
         raise usage_error("--file-id and --orphaned need --purge.")
