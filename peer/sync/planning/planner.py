@@ -202,7 +202,7 @@ def _target(situation: Situation) -> t.FileView | None:
 def _due_merge(situation: Situation, head: t.FileView, ours: t.FileView) -> Merge | None:
     """Return the step that merges a held version which `ours` lacks, or that lists the changes of `ours` again."""
     for theirs in _held_versions(situation, head):
-        if not (ours.includes(theirs) or theirs.includes(ours)):
+        if not ours.includes(theirs):
             return Merge(head.version_id, position_of(ours), position_of(theirs))
     if any(version.includes(ours) for version in reversed(situation.history or [head])):
         return None
@@ -460,7 +460,8 @@ def _converge(situation: Situation, folder: FolderConfig, head: t.FileView) -> C
     if target is None or (is_awaiting_head and has_version(copy, target)):
         yield situation.unavailable.get(missing[0], SYNCING) if missing else SYNCING
         return
-    if base is not None and not copy.is_pinned and (merge := _due_merge(situation, head, target)):
+    may_merge = base is not None and not copy.is_pinned and target is not _replacement(situation)
+    if may_merge and (merge := _due_merge(situation, head, target)):
         yield merge
         if not situation.is_listed(target):
             return  # Only a merge checks whether a lost version may be published again.

@@ -266,7 +266,10 @@ async def test_a_withdrawn_file_does_not_return_through_a_later_version_of_its_a
     head = (await ana.log(PROJECT))[-1]
     await eventually(lambda: devices.request_manifest(ben, head.manifest_id), bool)
     if mode == "two-way":
-        await ben.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
+        # On its way to the head, the folder may apply the version that deleted the file.
+        await ben.until_sync(
+            lambda report: report.sync_state is SyncState.UP_TO_DATE or report.reason_code == "missing-pieces"
+        )
     else:
         await ben.until_transfers(
             lambda rows: any(row.reason_code == "missing-pieces" for row in rows) or (anas / "leak").exists()

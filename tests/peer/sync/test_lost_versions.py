@@ -225,8 +225,11 @@ async def test_a_withdrawn_base_stays_until_its_absent_successor_arrives(
     await edit(ben, plan="monday")
     await ben.rm(f"{SHARE}@2")
     await ben.stop()
-    await skip_head(cat)
+    await cat.start()
+    write(directory_of(cat), budget="2000")
+    await eventually(lambda: cat.log(SHARE), lambda versions: versions[-1].shared_by == "cat")
     await ana.start()
+    await ana.history(SHARE)  # This fetches the manifest of Cat's version, which she could then merge.
     await ana.until_sync(lambda report: "ben" in report.reason)
     assert (directory_of(ana) / "results").exists()
     await ana.stop()
