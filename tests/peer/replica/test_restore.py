@@ -109,8 +109,9 @@ async def test_a_restore_reports_its_source_and_whether_it_changed_anything(crew
     await (await crew.start("ben")).get("boats/model", crew.directory / "bens")
     await crew.share(write(model, notes=b"2"), wait=False)
 
-    for shared, previous, source in (("boats/model/same", True, 1), ("boats/model@2", False, 2)):
-        restored = await ana.restore(shared, previous=previous)
+    await fails("not-found", ana.restore("boats/model/same", previous=True))
+    for shared, source in (("boats/model@1/same", 1), ("boats/model@2", 2)):
+        restored = await ana.restore(shared)
         assert (restored.version, restored.source_version, restored.is_unchanged) == (2, source, True)
     restored = await ana.restore("boats/model@1")
     assert (restored.version, restored.source_version, restored.is_unchanged) == (3, 1, False)
