@@ -466,6 +466,7 @@ async def test_rows_show_working_copies_and_ignore_the_local_replica(
     make_file(work, "f", 2)
     await button(page, "Share").click()
     await page.get_by_role("menuitem", name="A folder").click()
+    await page.locator(".chooser li").first.wait_for()  # The listing moves the check box when it arrives.
     await page.get_by_label("Keep the folder in sync").uncheck()
     for name in ("N", "Share N", "Share the new version"):
         await button(page.get_by_role("dialog"), name).click()
