@@ -210,14 +210,17 @@ def _steps_across_renames(
 
 def _renamed_from(engine: Engine, step: _Step, path: str) -> str:
     """Return the path that a file or directory had before the step that added it, or "" if it is new. Blocks."""
-    previous = step.previous and engine.store.manifest(step.previous.manifest_id)
-    for change in differences(previous, step.manifest, step.version.name) if previous else ():
-        if change.old_path and covering_path(change.path, [path]):
-            old_path = change.old_path.removesuffix(change.path.removeprefix(path))
-            if change.old_path == old_path + change.path.removeprefix(path) and not any(
-                step.manifest.subtree(old_path)
-            ):
-                return old_path
+    previous = engine.store.manifest(step.previous.manifest_id) if step.previous else None
+    if previous is None:
+        return ""
+    for change in differences(previous, step.manifest, step.version.name):
+        below = change.path.removeprefix(path)
+        if not (change.old_path and change.old_path.endswith(below) and covering_path(change.path, [path])):
+            continue
+        old_path = change.old_path.removesuffix(below)
+        # A directory that still exists was not renamed, although one of its files has moved.
+        if not any(step.manifest.subtree(old_path)):
+            return old_path
     return ""
 
 
