@@ -66,10 +66,11 @@ async def remove(host: Host, shared: str) -> t.Done:
     engine, history = await host.engine(), await read_history(host, group, name)
     with translated_errors():
         parent = await engine.downloads.fetch_manifest(history[-1], engine.timings.give_up_seconds)
-        if not (paths := [entry.path for entry in parent.subtree(path)]):
+        deletions = await asyncio.to_thread(lambda: {entry.path: None for entry in parent.subtree(path)})
+        if not deletions:
             raise _no_such_path(history[-1], path)
-        manifest = await asyncio.to_thread(parent.edited, dict.fromkeys(paths), parent.busy)
-        published = await _publish_edit(engine, history, parent, manifest, "", is_completed=False)
+        manifest = await asyncio.to_thread(parent.edited, deletions, parent.busy)
+        published = await _publish_edit(engine, history, parent, manifest, "", is_seeded_by_replica=False)
     await _update_send_only_folders(host, published)
     return t.Done(revision=published.version_id)
 
@@ -241,10 +242,12 @@ async def _restore_path(
     if not any(earlier_manifest.subtree(path)):  # It may have been renamed since.
         changes = (await path_history(host, f"{group}/{name}/{path}")).changes
         old_path = next((change.path for change in reversed(changes) if change.version <= number), path)
-    entries = [
-        replace(entry, path=path + entry.path.removeprefix(old_path))
-        for entry in earlier_manifest.subtree(old_path)
-    ]
+    entries = await asyncio.to_thread(
+        lambda: [
+            replace(entry, path=path + entry.path.removeprefix(old_path))
+            for entry in earlier_manifest.subtree(old_path)
+        ]
+    )
     manifest = await asyncio.to_thread(_with_entries, head_manifest, entries, path, earlier)
     if manifest.has_content_of(head_manifest):
         return head
@@ -262,7 +265,7 @@ async def _restore_path(
         head_manifest,
         manifest,
         message,
-        is_completed=is_replicated and bool(restored),
+        is_seeded_by_replica=is_replicated and bool(restored),
     )
 
 
@@ -273,12 +276,15 @@ async def _publish_edit(
     manifest: Manifest,
     message: str,
     *,
-    is_completed: bool,
+    is_seeded_by_replica: bool,
 ) -> t.FileView:
-    """Publish an edited copy of the head's manifest `parent`. `is_completed` says that a replica will seed it."""
+    """Publish an edited copy of the head's manifest `parent`.
+
+    Unless a replica or a synced folder will seed the new version, its files are collected on this device first.
+    """
     head = history[-1]
     # Synced folders bring their files to the new swarm automatically.
-    if not is_completed and not any(version.is_automatic for version in history):
+    if not is_seeded_by_replica and not any(version.is_automatic for version in history):
         await _collect(engine, head, {entry.file_hash for entry in manifest.files})
     key = engine.agent.credentials.require_group(head.group)
     lineage = next_lineage(engine.agent.views.get(key).era, head.lineage, [head.lineage])
