@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from watchfiles import awatch
+from watchfiles import Change, awatch
 
 from cluster.api.tasks import TaskSet, cancel_and_wait, wait_for_event
 from peer.home.records import FolderConfig, WorkingCopy
@@ -56,25 +56,27 @@ class Watcher:
     _tasks: TaskSet
     _timings: Timings
 
+    def __post_init__(self) -> None:
+        self._roots: dict[FolderConfig, _Root] | None = {}  # None if the watches must be set up again.
+
     async def run(self) -> None:
         """Watch until cancelled."""
-        roots: dict[FolderConfig, _Root] = {}
         tasks: list[asyncio.Task[None]] = []
         try:
             while True:
                 self._copies.folders_changed.clear()
                 watched = [folder for folder in self._copies.all_folders() if folder.mode != "receive-only"]
                 found = await asyncio.to_thread(_find_roots, watched) if watched else {}
-                if found != roots:
+                if found != self._roots:
                     self._copies.watched_since.clear()
                     await cancel_and_wait(*tasks)
+                    self._roots = found
                     # `awatch` is either recursive or not for all of its paths, so each kind gets its own
                     # task.
                     tasks = [
                         asyncio.create_task(self._watch(found, is_recursive=flag)) for flag in (True, False)
                     ]
                     await asyncio.sleep(0)  # The tasks set up their watches in their first step.
-                    roots = found
                     # No events were reported while the watches were being replaced.
                     self._tasks.start(self._catch_up(watched, STARTUP_SECONDS))
                 if not self._copies.folders_changed.is_set():
@@ -100,6 +102,10 @@ class Watcher:
                 step=debounce_ms,  # The library polls at this interval, even while nothing changes.
                 ignore_permission_denied=True,
             ):
+                # A watch ends with its directory, and a new directory at that path may get the same inode.
+                if any((Change.deleted, path) in events for path in paths.values()):
+                    self._roots = None
+                    self._copies.folders_changed.set()
                 changed = {path for _, path in events}
                 # A database is free again when its side files disappear.
                 changed |= {sqlite_files.database_of(path) for path in changed}

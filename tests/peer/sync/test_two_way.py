@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import shutil
+import tempfile
 from pathlib import Path
 from typing import Any
 
@@ -404,6 +405,22 @@ async def test_a_new_directory_at_the_path_of_a_deleted_one_does_not_replace_the
     write(pair.bens, dict.fromkeys("wxyz", "unrelated content"))
     await arrives(pair.anas / "z", "unrelated content")
     assert {"brief.txt", "budget.csv", "photos/a.jpg"} < (await pair.converge()).keys()
+
+
+async def test_a_folder_that_is_deleted_and_created_again_is_still_watched(pair: Pair) -> None:
+    await pair.ana.restart(timings=fast(rescan_seconds=600))
+    write(pair.anas, {"brief.txt": "watched"})
+    files = await pair.converge()
+    inode = pair.anas.stat().st_ino
+    shutil.rmtree(pair.anas)
+    # File systems such as ext4 reuse inodes. That is the hard case, so prefer a directory with the old one.
+    directories = [Path(tempfile.mkdtemp(dir=pair.anas.parent)) for _ in range(200)]
+    max(directories, key=lambda directory: directory.stat().st_ino == inode).rename(pair.anas)
+    write(pair.anas, files | {"brief.txt": "rebuilt"})
+    await arrives(pair.bens / "brief.txt", "rebuilt")
+    await pair.converge()
+    write(pair.anas, {"budget.csv": "edited"})
+    await arrives(pair.bens / "budget.csv", "edited")
 
 
 async def test_a_member_cannot_block_a_folder_with_the_files_of_an_operator(
