@@ -14,6 +14,7 @@ from cyclopts import Group, Parameter
 
 from trimaran.settings import ConfigEntry, HomeOptions
 
+from .client import CommandClient
 from .output import Output
 
 # The program's own help documents these options once, so the help of each command hides them.
@@ -34,6 +35,11 @@ class CommonOptions(HomeOptions):
     @property
     def output(self) -> Output:
         return Output(json=self.json, quiet=self.quiet)
+
+    @property
+    def client(self) -> CommandClient:
+        """A new client. It holds no resources between calls, so it needs no `close`."""
+        return CommandClient(self)
 
 
 DEFAULTS = CommonOptions()

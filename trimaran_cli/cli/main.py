@@ -24,10 +24,10 @@ from trimaran.errors import Exit, TrimaranError, interrupted_error, usage_error
 from trimaran.hints import command_line, shell_line
 from trimaran.home import NO_HOME, has_tracker, is_started
 from trimaran.ownership import reject_foreign_owner
-from trimaran.settings import KEY_VARIABLES, HomeOptions, key_in_environment
+from trimaran.settings import KEY_VARIABLES, key_in_environment
 from trimaran.spool import INPUT_DISCARDED
-from trimaran_cli.client import CommandClient, release_daemons
-from trimaran_cli.common_options import DEFAULTS
+from trimaran_cli.client import release_daemons
+from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.output import Output
 from trimaran_cli.signals import treat_signals_as_ctrl_c
 
@@ -135,12 +135,11 @@ def _run(arguments: list[str]) -> int:
     return int(result) if isinstance(result, int) else 0
 
 
-def _use_key(options: HomeOptions, key: str) -> None:
+def _use_key(common: CommonOptions, key: str) -> None:
     """Log in with the access key, and remove it from the environment so that child processes do not inherit it."""
     for variable in KEY_VARIABLES:
         os.environ.pop(variable, None)
-    with CommandClient(options) as client:
-        client.account.use_key(key)
+    common.client.account.use_key(key)
 
 
 def _report(error: BaseException, arguments: Sequence[str]) -> int:

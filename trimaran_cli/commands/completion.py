@@ -16,7 +16,6 @@ from cyclopts.completion.detect import ShellDetectionError, detect_shell
 
 from trimaran.daemon.connection import has_daemon
 from trimaran.errors import usage_error
-from trimaran_cli.client import CommandClient
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 
 Shell = Annotated[
@@ -109,13 +108,13 @@ def names(command: str, previous: str, typed: str = "", /, *, common: CommonOpti
     if not has_daemon(common.home_folder):
         return
     group, slash, _ = typed.partition("/")
-    with CommandClient(common) as client:
-        if slash:
-            found = [f"{group}/{share.name}" for share in client.files.shares(group)]
-        else:
-            # A group without a role is one that the user has only asked to join, and is left out.
-            ending = "/" if command in _TAKE_SHARE and previous not in ("-g", "--group") else ""
-            found = [own_group.name + ending for own_group in client.groups.list(own=True) if own_group.role]
+    client = common.client
+    if slash:
+        found = [f"{group}/{share.name}" for share in client.files.shares(group)]
+    else:
+        # A group without a role is one that the user has only asked to join, and is left out.
+        ending = "/" if command in _TAKE_SHARE and previous not in ("-g", "--group") else ""
+        found = [own_group.name + ending for own_group in client.groups.list(own=True) if own_group.role]
     # Other members chose these names, so skip any that could be read as an option or span several lines.
     matches = [name for name in found if name.startswith(typed) and name.isprintable() and name[0] != "-"]
     for name in matches[:NAMES_MAX]:

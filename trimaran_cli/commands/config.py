@@ -7,7 +7,6 @@ from typing import Annotated
 from cyclopts import Parameter
 
 from trimaran.settings import SETTINGS, environment_variable
-from trimaran_cli.client import CommandClient
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 
 
@@ -33,8 +32,7 @@ def config(
     out, key = common.output, key and key.replace("-", "_")
     if key in SETTINGS and value:
         SETTINGS[key].parse(value)  # The daemon cannot check a value against this working directory.
-    with CommandClient(common) as client:
-        entries = client.config(key, value)
+    entries = common.client.config(key, value)
     if key is not None and value is None:
         out.result(entries, entries[0].value)
         return

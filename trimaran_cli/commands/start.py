@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Awaitable
-from functools import partial
 from pathlib import Path
 from typing import Annotated
 
@@ -18,7 +17,6 @@ from trimaran.daemon.autostart import has_autostart
 from trimaran.hints import command_line, shell_line
 from trimaran.home import BACKGROUND_LOG, has_tracker
 from trimaran.reports import StartResult
-from trimaran_cli.client import CommandClient
 from trimaran_cli.commands.common.arguments import (
     AccountName,
     Advertise,
@@ -71,27 +69,24 @@ def start(
         limit_download=limit_download,
     )
 
+    def start_as(name: str | None) -> StartResult:
+        return options.client.start(
+            name=name, tracker_port=base_port or None, at_login=at_login, on_note=out.note
+        )
+
     def begin() -> None:
         """Tell the daemon to keep running, create an account if necessary, and print the result.
 
         Normally the call starts a background daemon. With `--foreground`, this runs in a thread once the
         daemon in this process accepts calls, and is repeated while no tracker is reachable.
         """
-        with CommandClient(options) as client:
-            start_as = partial(
-                client.start, tracker_port=base_port or None, at_login=at_login, on_note=out.note
-            )
-            # `prompt_for_name_if_needed` prompts for a user name if one is needed. A service has nobody to answer.
-            report = (
-                start_as(name=name)
-                if foreground
-                else prompt_for_name_if_needed(name, lambda name: start_as(name=name))
-            )
         if foreground:
+            report = start_as(name)  # A service has nobody to prompt.
             out.result(
                 report, f"The daemon of {report.user} listens on {report.listen} (process {report.pid})."
             )
         else:
+            report = prompt_for_name_if_needed(name, start_as)
             _print_report(out, report, common.home_folder / BACKGROUND_LOG if map_port else None)
             suggest_autostart(out, common.home_folder)
 
@@ -155,8 +150,7 @@ def stop(*, common: CommonOptions = DEFAULTS) -> None:
 
         trimaran stop
     """
-    with CommandClient(common) as client:
-        was_running = client.stop()
+    was_running = common.client.stop()
     if was_running:
         stopped = "the daemon and its tracker" if has_tracker(common.home_folder) else "the daemon"
         message = f"Stopped {stopped}. To start again: {command_line('start')}"

@@ -9,7 +9,6 @@ from typing import Annotated
 
 from cyclopts import Parameter
 
-from trimaran_cli.client import CommandClient
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 
 
@@ -27,8 +26,7 @@ def ui(
 
         trimaran ui
     """
-    with CommandClient(common) as client:
-        address = client.ui()
+    address = common.client.ui()
     common.output.result({"address": address}, f"Web UI: {address}")
     if not print_only and _has_screen():
         webbrowser.open(address)

@@ -16,7 +16,6 @@ from cyclopts import Parameter
 from peer.settings import peer_settings
 from trimaran.errors import TrimaranError, usage_error
 from trimaran.hints import DEVICE_INVITE_HINT
-from trimaran_cli.client import CommandClient
 from trimaran_cli.commands.common.arguments import PasswordFromStdin, UserName, Yes
 from trimaran_cli.commands.common.impact import dry_run, revoking_keys
 from trimaran_cli.commands.common.passwords import current_password, is_password_given, new_password
@@ -48,8 +47,7 @@ def register(
     out = common.output
     peer_settings(common)  # Fail before the password prompt if no tracker is configured.
     password = new_password(password_stdin, "TRIMARAN_PASSWORD", "Password: ")
-    with CommandClient(common) as client:
-        report = client.account.register(user, password, invite=invite, on_note=out.note)
+    report = common.client.account.register(user, password, invite=invite, on_note=out.note)
     out.result(report, f"Registered and logged in as {report.user}.")
 
 
@@ -70,17 +68,17 @@ def login(
         raise usage_error(
             "No tracker is known.", f"A new device logs in with a device invite. {DEVICE_INVITE_HINT}"
         )
-    with CommandClient(common) as client:
-        try:
-            # Try the home's login key first. The error `password-needed` means that the home has none.
-            if not is_password_given(password_stdin):
-                report = client.account.login(user, on_note=out.note)
-        except TrimaranError as error:
-            if error.code == "bad-credentials":
-                out.note(f"If {user} has no password, use a device invite. {DEVICE_INVITE_HINT}")
-            elif error.code != "password-needed":
-                raise
-        report = report or client.account.login(user, current_password(password_stdin), on_note=out.note)
+    client = common.client
+    try:
+        # Try the home's login key first. The error `password-needed` means that the home has none.
+        if not is_password_given(password_stdin):
+            report = client.account.login(user, on_note=out.note)
+    except TrimaranError as error:
+        if error.code == "bad-credentials":
+            out.note(f"If {user} has no password, use a device invite. {DEVICE_INVITE_HINT}")
+        elif error.code != "password-needed":
+            raise
+    report = report or client.account.login(user, current_password(password_stdin), on_note=out.note)
     out.result(report, f"Logged in as {report.user}.")
 
 
@@ -91,8 +89,7 @@ def logout(*, common: CommonOptions = DEFAULTS) -> None:
 
         trimaran logout
     """
-    with CommandClient(common) as client:
-        common.output.result(client.account.logout(), "Logged out.")
+    common.output.result(common.client.account.logout(), "Logged out.")
 
 
 def passwd(
@@ -110,13 +107,8 @@ def passwd(
 
         trimaran passwd
     """
-    out = common.output
-    # `dry_run` finds the access keys that the change revokes. `revoking_keys` asks for confirmation before
-    # the block if devices use them, and lists them after it.
-    with (
-        CommandClient(common) as client,
-        revoking_keys(out, dry_run(out, client.devices.impact, yes=yes).keys, yes=yes),
-    ):
+    out, client = common.output, common.client
+    with revoking_keys(out, dry_run(out, client.devices.impact, yes=yes).keys, yes=yes):
         if client.account.saved().user is None:
             client.account.whoami()  # Fail with a login hint before the password prompt.
         has_password = True

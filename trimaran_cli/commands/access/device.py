@@ -15,7 +15,6 @@ from trimaran.errors import TrimaranError, UnfinishedError
 from trimaran.formatting import format_time
 from trimaran.hints import command_line
 from trimaran.reports import OwnDevice
-from trimaran_cli.client import CommandClient
 from trimaran_cli.commands.common.arguments import Yes
 from trimaran_cli.commands.common.impact import dry_run, note_unconfirmed_peers, revoking_keys
 from trimaran_cli.commands.common.prompts import confirm
@@ -33,8 +32,7 @@ def list_devices(*, common: CommonOptions = DEFAULTS) -> None:
 
         trimaran device list
     """
-    with CommandClient(common) as client:
-        devices = client.devices.list()
+    devices = common.client.devices.list()
     names = {device.peer_id: device.name or device.peer_id for device in devices}
     rows = []
     for device in devices:
@@ -75,16 +73,16 @@ def remove(
     # whereas an empty list means that there are none.
     removed = added = after = None
     question = f"Remove the device {device}, and the homes that were copied from it?"
-    with CommandClient(common) as client:
-        with suppress(TrimaranError):  # The removal fails with a more useful error.
-            removed = next((own for own in client.devices.list() if device in (own.name, own.peer_id)), None)
-        if removed:
-            dry_run(out, lambda: client.devices.impact(removed.peer_id), yes=yes)
-        with revoking_keys(out, [], yes=yes, question=question):
-            done = client.devices.remove(device)
-        with suppress(TrimaranError):  # The device is removed even if these checks fail.
-            added = _possibly_added_by(removed, client.devices.list()) if removed else None
-            after = client.devices.residual_access()
+    client = common.client
+    with suppress(TrimaranError):  # The removal fails with a more useful error.
+        removed = next((own for own in client.devices.list() if device in (own.name, own.peer_id)), None)
+    if removed:
+        dry_run(out, lambda: client.devices.impact(removed.peer_id), yes=yes)
+    with revoking_keys(out, [], yes=yes, question=question):
+        done = client.devices.remove(device)
+    with suppress(TrimaranError):  # The device is removed even if these checks fail.
+        added = _possibly_added_by(removed, client.devices.list()) if removed else None
+        after = client.devices.residual_access()
     unconfirmed, trackers = (after.unconfirmed, after.trackers) if after else (None, None)
     out.result(
         {"revision": done.revision, "unconfirmed": unconfirmed, "trackers": trackers, "added": added},
@@ -133,8 +131,7 @@ def lost(
         yes=yes,
     )
     out = common.output
-    with CommandClient(common) as client:
-        report = client.devices.lost(device)
+    report = common.client.devices.lost(device)
     out.result(report, report.link or f"{report.user} can invite the replacement from another device.")
     out.note(f"Removed {report.user}/{report.device}.")
     if report.is_ca_rotated:

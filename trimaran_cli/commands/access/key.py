@@ -14,7 +14,6 @@ from trimaran.formatting import format_time
 from trimaran.hints import command_line
 from trimaran.reports import AccessKey, Impact
 from trimaran.values import parse_time
-from trimaran_cli.client import CommandClient
 from trimaran_cli.commands.common.arguments import GroupName, Yes, check_name
 from trimaran_cli.commands.common.impact import dry_run, revoking_keys
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
@@ -51,8 +50,7 @@ def create(
     """
     out = common.output
     seconds = None if expires is None else parse_time(expires, "--expires")
-    with CommandClient(common) as client:
-        created = client.keys.create(group, name, write=write, valid_seconds=seconds)
+    created = common.client.keys.create(group, name, write=write, valid_seconds=seconds)
     until = f" until {format_time(created.expires_at)}" if created.expires_at else ""
     out.result(created, str(created.key))
     out.text_note(
@@ -76,8 +74,7 @@ def list_keys(group: GroupName, /, *, common: CommonOptions = DEFAULTS) -> None:
 
         trimaran key list crew
     """
-    with CommandClient(common) as client:
-        keys = client.keys.list(group)
+    keys = common.client.keys.list(group)
     common.output.result_table(
         keys,
         ("NAME", "ACCESS", "CREATED BY", "CREATED", "EXPIRES", "ONLINE", "LAST HOUR"),
@@ -113,10 +110,9 @@ def revoke(group: GroupName, name: KeyName, /, *, yes: Yes = False, common: Comm
 
         trimaran key revoke crew ci
     """
-    out = common.output
-    with CommandClient(common) as client:
-        # The list of keys stands in for a dry run, so that an outage cannot skip the confirmation.
-        impact = dry_run(out, lambda: Impact(keys=client.keys.list(group)), yes=yes)
-        in_use = [key for key in impact.keys if key.name == name and key.running and not key.is_expired]
-        with revoking_keys(out, in_use, yes=yes):
-            out.result(client.keys.revoke(group, name), f"The key {name} of {group} no longer works.")
+    out, client = common.output, common.client
+    # The list of keys stands in for a dry run, so that an outage cannot skip the confirmation.
+    impact = dry_run(out, lambda: Impact(keys=client.keys.list(group)), yes=yes)
+    in_use = [key for key in impact.keys if key.name == name and key.running and not key.is_expired]
+    with revoking_keys(out, in_use, yes=yes):
+        out.result(client.keys.revoke(group, name), f"The key {name} of {group} no longer works.")

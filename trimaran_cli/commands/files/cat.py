@@ -60,10 +60,9 @@ def cat(
 
         trimaran cat crew/dataset/train.csv
     """
-    with CommandClient(common) as client:
-        # In a pipeline, a progress bar would interfere with programs such as `less` that write to the terminal.
-        is_to_file = stat.S_ISREG(os.fstat(sys.stdout.fileno()).st_mode)
-        write_to_stdout(client, shared, discovery.to_discovery, has_bar=is_to_file and not common.quiet)
+    # In a pipeline, a progress bar would interfere with programs such as `less` that write to the terminal.
+    is_to_file = stat.S_ISREG(os.fstat(sys.stdout.fileno()).st_mode)
+    write_to_stdout(common.client, shared, discovery.to_discovery, has_bar=is_to_file and not common.quiet)
 
 
 def write_to_stdout(

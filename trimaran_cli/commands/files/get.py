@@ -107,68 +107,68 @@ def get(
         raise usage_error(
             "--group can only be used to download a magnet link or torrent file to disk.", "Remove it."
         )
-    with CommandClient(common) as client:
-        if output == STDOUT:
-            _reject_options(
-                "`-o -`",
-                {
-                    "--include": include,
-                    "--limit-download": rate,
-                    "--seed": seed,
-                    "--replace": replace,
-                    "--checksum": checksum,
-                },
-            )
-            write_to_stdout(client, shared, discovery.to_discovery, has_bar=not out.quiet)
-            return Exit.DONE
-        if source is Source.SEND_LINK:
-            choices = DownloadOptions(
-                only=include,
+    client = common.client
+    if output == STDOUT:
+        _reject_options(
+            "`-o -`",
+            {
+                "--include": include,
+                "--limit-download": rate,
+                "--seed": seed,
+                "--replace": replace,
+                "--checksum": checksum,
+            },
+        )
+        write_to_stdout(client, shared, discovery.to_discovery, has_bar=not out.quiet)
+        return Exit.DONE
+    if source is Source.SEND_LINK:
+        choices = DownloadOptions(
+            only=include,
+            replace=replace,
+            checksum=checksum,
+            down_bytes_per_second=rate,
+            umask=own_umask(),
+        )
+        _receive(client, shared[0], output, choices, discovery.to_discovery, out, seed=seed)
+        return Exit.DONE
+    if source is Source.TORRENT:
+        _reject_options(
+            "magnet links and torrent files",
+            {
+                "--include": include,
+                "--replace": replace,
+                "--checksum": checksum,
+                "--seed without --group": seed and not group,
+            },
+        )
+        _get_torrent(client, shared[0], output, rate, group, out)
+        exit_code: int = Exit.DONE
+    else:
+        selected = _selected(shared, include)
+        with ProgressDisplay(out) as display:
+            get_one = partial(
+                client.get,
+                to=output,
                 replace=replace,
                 checksum=checksum,
                 down_bytes_per_second=rate,
-                umask=own_umask(),
+                on_progress=display.update,
             )
-            _receive(client, shared[0], output, choices, discovery.to_discovery, out, seed=seed)
-            return Exit.DONE
-        if source is Source.TORRENT:
-            _reject_options(
-                "magnet links and torrent files",
-                {
-                    "--include": include,
-                    "--replace": replace,
-                    "--checksum": checksum,
-                    "--seed without --group": seed and not group,
-                },
-            )
-            _get_torrent(client, shared[0], output, rate, group, out)
-            exit_code: int = Exit.DONE
-        else:
-            selected = _selected(shared, include)
-            with ProgressDisplay(out) as display:
-                get_one = partial(
-                    client.get,
-                    to=output,
-                    replace=replace,
-                    checksum=checksum,
-                    down_bytes_per_second=rate,
-                    on_progress=display.update,
+            calls: list[Callable[[], DownloadResult]] = [
+                partial(get_one, name, include=patterns) for name, patterns in selected.items()
+            ]
+            exit_code = _get_all(client, calls, out, display)
+        if not seed and exit_code == Exit.DONE:
+            # An idle daemon would be asked to exit after this command anyway. A busy one stays, and seeds.
+            homes = {client.home_for_group(name.partition("/")[0]) for name in selected}
+            if any(ask_to_exit(home, if_idle=True) for home in homes):
+                out.note(
+                    f"This device is not seeding. To let others download from it: {command_line('start')}"
                 )
-                calls: list[Callable[[], DownloadResult]] = [
-                    partial(get_one, name, include=patterns) for name, patterns in selected.items()
-                ]
-                exit_code = _get_all(client, calls, out, display)
-            if not seed and exit_code == Exit.DONE:
-                # An idle daemon would be asked to exit after this command anyway. A busy one stays, and seeds.
-                homes = {client.home_for_group(name.partition("/")[0]) for name in selected}
-                if any(ask_to_exit(home, if_idle=True) for home in homes):
-                    out.note(
-                        f"This device is not seeding. To let others download from it: {command_line('start')}"
-                    )
-        if seed and exit_code == Exit.DONE:
-            client.start(on_note=out.note)
-            out.note(f"The daemon keeps seeding. To stop it: {command_line('stop')}")
-        return exit_code
+    if seed and exit_code == Exit.DONE:
+        client.start(on_note=out.note)
+        out.note(f"The daemon keeps seeding. To stop it: {command_line('stop')}")
+    return exit_code
 
 
 def _reject_options(usage: str, options: dict[str, object]) -> None:

@@ -15,7 +15,6 @@ from trimaran.formatting import format_names, format_size, format_time
 from trimaran.hints import command_line
 from trimaran.reports import Difference, Done
 from trimaran.values import parse_path_in_group, parse_shared_name, split_version
-from trimaran_cli.client import CommandClient
 from trimaran_cli.commands.common.arguments import SharedName, Yes
 from trimaran_cli.commands.common.prompts import confirm
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
@@ -52,8 +51,7 @@ def log(
         trimaran log crew/model
         trimaran log crew/campaign/brief.odt
     """
-    with CommandClient(common) as client:
-        history = client.log(shared)
+    history = common.client.log(shared)
     rows = [
         (
             change.version,
@@ -89,8 +87,7 @@ def diff(
         trimaran diff crew/model@2
         trimaran diff crew/model@2 crew/model@5
     """
-    with CommandClient(common) as client:
-        found = client.diff(shared, other)
+    found = common.client.diff(shared, other)
     rows = [
         (
             change.change,
@@ -125,8 +122,7 @@ def mv(
 
         trimaran mv crew/draft.odt report.odt
     """
-    with CommandClient(common) as client:
-        file = client.mv(shared, new_name)
+    file = common.client.mv(shared, new_name)
     renamed = f"{file.group}/{file.name}"
     lines = [f"Renamed {shared} to {renamed}."]
     if file.renumbered:
@@ -180,15 +176,14 @@ def rm(
         warning = "" if path else "Only an admin can restore it. "
         confirm(f"{warning}Delete {shared} from the group, for all members?", yes=yes)
         effect = "Synced folders move it to the trash." if path else "Members keep their working copies."
-        with CommandClient(common) as client:
-            out.result(client.rm(shared), f"Deleted {shared} from the group. {effect}")
+        out.result(common.client.rm(shared), f"Deleted {shared} from the group. {effect}")
         return
     confirm(f"This cannot be undone. Purge {shared} from the group and its replicas?", yes=yes)
-    with CommandClient(common) as client:
-        if keeps_current:
-            done = client.purge(shared, file_id=file_id, orphaned=orphaned)
-        else:
-            done = _delete_and_purge(client, out, shared)
+    client = common.client
+    if keeps_current:
+        done = client.purge(shared, file_id=file_id, orphaned=orphaned)
+    else:
+        done = _delete_and_purge(client, out, shared)
     out.result(done, f"Purged {shared}. Members keep their working copies.")
 
 
@@ -243,8 +238,9 @@ def restore(
             f"They replace the current version, even if it is newer. Publish the orphaned versions of {shared}?",
             yes=yes,
         )
-    with CommandClient(common) as client:
-        share = client.restore(shared, previous=previous, message=message, file_id=file_id, orphaned=orphaned)
+    share = common.client.restore(
+        shared, previous=previous, message=message, file_id=file_id, orphaned=orphaned
+    )
     if share.is_unchanged:
         summary = f"Nothing was changed, because {shared} already has the content of version {share.source_version}."
     elif share.source_version:

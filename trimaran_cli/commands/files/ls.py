@@ -17,7 +17,6 @@ from trimaran.formatting import format_count, format_size, format_time
 from trimaran.hints import command_line
 from trimaran.reports import CopyCount, Device, FileInfo
 from trimaran.values import strip_scheme
-from trimaran_cli.client import CommandClient
 from trimaran_cli.commands.common.arguments import check_name
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.output import Output, abridged, peer_label
@@ -65,21 +64,20 @@ def ls(
         raise usage_error(
             "--peers needs a share.", f"For example: {command_line('ls', 'GROUP/NAME', peers=True)}"
         )
-    out = common.output
-    with CommandClient(common) as client:
-        path = path or client.only_group()
-        if peers:
-            share = client.files.info(path)
-            out.result(share, lambda: _print_peers(out, share))
-            _note_if_cached(out, share.as_of)
-        elif deleted and is_share:
-            _list_deleted_files(client, out, path)
-        elif deleted:
-            _list_deleted(client, out, path)
-        elif is_share:
-            _list_files(client, out, path)
-        else:
-            _list_shares(client, out, path)
+    out, client = common.output, common.client
+    path = path or client.only_group()
+    if peers:
+        share = client.files.info(path)
+        out.result(share, lambda: _print_peers(out, share))
+        _note_if_cached(out, share.as_of)
+    elif deleted and is_share:
+        _list_deleted_files(client, out, path)
+    elif deleted:
+        _list_deleted(client, out, path)
+    elif is_share:
+        _list_files(client, out, path)
+    else:
+        _list_shares(client, out, path)
 
 
 def _list_shares(client: Client, out: Output, group: str) -> None:

@@ -11,7 +11,6 @@ from trimaran.errors import usage_error
 from trimaran.formatting import format_time
 from trimaran.reports import Rollout
 from trimaran.values import parse_time
-from trimaran_cli.client import CommandClient
 from trimaran_cli.commands.common.arguments import WaitTimeout
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.output import Output
@@ -59,10 +58,9 @@ def rollout(
             out.text_note(last_line)
 
     timeout_seconds = parse_time(timeout, "--timeout") if timeout else None
-    with CommandClient(common) as client:
-        report = client.rollout(
-            shared, key=key, wait=wait, expect=expect, timeout_seconds=timeout_seconds, on_progress=note
-        )
+    report = common.client.rollout(
+        shared, key=key, wait=wait, expect=expect, timeout_seconds=timeout_seconds, on_progress=note
+    )
     out.result(report, lambda: _print_report(out, report))
 
 

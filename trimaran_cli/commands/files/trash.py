@@ -9,7 +9,6 @@ from cyclopts import App, Parameter
 
 from trimaran.formatting import format_count, format_names, format_size, format_time
 from trimaran.hints import command_line
-from trimaran_cli.client import CommandClient
 from trimaran_cli.commands.common.arguments import Yes
 from trimaran_cli.commands.common.prompts import confirm
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
@@ -37,8 +36,7 @@ def list_trash(below: Below = None, /, *, common: CommonOptions = DEFAULTS) -> N
 
         trimaran trash list ~/Trimaran/crew
     """
-    with CommandClient(common) as client:
-        listed = client.trash.list(below)
+    listed = common.client.trash.list(below)
     rows = [
         (
             item.id,
@@ -79,8 +77,7 @@ def restore(
 
         trimaran trash restore ~/Trimaran/crew/plan.odt --output recovered
     """
-    with CommandClient(common) as client:
-        found = client.trash.restore(what, output)
+    found = common.client.trash.restore(what, output)
     out, restored = common.output, [item for item in found if not item.stays]
     where = restored[0].stored_at if len(restored) == 1 else format_count(len(restored), "file")
     out.result(found, f"Restored {where}.")
@@ -99,12 +96,12 @@ def empty(below: Below = None, /, *, yes: Yes = False, common: CommonOptions = D
 
         trimaran trash empty ~/Trimaran/crew
     """
-    with CommandClient(common) as client:
-        listed = client.trash.list(below)
-        if listed:
-            own = sum(item.reason in ("changed", "shared") for item in listed)
-            yours = f", {own} of them your own" if own else ""
-            confirm(f"Delete {format_count(len(listed), 'file')} permanently{yours}?", yes=yes)
-        deleted = client.trash.empty(below)
+    client = common.client
+    listed = client.trash.list(below)
+    if listed:
+        own = sum(item.reason in ("changed", "shared") for item in listed)
+        yours = f", {own} of them your own" if own else ""
+        confirm(f"Delete {format_count(len(listed), 'file')} permanently{yours}?", yes=yes)
+    deleted = client.trash.empty(below)
     size = format_size(sum(item.size_bytes for item in deleted))
     common.output.result(deleted, f"Deleted {format_count(len(deleted), 'file')}, {size}.")

@@ -1,0 +1,48 @@
+"""Runs a listing command on every cluster of the home."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TypeVar
+
+import msgspec
+
+from trimaran.client import Client
+from trimaran.errors import TrimaranError
+from trimaran.hints import shell_line
+from trimaran_cli.common_options import CommonOptions
+from trimaran_cli.output import Output
+
+R = TypeVar("R")
+
+
+def show_each_cluster(
+    common: CommonOptions, read: Callable[[Client], R], show: Callable[[Output, R], None]
+) -> int:
+    """Call `read` and `show` for each cluster of the home, continuing after errors. Return the first error's exit code.
+
+    With `--json`, lists are concatenated. Any other result gets those of the additional clusters in `other_clusters`.
+    """
+    out = common.output
+    reports, exit_code = [], 0
+    client = common.client
+    for cluster in client.clusters():
+        if cluster.home != client.home and not out.json:
+            out.lines("", f"In another cluster ({shell_line('--home', cluster.home)}):")
+        try:
+            reports.append(read(cluster))
+        except TrimaranError as error:
+            if len(client.clusters()) == 1:
+                raise  # The top-level handler adds context to the hint.
+            out.error(error)
+            exit_code = exit_code or error.exit_code
+            continue
+        if not out.json:
+            show(out, reports[-1])
+    if out.json and reports:
+        first, *others = msgspec.to_builtins(reports)
+        if isinstance(first, list):
+            out.result([row for rows in (first, *others) for row in rows], "")
+        else:
+            out.result(first | {"other_clusters": others} if others else first, "")
+    return exit_code
