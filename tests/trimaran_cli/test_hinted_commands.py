@@ -19,7 +19,7 @@ from hypothesis import strategies as st
 from trimaran.hints import command_line, shell_line
 from trimaran_cli.cli.arguments import command_first
 from trimaran_cli.cli.command_tree import COMMANDS, build_app
-from trimaran_cli.menu.choices import FIRST_RUN_MENU, MORE_CHOICE, SIGNED_IN_MENU, SIGNED_OUT_MENU
+from trimaran_cli.menu.choices import FIRST_RUN_MENU, SIGNED_IN_MENU, SIGNED_OUT_MENU, more_choices
 from trimaran_cli.menu.questions import Questions
 
 ROOT = Path(__file__).parents[2]
@@ -146,12 +146,11 @@ def test_the_menu_offers_every_core_step_as_a_valid_command() -> None:
     answers.choose_join_request.return_value = Mock(user="x", role="member")
     choices = [
         choice
-        for section in (*FIRST_RUN_MENU, *SIGNED_IN_MENU, *SIGNED_OUT_MENU)
-        for choice in section.choices
+        for menu in (FIRST_RUN_MENU, SIGNED_IN_MENU, SIGNED_OUT_MENU)
+        for section in menu.values()
+        for choice in section.values()
     ]
-    lines = [
-        shell_line("trimaran", *choice.arguments(answers)) for choice in choices if choice is not MORE_CHOICE
-    ]
+    lines = [shell_line("trimaran", *choice(answers)) for choice in choices if choice is not more_choices]
     for line in lines:
         parsed(line)
     core = (

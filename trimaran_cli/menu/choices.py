@@ -7,23 +7,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
 
 from trimaran.home import expand_path
 
 from .questions import Questions
 
-
-@dataclass(frozen=True, slots=True)
-class Choice:
-    title: str
-    arguments: Callable[[Questions], list[str]]
-
-
-@dataclass(frozen=True, slots=True)
-class Section:
-    title: str
-    choices: tuple[Choice, ...]
+Choice = Callable[[Questions], list[str]]
+Menu = dict[str, dict[str, Choice]]  # The titles of the sections, and then of their choices.
 
 
 def _get(ask: Questions) -> list[str]:
@@ -78,90 +68,73 @@ def _change_role(ask: Questions) -> list[str]:
     return ["member", "role", group, ask.choose_member(group), ask.choose_role()]
 
 
-MORE_CHOICE = Choice("More choices", lambda _: [])  # The menu loop shows `SIGNED_IN_MENU` for this entry.
+def more_choices(_: Questions) -> list[str]:
+    """Stand for the entry for which the menu loop shows `SIGNED_IN_MENU`."""
+    return []
 
-FIRST_RUN_MENU: tuple[Section, ...] = (
-    Section(
-        "Files and people",
-        (
-            Choice("Open the web UI", lambda _: ["ui"]),
-            Choice("Share a file or a folder", _share),
-            Choice("Download files", _get),
-            Choice("Invite a person to a group", lambda ask: ["invite", "create", ask.choose_own_group()]),
-            Choice("Join a group with an invite", lambda _: ["join"]),
-            MORE_CHOICE,
-        ),
-    ),
-)
 
-SIGNED_IN_MENU: tuple[Section, ...] = (
-    Section(
-        "Files",
-        (
-            Choice("List a group's files", lambda ask: ["ls", ask.choose_own_group()]),
-            Choice("Download files", _get),
-            Choice("Share a file or a folder", _share),
-            Choice("Show transfers", lambda _: ["transfer", "list"]),
-            Choice("Show which peers have a file", lambda ask: ["ls", "--peers", _shared_name(ask)]),
-            Choice("Pause a download", lambda ask: ["transfer", "pause", ask.choose_transfer()]),
-            Choice("Resume a download", lambda ask: ["transfer", "resume", ask.choose_transfer()]),
-            Choice("Cancel a download", lambda ask: ["transfer", "cancel", ask.choose_transfer()]),
-            Choice("Verify a file", lambda ask: ["verify", ask.choose_transfer()]),
-            Choice("Show a file's history", lambda ask: ["log", _shared_name(ask)]),
-            Choice(
-                "Restore an earlier version", lambda ask: ["restore", ask.choose_version(_shared_name(ask))]
-            ),
-            Choice("Stop sharing a file", lambda ask: ["unshare", ask.choose_transfer()]),
-            Choice("Remove a file from its group", lambda ask: ["rm", _shared_name(ask)]),
-        ),
-    ),
-    Section(
-        "Groups",
-        (
-            Choice("List all groups", lambda _: ["group", "list"]),
-            Choice("Create a group", lambda ask: ["group", "create", ask.text("The new group's name")]),
-            Choice("Ask to join a group", lambda ask: ["group", "join", ask.choose_other_group()]),
-            Choice("Withdraw my request", lambda ask: ["group", "leave", ask.choose_other_group()]),
-            Choice("Leave a group", lambda ask: ["group", "leave", ask.choose_own_group()]),
-        ),
-    ),
-    Section(
-        "Managing a group",
-        (
-            Choice("List a group's members", lambda ask: ["member", "list", ask.choose_own_group()]),
-            Choice("List requests to join", lambda ask: ["member", "list", ask.choose_own_group()]),
-            Choice("Accept a request", _accept_request),
-            Choice("Reject a request", _reject_request),
-            Choice("Remove a member", _remove_member),
-            Choice("Change a member's role", _change_role),
-            Choice("Read the group's log", lambda ask: ["group", "log", ask.choose_own_group()]),
-            Choice("Delete a group", lambda ask: ["group", "delete", ask.choose_own_group()]),
-        ),
-    ),
-    Section(
-        "This device and the cluster",
-        (
-            Choice("Sync a folder", _sync),
-            Choice("List synced folders", lambda _: ["sync", "list"]),
-            Choice("Stop syncing a folder", lambda ask: ["sync", "remove", ask.choose_synced_folder()]),
-            Choice("Limit the bandwidth", _limits),
-            Choice("Watch the transfers, until Ctrl-C", lambda _: ["transfer", "list", "--watch"]),
-            Choice("Show the cluster", lambda _: ["cluster", "status"]),
-            Choice("Show the status", lambda _: ["status"]),
-            Choice("Change my password", lambda _: ["passwd"]),
-            Choice("Log out", lambda _: ["logout"]),
-        ),
-    ),
-)
+FIRST_RUN_MENU: Menu = {
+    "Files and people": {
+        "Open the web UI": lambda _: ["ui"],
+        "Share a file or a folder": _share,
+        "Download files": _get,
+        "Invite a person to a group": lambda ask: ["invite", "create", ask.choose_own_group()],
+        "Join a group with an invite": lambda _: ["join"],
+        "More choices": more_choices,
+    },
+}
 
-SIGNED_OUT_MENU: tuple[Section, ...] = (
-    Section(
-        "Getting started",
-        (
-            Choice("Create an account", lambda ask: ["register", ask.text("Your user name")]),
-            Choice("Log in", lambda ask: ["login", ask.text("Your user name")]),
-            Choice("Show the cluster", lambda _: ["cluster", "status"]),
-            Choice("Watch the demo (half a minute, on this device only)", lambda _: ["demo"]),
-        ),
-    ),
-)
+SIGNED_IN_MENU: Menu = {
+    "Files": {
+        "List a group's files": lambda ask: ["ls", ask.choose_own_group()],
+        "Download files": _get,
+        "Share a file or a folder": _share,
+        "Show transfers": lambda _: ["transfer", "list"],
+        "Show which peers have a file": lambda ask: ["ls", "--peers", _shared_name(ask)],
+        "Pause a download": lambda ask: ["transfer", "pause", ask.choose_transfer()],
+        "Resume a download": lambda ask: ["transfer", "resume", ask.choose_transfer()],
+        "Cancel a download": lambda ask: ["transfer", "cancel", ask.choose_transfer()],
+        "Verify a file": lambda ask: ["verify", ask.choose_transfer()],
+        "Show a file's history": lambda ask: ["log", _shared_name(ask)],
+        "Restore an earlier version": lambda ask: ["restore", ask.choose_version(_shared_name(ask))],
+        "Stop sharing a file": lambda ask: ["unshare", ask.choose_transfer()],
+        "Remove a file from its group": lambda ask: ["rm", _shared_name(ask)],
+    },
+    "Groups": {
+        "List all groups": lambda _: ["group", "list"],
+        "Create a group": lambda ask: ["group", "create", ask.text("The new group's name")],
+        "Ask to join a group": lambda ask: ["group", "join", ask.choose_other_group()],
+        "Withdraw my request": lambda ask: ["group", "leave", ask.choose_other_group()],
+        "Leave a group": lambda ask: ["group", "leave", ask.choose_own_group()],
+    },
+    "Managing a group": {
+        "List a group's members": lambda ask: ["member", "list", ask.choose_own_group()],
+        "List requests to join": lambda ask: ["member", "list", ask.choose_own_group()],
+        "Accept a request": _accept_request,
+        "Reject a request": _reject_request,
+        "Remove a member": _remove_member,
+        "Change a member's role": _change_role,
+        "Read the group's log": lambda ask: ["group", "log", ask.choose_own_group()],
+        "Delete a group": lambda ask: ["group", "delete", ask.choose_own_group()],
+    },
+    "This device and the cluster": {
+        "Sync a folder": _sync,
+        "List synced folders": lambda _: ["sync", "list"],
+        "Stop syncing a folder": lambda ask: ["sync", "remove", ask.choose_synced_folder()],
+        "Limit the bandwidth": _limits,
+        "Watch the transfers, until Ctrl-C": lambda _: ["transfer", "list", "--watch"],
+        "Show the cluster": lambda _: ["cluster", "status"],
+        "Show the status": lambda _: ["status"],
+        "Change my password": lambda _: ["passwd"],
+        "Log out": lambda _: ["logout"],
+    },
+}
+
+SIGNED_OUT_MENU: Menu = {
+    "Getting started": {
+        "Create an account": lambda ask: ["register", ask.text("Your user name")],
+        "Log in": lambda ask: ["login", ask.text("Your user name")],
+        "Show the cluster": lambda _: ["cluster", "status"],
+        "Watch the demo (half a minute, on this device only)": lambda _: ["demo"],
+    },
+}

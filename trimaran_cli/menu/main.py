@@ -21,7 +21,7 @@ from trimaran.hints import shell_line
 from trimaran_cli.output import recorded_errors
 from trimaran_cli.signals import signal_handlers
 
-from .choices import FIRST_RUN_MENU, MORE_CHOICE, SIGNED_IN_MENU, SIGNED_OUT_MENU, Section
+from .choices import FIRST_RUN_MENU, SIGNED_IN_MENU, SIGNED_OUT_MENU, Menu, more_choices
 from .questions import GoBackError, Questions, ask_choice
 from .session import MenuSession
 
@@ -48,7 +48,7 @@ def run_menu(dispatch: Dispatch) -> int:
 def _loop(console: Console, background: MenuSession, dispatch: Dispatch) -> None:
     # `shown` is the menu on the screen, and None means that it must be printed again. `sections` below is the
     # menu that applies now. They differ after a command has logged the user in or out.
-    shown: tuple[Section, ...] | None = None
+    shown: Menu | None = None
     wants_more = False
     while True:
         try:
@@ -69,7 +69,7 @@ def _loop(console: Console, background: MenuSession, dispatch: Dispatch) -> None
                         console.print(Text(printable(line), "bold yellow"))
                 shown = sections
             # After a command, repeat only the prompt, so that the output stays visible on a small terminal.
-            choices = [choice for section in shown for choice in section.choices]
+            choices = [choice for section in shown.values() for choice in section.values()]
             number = ask_choice(console, f"\n{QUESTION}", len(choices))
             if number is None:
                 return
@@ -78,11 +78,11 @@ def _loop(console: Console, background: MenuSession, dispatch: Dispatch) -> None
             if number == 0 or shown is not sections:
                 shown, wants_more = None, False
                 continue
-            if choices[number - 1] is MORE_CHOICE:
+            if choices[number - 1] is more_choices:
                 shown, wants_more = None, True
                 continue
             questions = Questions(console)
-            _run_command(console, questions, choices[number - 1].arguments(questions), dispatch)
+            _run_command(console, questions, choices[number - 1](questions), dispatch)
         except GoBackError:
             continue
 
@@ -116,19 +116,19 @@ def _run_command(console: Console, questions: Questions, arguments: list[str], d
         _run_command(console, questions, [*arguments, "--replace"], dispatch)
 
 
-def _print_menu(console: Console, sections: tuple[Section, ...], user: str | None, summary: str) -> None:
+def _print_menu(console: Console, sections: Menu, user: str | None, summary: str) -> None:
     """Print the menu in two columns, which fit in 24 lines, or in one column on a narrow terminal."""
     title = Text.assemble((printable(user or "Not logged in"), "bold"), f"   {summary}")
     console.rule(title, align="left", style="bright_black")
     number = 0
     columns = [Text(), Text()]
-    for index, section in enumerate(sections):
+    for index, (heading, choices) in enumerate(sections.items()):
         is_in_first_half = 2 * index < len(sections)
         column = columns[0 if is_in_first_half else 1]
-        column.append(f"\n{section.title}\n", "bold cyan")
-        for choice in section.choices:
+        column.append(f"\n{heading}\n", "bold cyan")
+        for choice in choices:
             number += 1
-            column.append(f" {number:>3}  {choice.title}\n")
+            column.append(f" {number:>3}  {choice}\n")
     if console.width < TWO_COLUMNS_WIDTH_MIN:
         console.print(*columns, sep="")
         return
