@@ -50,6 +50,7 @@ def _loop(console: Console, background: MenuSession, dispatch: Dispatch) -> None
     # menu that applies now. They differ after a command has logged the user in or out.
     shown: Menu | None = None
     wants_more = False
+    questions = Questions(console)
     while True:
         try:
             if not background.knows_trackers():
@@ -65,7 +66,7 @@ def _loop(console: Console, background: MenuSession, dispatch: Dispatch) -> None
             if shown is None:
                 _print_menu(console, sections, user, background.summary())
                 if user:
-                    for line in Questions(console).pending_join_requests():
+                    for line in questions.pending_join_requests():
                         console.print(Text(printable(line), "bold yellow"))
                 shown = sections
             # After a command, repeat only the prompt, so that the output stays visible on a small terminal.
@@ -81,7 +82,6 @@ def _loop(console: Console, background: MenuSession, dispatch: Dispatch) -> None
             if choices[number - 1] is more_choices:
                 shown, wants_more = None, True
                 continue
-            questions = Questions(console)
             _run_command(console, questions, choices[number - 1](questions), dispatch)
         except GoBackError:
             continue

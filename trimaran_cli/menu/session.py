@@ -16,6 +16,11 @@ from trimaran.settings import HomeOptions
 from trimaran_cli.client import CommandClient
 
 
+def current_client() -> CommandClient:
+    """Return a client with the current settings, which the last command may have changed."""
+    return CommandClient(HomeOptions().resolved())
+
+
 class MenuSession:
     """Keeps the daemon from exiting until the end of the `with` block, so that downloaded files are seeded."""
 
@@ -43,14 +48,13 @@ class MenuSession:
             os.environ["TRIMARAN_INSECURE"] = "1"
 
     def signed_in_user(self) -> str | None:
-        with CommandClient(HomeOptions().resolved()) as client:
-            return client.account.saved().user
+        return current_client().account.saved().user
 
     def start_peer(self) -> None:
         """Keep a call open in a thread. A daemon is not idle while it has a call."""
         if self._waiting is not None and self._waiting.is_alive():
             return
-        client = self._client = CommandClient(HomeOptions().resolved())
+        client = self._client = current_client()
 
         def wait() -> None:
             with suppress(TrimaranError):  # The commands that need the daemon report what is wrong.
