@@ -1,37 +1,23 @@
 """Preprocessing of the command line, for syntax that the cyclopts parser does not accept.
 
-The option and command names below repeat those of `CommonOptions` and `COMMANDS`, and must be kept in step
-with them.
+The option names below repeat those of `CommonOptions`, and must be kept in step with them.
 """
 
 from __future__ import annotations
 
 import os
 from collections.abc import Sequence
-from itertools import pairwise
+from itertools import islice, pairwise
 from pathlib import Path
 
 from trimaran.home import home_folder
 from trimaran.settings import environment_variable
 
-_WITH_SUBCOMMANDS = frozenset(
-    {
-        "link",
-        "replica",
-        "sync",
-        "transfer",
-        "group",
-        "member",
-        "device",
-        "invite",
-        "key",
-        "trash",
-        "tracker",
-        "cluster",
-        "cluster operator",
-        "cluster user",
-    }
-)
+from .command_tree import COMMANDS
+
+_WITH_SUBCOMMANDS = {
+    entry.split()[0] for section in COMMANDS.values() for entry in section if entry.endswith(":app")
+} | {"cluster operator", "cluster user"}
 _OPTIONS_WITH_VALUE = frozenset({"--home", "--trackers", "--ca", "--config"})
 _FLAGS = frozenset({"--insecure", "--json", "--quiet", "-q"})
 
@@ -44,24 +30,19 @@ def command_first(arguments: Sequence[str]) -> list[str]:
     """
     command: list[str] = []
     options: list[str] = []
-    index = 0
-    while index < len(arguments):
-        word = arguments[index]
-        option, equals, _ = word.partition("=")
-        if word in _FLAGS or (equals and option in _OPTIONS_WITH_VALUE):
+    words = iter(arguments)
+    for word in words:
+        if word.startswith("-"):
             options.append(word)
-        elif word in _OPTIONS_WITH_VALUE and index + 1 < len(arguments):
-            options += arguments[index : index + 2]
-            index += 1
-        elif word.startswith("-"):
-            break
+            if word in _OPTIONS_WITH_VALUE:
+                options += islice(words, 1)
+            elif word not in _FLAGS and word.partition("=")[0] not in _OPTIONS_WITH_VALUE:
+                break
         else:
             command.append(word)
             if " ".join(command) not in _WITH_SUBCOMMANDS:
-                index += 1
                 break
-        index += 1
-    return [*command, *options, *arguments[index:]]
+    return [*command, *options, *words]
 
 
 def menu_environment(arguments: Sequence[str]) -> dict[str, str] | None:

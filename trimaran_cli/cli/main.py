@@ -129,9 +129,11 @@ def _run(arguments: list[str]) -> int:
     injected = {"program": app} if "program" in unparsed else {}
     result = function(*bound.args, **bound.kwargs, **injected)
     if inspect.iscoroutine(result):
-        from .async_commands import run_async  # noqa: PLC0415
+        from cluster.api.network import event_loop  # noqa: PLC0415
+        from peer.daemon.log import log_to_home  # noqa: PLC0415
 
-        result = run_async(result, common.home_folder if common is not None else selected_home(words))
+        log_to_home(common.home_folder if common is not None else selected_home(words))
+        result = event_loop.run(result)  # Ctrl-C cancels the command, so that it can clean up.
     return int(result) if isinstance(result, int) else 0
 
 

@@ -5,8 +5,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-
 SUGGESTIONS = {
     # Groups, members and devices.
     "accept": "member accept",
@@ -43,12 +41,3 @@ SUGGESTIONS = {
     "upload": "share",
     "version": "--version",
 }
-
-
-def replacement_for(words: Sequence[str]) -> tuple[str, str] | None:
-    """Return the longest entry of `SUGGESTIONS` with which a command line begins, and its replacement."""
-    for count in range(len(words), 0, -1):
-        name = " ".join(words[:count])
-        if name in SUGGESTIONS:
-            return name, SUGGESTIONS[name]
-    return None

@@ -10,24 +10,25 @@ from trimaran.errors import TrimaranError, usage_error
 
 from .arguments import command_first
 from .command_tree import build_app
-from .suggestions import replacement_for
+from .suggestions import SUGGESTIONS
 
 
 def parser_error(error: CycloptsError, arguments: Sequence[str]) -> TrimaranError:
     """Convert a parser error to a usage error, suggesting a replacement for an unknown command."""
-    if suggestion := replacement_for(command_first(arguments)):
-        name, replacement = suggestion
-        message = f'Unknown command "{name}". Did you mean "{replacement}"?'
-    else:
-        message = _message(error)
-    return usage_error(message, " ".join(["See: trimaran", *_command_in(arguments), "--help"]))
+    words = command_first(arguments)
+    message = _message(error)
+    for count in range(1, len(words) + 1):  # The longest match wins.
+        name = " ".join(words[:count])
+        if name in SUGGESTIONS:
+            message = f'Unknown command "{name}". Did you mean "{SUGGESTIONS[name]}"?'
+    return usage_error(message, " ".join(["See: trimaran", *_command_in(words), "--help"]))
 
 
-def _command_in(arguments: Sequence[str]) -> list[str]:
-    """Return the leading arguments that name an existing command."""
+def _command_in(words: Sequence[str]) -> list[str]:
+    """Return the leading words that name an existing command."""
     app = build_app()
     command: list[str] = []
-    for word in command_first(arguments):
+    for word in words:
         if word.startswith("-"):
             break
         try:
