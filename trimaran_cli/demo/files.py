@@ -21,10 +21,7 @@ def make_library_archive(path: Path) -> None:
 
 
 def make_random_file(path: Path, size_bytes: int) -> None:
-    """Write a file of random bytes. `size_bytes` must be a multiple of 1 MiB."""
-    with path.open("wb") as file:
-        for _ in range(size_bytes >> 20):
-            file.write(os.urandom(1 << 20))
+    path.write_bytes(os.urandom(size_bytes))
 
 
 def sha256_digest(path: Path) -> str:

@@ -16,7 +16,7 @@ from trimaran.formatting import format_time
 from trimaran.hints import command_line
 from trimaran.reports import OwnDevice
 from trimaran_cli.commands.common.arguments import Yes
-from trimaran_cli.commands.common.impact import dry_run, note_unconfirmed_peers, revoking_keys
+from trimaran_cli.commands.common.impact import dry_run, note_unconfirmed_peers
 from trimaran_cli.commands.common.prompts import confirm
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.output import Output
@@ -72,14 +72,13 @@ def remove(
     # `after` the access that it may still have. Each stays None if its lookup fails. None means unknown,
     # whereas an empty list means that there are none.
     removed = added = after = None
-    question = f"Remove the device {device}, and the homes that were copied from it?"
     client = common.client
     with suppress(TrimaranError):  # The removal fails with a more useful error.
         removed = next((own for own in client.devices.list() if device in (own.name, own.peer_id)), None)
     if removed:
         dry_run(out, lambda: client.devices.impact(removed.peer_id), yes=yes)
-    with revoking_keys(out, [], yes=yes, question=question):
-        done = client.devices.remove(device)
+    confirm(f"Remove the device {device}, and the homes that were copied from it?", yes=yes)
+    done = client.devices.remove(device)
     with suppress(TrimaranError):  # The device is removed even if these checks fail.
         added = _possibly_added_by(removed, client.devices.list()) if removed else None
         after = client.devices.residual_access()
@@ -135,13 +134,11 @@ def lost(
     out.result(report, report.link or f"{report.user} can invite the replacement from another device.")
     out.note(f"Removed {report.user}/{report.device}.")
     if report.is_ca_rotated:
-        out.note(f"Removed its tracker {', '.join(report.node_ids)}, and rotated the CA.")
         out.note(
+            f"Removed its tracker {', '.join(report.node_ids)}, and rotated the CA.",
             "That revoked all access keys and unused invites, in every group. "
-            f"Devices that used a key need a new one: {command_line('key create', 'GROUP', name='NAME')}"
-        )
-        out.note(
-            f"Older snapshots have the old CA, so save a new one: {command_line('cluster snapshot', 'FILE')}"
+            f"Devices that used a key need a new one: {command_line('key create', 'GROUP', name='NAME')}",
+            f"Older snapshots have the old CA, so save a new one: {command_line('cluster snapshot', 'FILE')}",
         )
     elif not report.node_ids:
         out.note("No tracker is recorded for it, so the CA was not rotated.")
@@ -193,9 +190,7 @@ def _note_trackers(out: Output, device: str, trackers: dict[str, str]) -> None:
     node = next(iter(trackers)) if len(trackers) == 1 else "NODE"
     out.note(
         f"If {device} ran your tracker {named}, it has the CA key and still controls the cluster. "
-        "To lock it out, run these commands on a device with another tracker:"
-    )
-    out.note(
+        "To lock it out, run these commands on a device with another tracker:",
         f"  {command_line('cluster remove', node)}",
         f"  {command_line('cluster rotate-ca', stolen=True)}",
         f"Then check what a thief may have changed: {command_line('cluster log')}",

@@ -56,12 +56,10 @@ def create(
     out.text_note(
         f"This key grants {'write' if write else 'read'} access to {group}{until}. It is shown only once.",
         f"Put it in TRIMARAN_KEY on any device, and run: {command_line('ls', group)}",
-    )
-    out.text_note(
         "It is revoked when you stop being an admin, change your password, or declare one of your devices lost, "
-        "and when a tracker is stolen."
+        "and when a tracker is stolen.",
+        f"To revoke it: {command_line('key revoke', group, name)}",
     )
-    out.text_note(f"To revoke it: {command_line('key revoke', group, name)}")
     if created.warning:
         out.note(created.warning)
 

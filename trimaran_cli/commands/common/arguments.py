@@ -13,6 +13,8 @@ from typing import Annotated, Any
 from cyclopts import Parameter, Token
 
 from state_machine.limits import GROUP_NAME_CHARS_MAX, USER_NAME_CHARS_MAX
+from trimaran.errors import usage_error
+from trimaran.values import parse_time
 
 
 def check_name(_type: Any, name: Any) -> None:
@@ -30,6 +32,15 @@ def check_not_empty(_type: Any, value: Any) -> None:
     """Reject an empty string, as from an unset shell variable, which would otherwise select the default."""
     if value == "":
         raise ValueError("It cannot be empty.")
+
+
+def parse_wait_timeout(timeout: str, *, wait: bool) -> int | None:
+    """Return `--timeout` in seconds, or None if it is not given. Raises `UsageError`."""
+    if not timeout:
+        return None
+    if not wait:
+        raise usage_error("--timeout requires --wait.", "Add: --wait")
+    return parse_time(timeout, "--timeout")
 
 
 def _as_path(_type: Any, tokens: Sequence[Token]) -> Path:

@@ -16,7 +16,7 @@ from trimaran.daemon.connection import ask_to_exit
 from trimaran.errors import Exit, TrimaranError, usage_error
 from trimaran.formatting import format_count, format_duration, format_names, format_rate, format_size
 from trimaran.hints import command_line
-from trimaran.reports import Discovery, DownloadOptions, DownloadResult
+from trimaran.reports import Discovery, DownloadOptions, DownloadResult, TorrentResult
 from trimaran.values import (
     Source,
     classify_source,
@@ -146,16 +146,18 @@ def get(
     else:
         selected = _selected(shared, include)
         with ProgressDisplay(out) as display:
-            get_one = partial(
-                client.get,
-                to=output,
-                replace=replace,
-                checksum=checksum,
-                down_bytes_per_second=rate,
-                on_progress=display.update,
-            )
-            calls: list[Callable[[], DownloadResult]] = [
-                partial(get_one, name, include=patterns) for name, patterns in selected.items()
+            calls = [
+                partial(
+                    client.get,
+                    name,
+                    output,
+                    include=patterns,
+                    replace=replace,
+                    checksum=checksum,
+                    down_bytes_per_second=rate,
+                    on_progress=display.update,
+                )
+                for name, patterns in selected.items()
             ]
             exit_code = _get_all(client, calls, out, display)
         if not seed and exit_code == Exit.DONE:
@@ -194,7 +196,7 @@ def _selected(shared: Sequence[str], include: tuple[str, ...]) -> dict[str, tupl
 
 def _get_all(
     client: CommandClient,
-    downloads: list[Callable[[], DownloadResult]],
+    downloads: Sequence[Callable[[], DownloadResult]],
     out: Output,
     display: ProgressDisplay,
 ) -> int:
@@ -262,9 +264,7 @@ def _get_torrent(
     with ProgressDisplay(out) as display:
         report = client.get_torrent(source, to, down_bytes_per_second=rate or 0, on_progress=display.update)
     document = msgspec.to_builtins(report)
-    lines = [
-        f"{report.path}: {format_size(report.size_bytes)}, verified, in {format_duration(report.seconds)}"
-    ]
+    lines = [_summary(report)]
     if group:
         out.note(
             f"{report.path} is complete. If sharing it fails, use: {command_line('share', 'PATH', group=group)}"
@@ -277,14 +277,16 @@ def _get_torrent(
     out.result(document, lines)
 
 
+def _summary(report: DownloadResult | TorrentResult) -> str:
+    return f"{report.path}: {format_size(report.size_bytes)}, verified, in {format_duration(report.seconds)}"
+
+
 def _print_report(out: Output, report: DownloadResult) -> None:
     document = msgspec.to_builtins(report)
     for field in ("sha256", "is_own_copy", "trash_path"):
         if not getattr(report, field):
             del document[field]
-    lines = [
-        f"{report.path}: {format_size(report.size_bytes)}, verified, in {format_duration(report.seconds)}"
-    ]
+    lines = [_summary(report)]
     if report.is_own_copy and report.group:
         sharing = command_line("share", report.path, group=report.group)
         lines.append(f"  It was already present, and is not seeded. To seed it: {sharing}")

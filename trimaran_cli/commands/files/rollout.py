@@ -7,11 +7,9 @@ from typing import Annotated, Final
 
 from cyclopts import Parameter
 
-from trimaran.errors import usage_error
 from trimaran.formatting import format_time
 from trimaran.reports import Rollout
-from trimaran.values import parse_time
-from trimaran_cli.commands.common.arguments import WaitTimeout
+from trimaran_cli.commands.common.arguments import WaitTimeout, parse_wait_timeout
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.output import Output
 
@@ -46,8 +44,7 @@ def rollout(
 
         trimaran rollout prod/model --key servers --wait --expect 4 --timeout 30m
     """
-    if timeout and not wait:
-        raise usage_error("--timeout requires --wait.", "Add: --wait")
+    timeout_seconds = parse_wait_timeout(timeout, wait=wait)
     out = common.output
     last_line, last_printed_at = "", -NOTE_SECONDS_MIN
 
@@ -57,7 +54,6 @@ def rollout(
             last_line, last_printed_at = report.summary, time.monotonic()
             out.text_note(last_line)
 
-    timeout_seconds = parse_time(timeout, "--timeout") if timeout else None
     report = common.client.rollout(
         shared, key=key, wait=wait, expect=expect, timeout_seconds=timeout_seconds, on_progress=note
     )

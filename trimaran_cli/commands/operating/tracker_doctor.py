@@ -7,7 +7,7 @@ is the next step.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import Iterator
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Annotated, Final
@@ -111,9 +111,7 @@ async def _check_node(common: CommonOptions, config: NodeConfig) -> tuple[list[F
     findings = await asyncio.to_thread(
         lambda: list(check_folder(config.folder, now, insecure=config.insecure))
     )
-    findings += [
-        finding async for finding in _check_cluster(with_cluster_of(common, config.data_dir), config, now)
-    ]
+    findings += await _check_cluster(with_cluster_of(common, config.data_dir), config, now)
     try:
         state = await asyncio.to_thread(read_node, config.data_dir)
     except NodeConflictError:  # The node is running, and verified its log when it started.
@@ -137,28 +135,23 @@ def _check_state(state: SavedState) -> Finding:
     return Finding("state", Severity.OK, f"revision {state.machine.revision} of {cluster}: {content}")
 
 
-async def _check_cluster(common: CommonOptions, config: NodeConfig, now: datetime) -> AsyncIterator[Finding]:
+async def _check_cluster(common: CommonOptions, config: NodeConfig, now: datetime) -> list[Finding]:
     node = config.folder
     certificate = None if config.insecure else (node.certificate, node.key)
     async with tracker_client(common, certificate=certificate) as client:
         try:
             status = await fetch_status(client, node_seconds_max=_CONNECT_SECONDS)
         except TrackerError as error:
-            yield Finding(
-                "nodes",
-                Severity.BROKEN,
-                error.message,
-                f"Start the nodes: {command_line('tracker run', data_dir='DIR')}",
-            )
-            return
-        for finding in _check_status(status):
-            yield finding
-        yield await _check_addresses(status)
+            hint = f"Start the nodes: {command_line('tracker run', data_dir='DIR')}"
+            return [Finding("nodes", Severity.BROKEN, error.message, hint)]
+        findings = [*_check_status(status), await _check_addresses(status)]
         try:
-            for finding in await _check_operators_and_snapshot(client, now):
-                yield finding
+            findings += await _check_operators_and_snapshot(client, now)
         except TrackerError as error:
-            yield Finding("last snapshot", Severity.WARNING, f"unknown: {error.message}", error.hint)
+            findings.append(
+                Finding("last snapshot", Severity.WARNING, f"unknown: {error.message}", error.hint)
+            )
+        return findings
 
 
 def _check_status(status: ClusterStatus) -> Iterator[Finding]:

@@ -107,8 +107,7 @@ async def restore(
             code="conflict",
             hint=f"Stop it first: {command_line('stop')}",
         )
-    is_node_folder = DataFolder(path).cluster.exists()
-    if is_node_folder:
+    if DataFolder(path).cluster.exists():
         if node_id or ca_key or new_ca or target.resolve() != path.resolve():
             raise usage_error(
                 f"{path} is a node's data directory, which is restored in place. Nothing was done.",
