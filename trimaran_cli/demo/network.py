@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import TypeVar
 
 from cluster.api.network.ports import free_port
 from cluster.node.local_cluster import RAFT_PORT_OFFSET, LocalCluster, prepare
@@ -42,18 +42,14 @@ class Network:
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
-        self.nodes: list[dict[str, Any]] = []  # The id, HTTP URL and pid of each tracker.
+        self.cluster = LocalCluster([])  # `start_trackers` replaces it.
         self.peers: dict[str, StartResult] = {}  # The keys are user names.
         self._homes: set[Path] = set()  # The homes whose daemons `stop` must stop.
-        self._ca = ""
-        self._cluster: LocalCluster | None = None
 
     async def start_trackers(self) -> None:
         base_port = free_port(preferred_base_port(os.getpid()), also_above=PORT_OFFSETS)
-        self._cluster = LocalCluster(prepare(self.folder / "trackers", 3, base_port, insecure=False))
-        await self._cluster.start()
-        self.nodes = [{"id": node.id, "http": node.http, "pid": node.pid} for node in self._cluster.nodes]
-        self._ca = str(self._cluster.ca)
+        self.cluster = LocalCluster(prepare(self.folder / "trackers", 3, base_port, insecure=False))
+        await self.cluster.start()
 
     async def start_peer(self, user: str) -> None:
         """Start a daemon in a new home, and register the user there."""
@@ -110,9 +106,9 @@ class Network:
     async def kill_leader(self) -> str:
         """Kill the Raft leader with SIGKILL, and return its node id."""
         leader = (await self.status()).leader
-        node = next(node for node in self.nodes if node["id"] == leader)
-        os.kill(node["pid"], signal.SIGKILL)
-        return str(node["id"])
+        node = next(node for node in self.cluster.nodes if node.id == leader)
+        os.kill(node.pid, signal.SIGKILL)
+        return node.id
 
     async def wait_for_election(self, old_leader: str) -> Trackers:
         """Wait until the other nodes have elected a leader, and return the cluster's status."""
@@ -133,15 +129,13 @@ class Network:
     async def stop(self) -> None:
         """Stop all peers, then the trackers."""
         await asyncio.gather(*(asyncio.to_thread(stop_daemon, home) for home in self._homes))
-        if self._cluster is not None:
-            await self._cluster.stop()
+        await self.cluster.stop()
 
     def _options(self, user: str) -> HomeOptions:
         """Return the options for the user's home, and record the home for cleanup."""
         self._homes.add(self.folder / user)
-        return HomeOptions(
-            home=str(self.folder / user), trackers=",".join(node["http"] for node in self.nodes), ca=self._ca
-        )
+        trackers = ",".join(node.http for node in self.cluster.nodes)
+        return HomeOptions(home=str(self.folder / user), trackers=trackers, ca=str(self.cluster.ca))
 
 
 def _accept(admin: Client, group: str, user: str) -> None:

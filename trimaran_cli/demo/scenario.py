@@ -84,7 +84,7 @@ class Scenario:
         status = await self.network.status()
         self.narrator.say(
             f"Three trackers run on this device. Their leader is {status.leader}, in term {status.term}.",
-            *(f"{node['id']}  {node['http']}  process {node['pid']}" for node in self.network.nodes),
+            *(f"{node.id}  {node.http}  process {node.pid}" for node in self.network.cluster.nodes),
         )
 
     async def _start_peers(self) -> None:
