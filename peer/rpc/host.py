@@ -92,10 +92,6 @@ class Host(SessionEvents, ABC):
         """Whether the daemon serves until it is stopped, because it was started with `start`."""
         return self.open_session is not None and self.open_session.is_serving
 
-    def for_other_home(self, options: HomeOptions) -> Self:
-        """Return a host for the home of a send link. The caller closes it."""
-        return type(self)(options)
-
     async def session(self) -> LocalSession:
         """Return the session. The first call locks the home. Raises `TrimaranError`, also if no tracker is
         configured.

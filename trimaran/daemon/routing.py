@@ -42,12 +42,13 @@ class Clusters:
         if self._has_others and self.first.follows_home:
             homes = nested_homes(self.first.options.home_folder)
         # The homes are listed on each call, because `join` adds them. Their connections are kept for `close`.
-        others = [
-            self._others.setdefault(home, self.first.for_home(load_home_options(home))) for home in homes
-        ]
+        others = [self._others.setdefault(home, Connection(load_home_options(home))) for home in homes]
         if self.first.is_closed:  # Connections that were created after `close` must be closed too.
             self.close()
         return others
+
+    def connections(self) -> list[Connection]:
+        return [self.first, *self.others()]
 
     def for_group(self, group: str | None) -> Connection:
         """Return the connection to the group's cluster, which defaults to the primary cluster."""
@@ -66,8 +67,7 @@ class Clusters:
             name: strip_scheme(arguments[name]) for name in ("shared", "other") if arguments.get(name)
         }
         if method.routing is Routing.EACH_CLUSTER:
-            connections = (self.first, *self.others())
-            return [row for connection in connections for row in connection.call(method, arguments)]
+            return [row for connection in self.connections() for row in connection.call(method, arguments)]
         if method.routing is Routing.ANY_CLUSTER:
             for other in self.others():
                 with suppress(NotFoundError):
@@ -92,7 +92,7 @@ class Clusters:
         """Return the user's only group. Raises TrimaranError if there are none or several."""
         found = [
             (group.name, connection)
-            for connection in (self.first, *self.others())
+            for connection in self.connections()
             for group in Groups(connection).list(own=True)
             if group.role  # Without a role, the user has only asked to join.
         ]
