@@ -27,21 +27,16 @@ from peer.rpc.admin import (  # noqa: F401 - importing a module registers its ha
     impact,
     invites,
     join,
-    key_expiry,
     lost_devices,
     members,
-    redemption,
     replication,
 )
 from peer.rpc.errors import user_error
 from peer.rpc.host import HANDLERS, Host, SendData
 from peer.rpc.shares import (  # noqa: F401
     browse,
-    conflicts,
     files,
     history,
-    permissions,
-    range_reads,
     restore,
     rollout,
     selective_sync,
@@ -50,7 +45,6 @@ from peer.rpc.shares import (  # noqa: F401
     streams,
     sync,
     versions,
-    working_copies,
 )
 from trimaran.errors import usage_error
 from trimaran.rpc.method import RPC_METHODS

@@ -14,6 +14,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 from cluster.api.certificates import CertificateError
+from cluster.api.invite_links import LinkError
 from cluster.api.safe_logs import redact_secrets
 from cluster.client.errors import TrackerError
 from cluster.node.errors import (
@@ -31,7 +32,6 @@ from trimaran.errors import (
     DeniedError,
     IntegrityError,
     TrimaranError,
-    UsageError,
     interrupted_error,
     not_utf8_error,
     usage_error,
@@ -49,6 +49,8 @@ def user_error(error: BaseException, home: Path) -> TrimaranError:
         return interrupted_error()
     if isinstance(error, TrackerError):
         return translate_tracker_error(error)
+    if isinstance(error, LinkError):
+        return usage_error(error.message, error.hint)
     if isinstance(error, UnicodeEncodeError):  # An argument could not be encoded for a tracker or a peer.
         return not_utf8_error(error)
     if (node_error := _tracker_node_error(error)) is not None:
@@ -61,36 +63,28 @@ def user_error(error: BaseException, home: Path) -> TrimaranError:
 def _tracker_node_error(error: BaseException) -> TrimaranError | None:
     """Convert an exception from creating, joining or running a tracker node. Return None for any other exception."""
     message = as_sentence(str(error))
-    if isinstance(error, CertificateError):
-        return UsageError(
-            message,
-            code="bad-certificate",
-            hint="Pass the cluster's CA with --ca FILE or TRIMARAN_CA. It is ca.pem in a tracker's data folder.",
-        )
-    if isinstance(error, DataFormatError):
-        return UsageError(
-            message,
-            code="data-format",
-            hint="Use the version that wrote it, or create a new cluster in another directory.",
-        )
-    if isinstance(error, ConfigError):
-        return usage_error(message)
-    if isinstance(error, AuthorityError):
-        if error.denied:
+    match error:
+        case CertificateError():
+            hint = "Pass the cluster's CA with --ca FILE or TRIMARAN_CA. It is ca.pem in a tracker's data folder."
+            return usage_error(message, hint, code="bad-certificate")
+        case DataFormatError():
+            hint = "Use the version that wrote it, or create a new cluster in another directory."
+            return usage_error(message, hint, code="data-format")
+        case ConfigError():
+            return usage_error(message)
+        case AuthorityError() if error.denied:
             return DeniedError(message, code="denied", hint=error.hint)
-        return usage_error(message, error.hint)
-    if isinstance(error, NodeConflictError):
-        return ConflictError(message, code="conflict", hint=error.hint)
-    if isinstance(error, SnapshotError):
-        return usage_error(message, "Nothing was changed. Use a different snapshot file.")
-    if isinstance(error, StorageError):
-        return IntegrityError(message, code="node-storage")
-    if isinstance(error, NodeError):
-        return TrimaranError(
-            message,
-            code="node-stopped",
-            hint="Every change that the node acknowledged is kept in its data folder.",
-        )
+        case AuthorityError():
+            return usage_error(message, error.hint)
+        case NodeConflictError():
+            return ConflictError(message, code="conflict", hint=error.hint)
+        case SnapshotError():
+            return usage_error(message, "Nothing was changed. Use a different snapshot file.")
+        case StorageError():
+            return IntegrityError(message, code="node-storage")
+        case NodeError():
+            hint = "Every change that the node acknowledged is kept in its data folder."
+            return TrimaranError(message, code="node-stopped", hint=hint)
     return None
 
 

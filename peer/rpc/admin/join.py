@@ -20,7 +20,7 @@ from typing import Final
 
 import msgspec
 
-from cluster.api.invite_links import InviteLink, LinkError, parse_invite_link
+from cluster.api.invite_links import InviteLink, parse_invite_link
 from cluster.api.tracker_health import describe_tracker_health
 from cluster.api.types import StatusResponse
 from cluster.client.errors import TrackerError
@@ -58,10 +58,7 @@ async def join(
     primary cluster takes over a name that routes to another cluster. If the user may still be in that other
     group, this needs the confirmation `takes_group_name`.
     """
-    try:
-        parsed = parse_invite_link(link)
-    except LinkError as error:
-        raise usage_error(error.message, error.hint) from None
+    parsed = parse_invite_link(link)
     primary = host.options
     if (primary_folder := primary_home(primary.home_folder)) != primary.home_folder:
         primary = load_home_options(primary_folder)

@@ -64,13 +64,12 @@ async def remove(host: Host, shared: str) -> t.Done:
     if number is not None:
         raise usage_error("Only a whole version can be withdrawn. Nothing was changed.")
     engine, history = await host.engine(), await read_history(host, group, name)
-    with translated_errors():
-        parent = await engine.downloads.fetch_manifest(history[-1], engine.timings.give_up_seconds)
-        deletions = await asyncio.to_thread(lambda: {entry.path: None for entry in parent.subtree(path)})
-        if not deletions:
-            raise _no_such_path(history[-1], path)
-        manifest = await asyncio.to_thread(parent.edited, deletions, parent.busy)
-        published = await _publish_edit(engine, history, parent, manifest, "", is_seeded_by_replica=False)
+    parent = await engine.downloads.fetch_manifest(history[-1], engine.timings.give_up_seconds)
+    deletions = await asyncio.to_thread(lambda: {entry.path: None for entry in parent.subtree(path)})
+    if not deletions:
+        raise _no_such_path(history[-1], path)
+    manifest = await asyncio.to_thread(parent.edited, deletions, parent.busy)
+    published = await _publish_edit(engine, history, parent, manifest, "", is_seeded_by_replica=False)
     await _update_send_only_folders(host, published)
     return t.Done(revision=published.version_id)
 
@@ -106,10 +105,9 @@ async def restore(
     await announce_all_versions(host, group, name)
     history = await read_history(host, group, name)
     if path:
-        with translated_errors():
-            restored = await _update_send_only_folders(
-                host, await _restore_path(host, history, number, path, message)
-            )
+        restored = await _update_send_only_folders(
+            host, await _restore_path(host, history, number, path, message)
+        )
     else:
         restored = await _restore_version(host, history, number, message or f"Restore version {number}")
     return replace(restored, source_version=number, is_unchanged=restored.version == history[-1].version)
