@@ -1,10 +1,13 @@
-"""The base class of immutable structs whose fields are passed by name."""
+"""The base class of immutable structs whose fields are passed by name, and conversion between structs."""
 
 from __future__ import annotations
 
-from typing import Any, dataclass_transform
+from typing import Any, TypeVar, dataclass_transform
 
-from msgspec import Struct, StructMeta, field
+from msgspec import Struct, StructMeta, convert, field
+from msgspec.structs import asdict
+
+S = TypeVar("S", bound=Struct)
 
 
 class _KeywordOnly(StructMeta):
@@ -18,3 +21,8 @@ class _KeywordOnly(StructMeta):
 @dataclass_transform(frozen_default=True, kw_only_default=True, field_specifiers=(field,))
 class FrozenStruct(Struct, metaclass=_KeywordOnly, frozen=True):
     """A frozen struct with keyword-only fields, such as an RPC result."""
+
+
+def convert_struct(source: Struct, target: type[S], /, **fields: object) -> S:
+    """Build a `target` from the fields of `source` that it also has. `fields` add to those, or replace them."""
+    return convert(asdict(source) | fields, target, from_attributes=True)

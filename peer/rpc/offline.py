@@ -11,8 +11,6 @@ from collections.abc import Awaitable, Callable
 from contextlib import closing, suppress
 from typing import NamedTuple, TypeVar
 
-import msgspec
-
 from cluster.api import types as t
 from cluster.client.errors import Unavailable
 from peer.home.account import stored_sign_in
@@ -25,6 +23,7 @@ from peer.tracker.saved_permissions import SavedPermissions
 from state_machine.schema.timestamps import rfc3339
 from trimaran.errors import TrimaranError, UnavailableError
 from trimaran.reports import FileInfo
+from trimaran.structs import convert_struct
 
 A = TypeVar("A")
 
@@ -51,11 +50,16 @@ class CachedState(NamedTuple):
         if file is None or heard_at_ms is None:
             return None
         peers = self.cache.swarm(file.manifest_id)
-        fields = msgspec.to_builtins(file) | {"peers": peers, "as_of": rfc3339(heard_at_ms)}
         # Seeders may have joined since the file's counts were cached.
         seeders = sum(peer.complete for peer in peers)
-        fields |= {"seeders": max(seeders, file.seeders), "leechers": len(peers) - seeders}
-        return msgspec.convert(fields, FileInfo, from_attributes=True)
+        return convert_struct(
+            file,
+            FileInfo,
+            peers=peers,
+            as_of=rfc3339(heard_at_ms),
+            seeders=max(seeders, file.seeders),
+            leechers=len(peers) - seeders,
+        )
 
 
 async def load_cached_state(host: Host) -> CachedState:

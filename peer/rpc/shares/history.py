@@ -10,7 +10,6 @@ from contextlib import suppress
 from itertools import chain
 from typing import Final, NamedTuple
 
-import msgspec
 from msgspec.structs import replace
 
 from cluster.api import types as t
@@ -28,6 +27,7 @@ from trimaran.client import Client
 from trimaran.errors import TrimaranError
 from trimaran.formatting import format_count, format_names, format_size, format_time
 from trimaran.rpc.files import ENTRIES_MAX, Files
+from trimaran.structs import convert_struct
 from trimaran.values import parse_path_in_group, parse_shared_name
 
 FETCH_SECONDS: Final = 10.0  # The wait for all manifests that this device lacks.
@@ -225,12 +225,14 @@ def _renamed_from(engine: Engine, step: _Step, path: str) -> str:
 
 
 def _history_entry(version: t.FileView, own: Sequence[r.Difference]) -> r.HistoryEntry:
-    change = msgspec.convert(version, r.HistoryEntry, from_attributes=True)
+    available = "no"
     if version.seeders or version.leechers:
-        change = replace(change, available="yes" if version.seeders else "maybe")
+        available = "yes" if version.seeders else "maybe"
     verb = "changed" if version.parent_id else "shared"
     summary = _summary(version.shared_by, own) if own else f"{version.shared_by} {verb} {version.name}"
-    return replace(change, changed_by=version.shared_by, summary=summary)
+    return convert_struct(
+        version, r.HistoryEntry, available=available, changed_by=version.shared_by, summary=summary
+    )
 
 
 def _summary(author: str, changes: Sequence[r.Difference]) -> str:

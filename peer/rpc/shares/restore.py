@@ -14,7 +14,6 @@ from contextlib import contextmanager, suppress
 from itertools import chain, pairwise
 from typing import Final
 
-import msgspec
 from msgspec.structs import replace
 
 from cluster.api import types as t
@@ -47,6 +46,7 @@ from trimaran.errors import (
 )
 from trimaran.formatting import format_names
 from trimaran.hints import command_line
+from trimaran.structs import convert_struct
 from trimaran.values import parse_path_in_group, parse_shared_name, split_version
 
 POLL_SECONDS: Final = 0.2
@@ -178,9 +178,8 @@ async def _update_send_only_folders(host: Host, head: t.FileView) -> r.RestoredF
 
     A folder with unpublished changes is left as it is, with a warning.
     """
-    restored = msgspec.convert(head, r.RestoredFile, from_attributes=True)
     if (engine := host.running_engine) is None:
-        return restored
+        return convert_struct(head, r.RestoredFile)
     warnings = []
     for live in engine.sync.copies.by_name(head.group, head.name):
         copy, folder = live.copy, engine.sync.copies.synced_folder(live.copy)
@@ -198,7 +197,7 @@ async def _update_send_only_folders(host: Host, head: t.FileView) -> r.RestoredF
         warnings.append(
             f"{copy.path} was not updated{why}. It is not published again until you run: {update}"
         )
-    return replace(restored, warnings=warnings)
+    return convert_struct(head, r.RestoredFile, warnings=warnings)
 
 
 async def _restore_deleted(
@@ -216,7 +215,7 @@ async def _restore_deleted(
                 await asyncio.sleep(POLL_SECONDS)
             return restored
     warning = "No online device has all of it yet. It becomes available when a device that has it is online."
-    return replace(msgspec.convert(restored, r.RestoredFile, from_attributes=True), warnings=[warning])
+    return convert_struct(restored, r.RestoredFile, warnings=[warning])
 
 
 async def _restore_path(

@@ -7,7 +7,6 @@ import os
 from contextlib import suppress
 from pathlib import Path
 
-import msgspec
 from msgspec.structs import replace
 
 from cluster.api import types as t
@@ -25,6 +24,7 @@ from trimaran.errors import ConflictError, NotFoundError, TrimaranError, UsageEr
 from trimaran.hints import command_line
 from trimaran.rpc import files as declared
 from trimaran.rpc.sync import Sync
+from trimaran.structs import convert_struct
 from trimaran.values import parse_shared_name, split_version
 
 
@@ -51,7 +51,7 @@ async def rename(host: Host, shared: str, new_name: str) -> r.RenamedFile:
         for old, new in zip(before, after, strict=False)
         if old.manifest_id == new.manifest_id and old.version != new.version
     ]
-    return replace(msgspec.convert(answer.file, r.RenamedFile, from_attributes=True), renumbered=renumbered)
+    return convert_struct(answer.file, r.RenamedFile, renumbered=renumbered)
 
 
 @handles(Sync.editors)

@@ -13,7 +13,6 @@ from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 
 import msgspec
-from msgspec.structs import asdict
 
 from cluster.api.invite_links import hash_secret
 from cluster.api.types import ClusterInviteType, TrackerGrantBody
@@ -31,6 +30,7 @@ from trimaran.errors import TrimaranError
 from trimaran.hints import command_line
 from trimaran.home import has_tracker, tracker_folder
 from trimaran.reports import Invite
+from trimaran.structs import convert_struct
 from trimaran_cli.common_options import CommonOptions
 from trimaran_cli.operator_access import operator_client
 
@@ -66,7 +66,7 @@ async def create(
         secret = secrets.token_hex(16)  # It never begins with a dash, so it can be the value of an option.
         async with _client(common, operator) as client:
             response = await client.create_cluster_invite(AccountGrant(), hash_secret(secret), valid_seconds)
-        show(msgspec.convert(asdict(response.invite) | {"link": secret}, Invite))
+        show(convert_struct(response.invite, Invite, link=secret))
         return
     out = common.output
     node = (node_id, str(host_port(raft, field="raft", source="--raft"))) if node_id else None
@@ -82,8 +82,8 @@ async def create(
             link = link._replace(subject=await add_device_grant(common, link.secret))
         except (TrackerError, TrimaranError) as error:
             out.note(f"This invite cannot log in the other device as you. {as_sentence(error.message)}")
-    details = {"link": str(link), "user": link.subject, "warning": reachability_warning(link)}
-    show(msgspec.convert(asdict(response.invite) | details, Invite))
+    warning = reachability_warning(link)
+    show(convert_struct(response.invite, Invite, link=str(link), user=link.subject, warning=warning))
     if invites_second_node:
         out.note(
             "Two nodes are worse than one: if either fails, nothing can be changed. Add a third one soon."
