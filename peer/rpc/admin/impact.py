@@ -14,10 +14,7 @@ Those rules are:
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import Final
-
-import msgspec
 
 from cluster.api import types as t
 from peer.rpc.admin import access_keys, accounts, groups, invites, replication
@@ -27,6 +24,7 @@ from trimaran.errors import NotFoundError, TrimaranError
 from trimaran.formatting import format_count, format_names
 from trimaran.rpc.devices import Devices
 from trimaran.rpc.groups import Groups
+from trimaran.structs import convert_struct
 
 DEVICES_COUNTED_MAX: Final = 4  # Per member. Each count scans all files of the group.
 NOT_COUNTED: Final = "The trackers could not count the last copies."
@@ -40,7 +38,7 @@ async def impact_of_group_action(host: Host, group: str, action: r.DryRunAction,
     and "remove-replica" removes a replica.
     """
     if action == "remove-replica":
-        return _report(last_copies=await _last_copies(host, group, target or "this"))
+        return r.Impact(last_copies=await _last_copies(host, group, target or "this"))
     listed = await host.read(t.ListMembers(group))
     user = target or (await accounts.saved(host)).user or ""
     role = next((member.role for member in listed.members if member.user == user), None)
@@ -50,29 +48,33 @@ async def impact_of_group_action(host: Host, group: str, action: r.DryRunAction,
         action == "member" and role != "admin"
     )
     if role is None or is_invalid_demotion:
-        return _report()
+        return r.Impact()
     group_invites: list[t.InviteView] = []
-    keys: list[t.InviteView] = []
+    keys: list[r.AccessKey] = []
     # `role` is that of `user`, and `listed.role` is the caller's. Only admins can create invites and keys.
     if listed.role in ("owner", "admin"):
         group_invites = await invites.list_invites(host, group, device=False)
         keys = await _keys(host, group)
     if action == "delete":
-        return _report(links=len(group_invites), keys=keys)
+        return r.Impact(invites=len(group_invites), keys=keys)
     keys = [key for key in keys if key.made_by == user]
     own_invite_count = sum(invite.made_by == user for invite in group_invites)
     if action == "member":
-        return _report(links=own_invite_count, keys=keys)
+        return r.Impact(invites=own_invite_count, keys=keys)
     replicas = [
         replica for replica in (await replication.replicas(host, group)).replicas if replica.user == user
     ]
+    names = list(map(replication.device_label, replicas))
     if action == "leave":
-        impact = _report(own_invite_count, keys, replicas, await _last_copies(host, group, "all"))
-        return msgspec.structs.replace(impact, successor=listed.successor)
+        last = await _last_copies(host, group, "all")
+        return r.Impact(
+            invites=own_invite_count, keys=keys, replicas=names, last_copies=last, successor=listed.successor
+        )
     # Removing a member revokes every invite. Demoting one to reader leaves the read-only invites valid.
     writable_invites = [invite for invite in group_invites if not invite.read_only]
     revoked = len(group_invites if action == "remove-member" else writable_invites)
-    return _report(revoked, keys, replicas, await _last_copies_of_member(host, group, user, replicas))
+    last = await _last_copies_of_member(host, group, user, replicas)
+    return r.Impact(invites=revoked, keys=keys, replicas=names, last_copies=last)
 
 
 @handles(Devices.impact)
@@ -89,12 +91,13 @@ async def impact_of_device_removal(host: Host, peer_id: str) -> r.Impact:
             keys += [key for key in await _keys(host, group.name) if key.made_by == user]
         if group.role and peer_id:
             last += await _last_copies(host, group.name, peer_id)
-    return _report(links, keys, last_copies=list(dict.fromkeys(last)))
+    return r.Impact(invites=links, keys=keys, last_copies=list(dict.fromkeys(last)))
 
 
-async def _keys(host: Host, group: str) -> list[t.InviteView]:
+async def _keys(host: Host, group: str) -> list[r.AccessKey]:
     """Return the group's access keys that have not expired."""
-    return [key for key in await access_keys.list_keys(host, group) if not key.is_expired]
+    keys = await access_keys.list_keys(host, group)
+    return [convert_struct(key, r.AccessKey) for key in keys if not key.is_expired]
 
 
 async def _last_copies(host: Host, group: str, device: str, subject: str = "") -> list[str]:
@@ -142,17 +145,3 @@ async def _last_copies_of_member(
         for peer_id, name in list(devices.items())[:DEVICES_COUNTED_MAX]
         for sentence in await _last_copies(host, group, peer_id, f"{user}/{name} has")
     ]
-
-
-def _report(
-    links: int = 0,
-    keys: Sequence[t.InviteView] = (),
-    replicas: Sequence[t.ReplicaView] = (),
-    last_copies: Sequence[str] = (),
-) -> r.Impact:
-    return r.Impact(
-        invites=links,
-        keys=msgspec.convert(keys, list[r.AccessKey], from_attributes=True),
-        replicas=[f"{replica.user}/{replica.device}" for replica in replicas],
-        last_copies=list(last_copies),
-    )
