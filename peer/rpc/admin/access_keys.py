@@ -14,7 +14,6 @@ configuration.
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
@@ -28,16 +27,14 @@ from cluster.api.invite_links import (
     parse_access_key,
 )
 from cluster.api.logins import hash_access_key, verify_login
-from cluster.client.errors import TrackerError, Unavailable
+from cluster.client.errors import Unavailable
 from cluster.client.pinned_ca import WrongClusterError, fetch_ca, first_reachable_url
-from peer.home.account import tracker_client
 from peer.home.home import check_home_account_type, has_signed_in
 from peer.home.identity import load_sign_in
 from peer.home.saved_login import saved_login
 from peer.home.settings_file import save_new_addresses, save_trackers
 from peer.rpc.admin import invites
-from peer.rpc.admin.daemon import TRACKER_SECONDS_MAX
-from peer.rpc.admin.redemption import matches_ca_pin
+from peer.rpc.admin.redemption import matches_ca_pin, refresh_ca
 from peer.rpc.host import Host, handles
 from state_machine.commands import RevokeInvite
 from state_machine.schema.invites import KeyGrant
@@ -87,11 +84,7 @@ async def _sign_in_again(host: Host, link: InviteLink) -> None:
         return
     options = options.with_trackers(*options.tracker_urls, link.tracker, *link.other_trackers)
     if not await asyncio.to_thread(matches_ca_pin, options, link):
-        with suppress(TrackerError):
-            async with tracker_client(options) as client:
-                await client.with_timeout(
-                    TRACKER_SECONDS_MAX
-                ).status()  # This fetches the new CA after a rotation.
+        await refresh_ca(options)
     if not await asyncio.to_thread(matches_ca_pin, options, link):
         raise ConflictError(
             "The access key belongs to a different cluster than this home, or predates a CA rotation. Nothing was sent.",

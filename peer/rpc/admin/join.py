@@ -29,7 +29,7 @@ from peer.home.account import signed_in, stored_sign_in, tracker_client
 from peer.home.group_routes import add_group_route, forget_group
 from peer.rpc.admin.accounts import run_tracker_for_sign_in
 from peer.rpc.admin.daemon import TRACKER_SECONDS_MAX, warn_unused_name
-from peer.rpc.admin.redemption import matches_ca_pin, redeem_invite
+from peer.rpc.admin.redemption import matches_ca_pin, redeem_invite, refresh_ca
 from peer.rpc.host import Host, Port, call_daemon, handles
 from trimaran.client import Client
 from trimaran.daemon.lifecycle import restart_daemon
@@ -97,10 +97,7 @@ async def _home_for(primary: HomeOptions, link: InviteLink) -> HomeOptions:
     homes = [primary, *map(load_home_options, nested_homes(primary.home_folder))]
     if not any(matches_ca_pin(options, link) for options in homes):
         for options in homes:
-            with suppress(TrackerError):
-                async with tracker_client(options) as client:
-                    # This fetches the new CA after a rotation.
-                    await client.with_timeout(TRACKER_SECONDS_MAX).status()
+            await refresh_ca(options)
     if not uses_cluster_of_home(primary):
         # The caller chose a cluster explicitly. `redeem_invite` fails if the invite belongs to another one.
         return primary

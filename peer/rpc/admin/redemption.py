@@ -52,6 +52,13 @@ def matches_ca_pin(options: HomeOptions, link: InviteLink) -> bool:
     return ca is not None and ca.exists() and ca_pin_from_pem(ca.read_bytes()) == link.pin
 
 
+async def refresh_ca(options: HomeOptions) -> None:
+    """Contact the trackers, which fetches the new CA after a rotation. Errors are ignored."""
+    with suppress(TrackerError):
+        async with tracker_client(options) as client:
+            await client.with_timeout(TRACKER_SECONDS_MAX).status()
+
+
 async def redeem_invite(
     options: HomeOptions, link: InviteLink, name: str | None, port: int | None, on_note: OnNote
 ) -> tuple[HomeOptions, bool]:
