@@ -1,7 +1,5 @@
 """The `invite` commands for the types that need an operator's certificate: tracker invites and account invites.
 
-Each function passes its result to `show`, which prints it.
-
 The parameter `operator` names the folder of the operator's certificate. Without `valid_seconds`, an invite gets the
 default lifetime of its type.
 """
@@ -9,7 +7,6 @@ default lifetime of its type.
 from __future__ import annotations
 
 import secrets
-from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 
 import msgspec
@@ -31,6 +28,7 @@ from trimaran.hints import command_line
 from trimaran.home import has_tracker, tracker_folder
 from trimaran.reports import Invite
 from trimaran.structs import convert_struct
+from trimaran_cli.commands.common.invite_output import print_invite, print_invites, print_revoked
 from trimaran_cli.common_options import CommonOptions
 from trimaran_cli.operator_access import operator_client
 
@@ -54,7 +52,6 @@ async def create(
     valid_seconds: int | None,
     node_id: str,
     raft: str,
-    show: Callable[[Invite], None],
 ) -> None:
     """Create an account invite or a tracker invite. The cluster gets only the hash of its secret.
 
@@ -66,7 +63,7 @@ async def create(
         secret = secrets.token_hex(16)  # It never begins with a dash, so it can be the value of an option.
         async with _client(common, operator) as client:
             response = await client.create_cluster_invite(AccountGrant(), hash_secret(secret), valid_seconds)
-        show(convert_struct(response.invite, Invite, link=secret))
+        print_invite(common, convert_struct(response.invite, Invite, link=secret))
         return
     out = common.output
     node = (node_id, str(host_port(raft, field="raft", source="--raft"))) if node_id else None
@@ -83,35 +80,31 @@ async def create(
         except (TrackerError, TrimaranError) as error:
             out.note(f"This invite cannot log in the other device as you. {as_sentence(error.message)}")
     warning = reachability_warning(link)
-    show(convert_struct(response.invite, Invite, link=str(link), user=link.subject, warning=warning))
+    print_invite(
+        common, convert_struct(response.invite, Invite, link=str(link), user=link.subject, warning=warning)
+    )
     if invites_second_node:
         out.note(
             "Two nodes are worse than one: if either fails, nothing can be changed. Add a third one soon."
         )
 
 
-async def list_invites(
-    common: CommonOptions, operator: str, invite_type: ClusterInviteType, show: Callable[[list[Invite]], None]
-) -> None:
+async def list_invites(common: CommonOptions, operator: str, invite_type: ClusterInviteType) -> None:
     async with _client(common, operator) as client:
         invites = (await client.list_cluster_invites(invite_type)).invites
-    show(msgspec.convert(invites, list[Invite], from_attributes=True))
+    print_invites(common.output, msgspec.convert(invites, list[Invite], from_attributes=True))
 
 
 async def revoke(
-    common: CommonOptions,
-    operator: str,
-    invite_type: ClusterInviteType,
-    invite_id: str,
-    show: Callable[[int, int], None],
+    common: CommonOptions, operator: str, invite_type: ClusterInviteType, invite_id: str
 ) -> None:
-    """Revoke one invite, or with `ALL` every one of the type. `show` gets their number and the revision."""
+    """Revoke one invite, or with `ALL` every one of the type."""
     async with _client(common, operator) as client:
         # The list is fetched first for the warning below. `invite.node` is the node that has redeemed an
         # invite.
         invites = (await client.list_cluster_invites(invite_type)).invites
         done = await client.revoke_cluster_invite(invite_type, invite_id)
-    show(done.invites_revoked, done.revision)
+    print_revoked(common.output, done.invites_revoked, done.revision)
     for invite in invites:
         if invite.node and invite_id in (ALL, invite.id):
             common.output.note(
