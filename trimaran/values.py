@@ -79,9 +79,8 @@ def parse_urls(text: str, *, insecure: bool = False) -> tuple[str, ...]:
                 f"“{part}” is not the address of a tracker or peer.",
                 "Write it like https://host:7000, and put commas between several.",
             )
-        if url not in urls:
-            urls.append(url)
-    return tuple(urls)
+        urls.append(url)
+    return tuple(dict.fromkeys(urls))
 
 
 def parse_url_setting(text: str) -> tuple[str, ...]:

@@ -17,6 +17,7 @@ from pathlib import Path
 
 import msgspec
 
+from cluster.api import types as t
 from peer.errors import require_valid_name, translate_system_error
 from peer.home.records import ShareRequest, WorkingCopy
 from peer.paths import check_name
@@ -192,7 +193,9 @@ async def prepare_stream(
         current = None
     elif not is_offline or engine.agent.credentials.group_id(group) is None:
         try:
-            current = await files.find_file(host, group, name)  # This also rejects non-members.
+            current = (await host.read(t.ShowFile(group, name))).file  # This also rejects non-members.
+        except NotFoundError:
+            current = None
         except UnavailableError:
             # If the group is known, the share can be queued.
             if engine.agent.credentials.group_id(group) is None:
@@ -235,4 +238,4 @@ async def share_spooled(
         return report
     done = await replication.wait_for_replicas(host, report, timeout_seconds, on_progress)
     warnings = tuple(dict.fromkeys((*report.warnings, *done.warnings)))
-    return msgspec.structs.replace(done, is_group_new=report.is_group_new, warnings=warnings)
+    return msgspec.structs.replace(done, warnings=warnings)

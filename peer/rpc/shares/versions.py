@@ -145,15 +145,18 @@ def differences(old: Manifest, new: Manifest, name: str, within: str = "") -> li
 # --- the trash ----------------------------------------------------------------------------------
 
 
-async def _trash(host: Host, paths: tuple[Path, ...]) -> tuple[Trash, list[TrashRow]]:
-    """Return the trash and its rows whose original path is at or below one of `paths`, or all rows if there are none."""
+async def _trash(host: Host, below: Path | None) -> tuple[Trash, list[TrashRow]]:
+    """Return the trash and its rows, or only those whose original path is at or below `below`."""
     trash = (await host.engine()).trash
 
     def find() -> list[TrashRow]:
-        real = [*paths, *(Path(os.path.realpath(path.parent), path.name) for path in paths)]
-        real += [Path(os.path.realpath(path)) for path in paths if path.is_dir()]
         rows = [row for row in trash.rows() if not row.is_snapshot]
-        return [row for row in rows if not paths or any(map(Path(row.folder, row.path).is_relative_to, real))]
+        if below is None:
+            return rows
+        real = [below, Path(os.path.realpath(below.parent), below.name)]
+        if below.is_dir():
+            real.append(Path(os.path.realpath(below)))
+        return [row for row in rows if any(map(Path(row.folder, row.path).is_relative_to, real))]
 
     return trash, await asyncio.to_thread(find)
 
@@ -175,14 +178,14 @@ def _report(row: TrashRow, stored_at: Path | None = None) -> r.TrashEntry:
 
 @handles(declared.Trash.list)
 async def list_trash(host: Host, below: Path | None) -> list[r.TrashEntry]:
-    return [_report(row) for row in (await _trash(host, (below,) if below else ()))[1]]
+    return [_report(row) for row in (await _trash(host, below))[1]]
 
 
 @handles(declared.Trash.restore)
 async def restore(host: Host, what: Path, to: Path | None) -> list[r.TrashEntry]:
     """Restore the trash entry whose id is `what`, or else the newest entry of each path at or below `what`."""
-    trash, rows = await _trash(host, ())
-    rows = [row for row in rows if row.stored[:ID_CHARS] == what.name] or (await _trash(host, (what,)))[1]
+    trash, rows = await _trash(host, None)
+    rows = [row for row in rows if row.stored[:ID_CHARS] == what.name] or (await _trash(host, what))[1]
     if not rows:
         raise NotFoundError(
             f"{what} is not in the trash.",
@@ -221,7 +224,7 @@ async def restore(host: Host, what: Path, to: Path | None) -> list[r.TrashEntry]
 
 @handles(declared.Trash.empty)
 async def empty(host: Host, below: Path | None) -> list[r.TrashEntry]:
-    trash, rows = await _trash(host, (below,) if below else ())
+    trash, rows = await _trash(host, below)
     deleted = await asyncio.to_thread(trash.delete, rows)
     await asyncio.to_thread((await host.engine()).history.collect)
     return [_report(row) for row in deleted]
