@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import signal
 from collections.abc import Callable, Sequence
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, closing
 from typing import NoReturn
 
 from rich.console import Console
@@ -37,7 +37,7 @@ def run_menu(dispatch: Dispatch) -> int:
     """Run commands with `dispatch` until the user quits. Returns the exit code."""
     console = Console(highlight=False)
     console.print(Panel.fit("[bold]Trimaran[/bold]\nShare files with groups of people", border_style="cyan"))
-    with MenuSession() as background, _orderly_exit():
+    with closing(MenuSession()) as background, _orderly_exit():
         try:
             _loop(console, background, dispatch)
         except (KeyboardInterrupt, EOFError):

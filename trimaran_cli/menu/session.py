@@ -22,16 +22,13 @@ def current_client() -> CommandClient:
 
 
 class MenuSession:
-    """Keeps the daemon from exiting until the end of the `with` block, so that downloaded files are seeded."""
+    """Keeps the daemon from exiting until `close`, so that downloaded files are seeded."""
 
     def __init__(self) -> None:
         self._client: CommandClient | None = None
         self._waiting: threading.Thread | None = None
 
-    def __enter__(self) -> MenuSession:
-        return self
-
-    def __exit__(self, *_: object) -> None:
+    def close(self) -> None:
         if self._client is not None and self._waiting is not None:
             self._client.close()
             self._waiting.join()
