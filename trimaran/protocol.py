@@ -7,8 +7,6 @@ events; they are never dropped, so a slow client applies backpressure.
 
 Client and daemon must be the same build. Only the call `EXIT` and the `Failure` with the code `other-version` must
 stay compatible across builds.
-
-An on-demand daemon is one that a call has started, as opposed to one that runs in the foreground.
 """
 
 from __future__ import annotations

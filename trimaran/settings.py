@@ -287,7 +287,6 @@ def _read_file(path: Path) -> dict[str, ConfigEntry]:
 
 
 def environment_variable(key: str) -> str:
-    """Return the name of a setting's environment variable."""
     return f"TRIMARAN_{key.upper()}"
 
 

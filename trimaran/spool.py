@@ -125,7 +125,6 @@ def _marked(name: str, mark: str) -> str:
 
 
 def spool_write_error(error: OSError, folder: Path) -> TrimaranError:
-    """Convert a failure to write the spool into an error for the user."""
     message = f"The input could not be saved in {folder}: {error.strerror}. Nothing of it is kept or shared."
     if error.errno in (errno.ENOSPC, errno.EDQUOT, errno.EFBIG):
         hint = "Free disk space, or save the input to a file on another disk and pass its path."

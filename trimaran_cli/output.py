@@ -152,7 +152,6 @@ def _write(data: bytes) -> None:
 
 
 def _json_line(document: object) -> bytes:
-    """Serialize plain values and msgspec structs as one line of JSON."""
     return orjson.dumps(msgspec.to_builtins(document), option=orjson.OPT_APPEND_NEWLINE)
 
 

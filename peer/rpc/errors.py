@@ -1,9 +1,6 @@
 """Converts any exception into the `TrimaranError` that the user sees, with its message, hint and exit code.
 
-The RPC dispatcher and the CLI both use `user_error`. An unexpected exception is written to a crash log.
-
-The CLI also creates and runs tracker nodes, so their exceptions are converted here too. An error's `outcome` is
-"indefinite" if the operation may have taken effect.
+The CLI uses it too. It creates and runs tracker nodes, so their exceptions are also converted here.
 """
 
 from __future__ import annotations

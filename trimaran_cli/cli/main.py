@@ -106,7 +106,6 @@ def _run(arguments: list[str]) -> int:
     # `common` stays None for the few commands without global options, such as `--help`.
     common = None
     if "common" in bound.signature.parameters:
-        # `resolved` completes the flags from the environment and the settings files.
         common = bound.arguments["common"] = bound.arguments.get("common", DEFAULTS).resolved()
     for folder in filter(None, map(bound.arguments.get, _FOLDERS_WITH_KEYS)):
         reject_foreign_owner(Path(folder))  # Another user may have created it in a place such as /tmp.
@@ -145,7 +144,6 @@ def _use_key(common: CommonOptions, key: str) -> None:
 
 
 def _report(error: BaseException, arguments: Sequence[str]) -> int:
-    """Print an error and return its exit code."""
     home = selected_home(arguments)
     match error:
         case SystemExit():

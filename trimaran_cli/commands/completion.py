@@ -112,7 +112,6 @@ def names(command: str, previous: str, typed: str = "", /, *, common: CommonOpti
     if slash:
         found = [f"{group}/{share.name}" for share in client.files.shares(group)]
     else:
-        # A group without a role is one that the user has only asked to join, and is left out.
         ending = "/" if command in _TAKE_SHARE and previous not in ("-g", "--group") else ""
         found = [own_group.name + ending for own_group in client.groups.list(own=True) if own_group.role]
     # Other members chose these names, so skip any that could be read as an option or span several lines.

@@ -1,7 +1,4 @@
-"""The `start` and `stop` commands, which control the daemon.
-
-With `--foreground`, `start` returns a coroutine for the dispatcher to run.
-"""
+"""The `start` and `stop` commands, which control the daemon."""
 
 from __future__ import annotations
 

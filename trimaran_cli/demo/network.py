@@ -52,7 +52,6 @@ class Network:
         await self.cluster.start()
 
     async def start_peer(self, user: str) -> None:
-        """Start a daemon in a new home, and register the user there."""
         password = os.urandom(12).hex()
         # TRIMARAN_MACHINE makes each home count as a separate device.
         await asyncio.to_thread(start_daemon, self._options(user), {"TRIMARAN_MACHINE": user})
@@ -127,7 +126,6 @@ class Network:
         )
 
     async def stop(self) -> None:
-        """Stop all peers, then the trackers."""
         await asyncio.gather(*(asyncio.to_thread(stop_daemon, home) for home in self._homes))
         await self.cluster.stop()
 

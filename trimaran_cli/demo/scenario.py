@@ -165,7 +165,6 @@ class Scenario:
         return report, kills.report
 
     async def _compare(self, source: Path, copy: Path) -> tuple[str, str]:
-        """Print and return the SHA-256 of the original and of the copy."""
         of_source = await asyncio.to_thread(sha256_digest, source)
         of_copy = await asyncio.to_thread(sha256_digest, copy)
         self.narrator.say(

@@ -1,7 +1,7 @@
 """The menu's entries. Each prompts for its arguments, and returns the argv of a `trimaran` command.
 
-`Questions` prompts, and raises `GoBackError` to return to the menu. A logged-in user sees the short menu
-`FIRST_RUN_MENU`, and the full menu `SIGNED_IN_MENU` on request. Everyone else sees `SIGNED_OUT_MENU`.
+A logged-in user sees the short menu `FIRST_RUN_MENU`, and the full menu `SIGNED_IN_MENU` on request. Everyone else
+sees `SIGNED_OUT_MENU`.
 """
 
 from __future__ import annotations

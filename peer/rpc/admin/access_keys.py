@@ -3,8 +3,6 @@
 The key's text contains the tracker addresses and a pin of the cluster's CA, so a new home needs no other
 configuration.
 
-- A key is stored at the trackers as an invite of the type "key", and parses into an `InviteLink`. Its
-  `KeyGrant` says what it allows, and its `pin` is a hash of the CA certificate.
 - A device logs in with the key's text as the password. The user name `ANY_KEY` is a placeholder: the trackers
   return the key's actual pseudo-user.
 - A home belongs to one cluster, and to either a person or access keys. The secret is neither sent nor saved: it only

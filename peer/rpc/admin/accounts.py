@@ -1,8 +1,4 @@
-"""RPC handlers for the user's account: registration, login, logout and password changes.
-
-An account that `start` or `join` created has no password until its user sets one. `host.session()` is the open home,
-which performs the operations and restarts file transfers after a login.
-"""
+"""RPC handlers for the user's account: registration, login, logout and password changes."""
 
 from __future__ import annotations
 
@@ -73,7 +69,6 @@ async def run_tracker_for_sign_in(host: Host) -> None:
 
 @handles(Account._sign_in)
 async def sign_in(host: Host, user: str, password: str | None) -> LoginResult:
-    """Only log in. Unlike `login`, this does not change the settings file."""
     return await (await host.session()).login(user, password)
 
 

@@ -1,9 +1,4 @@
-"""RPC handlers for the devices on which the user is logged in.
-
-The tracker API calls a device a peer. Removing one revokes its access, but not everywhere at once. `residual_access`
-reports what remains: the peers that have not yet confirmed the revocation and may still upload to the device, and the
-user's trackers on other devices, since the removed device may run one.
-"""
+"""RPC handlers for the devices on which the user is logged in."""
 
 from __future__ import annotations
 

@@ -1,10 +1,6 @@
 """Dry-run RPC handlers that report the impact of removing a member, a role, a replica, a device or a group.
 
-The impact is the invites and access keys that would be revoked, the replicas that would be removed, and the files
-that would lose their last copy. The CLI and the web UI show it before they ask for confirmation. The handlers change
-nothing, and must be kept consistent with the membership rules of the state machine.
-
-Those rules are:
+The handlers change nothing, and must be kept consistent with these membership rules of the state machine:
 
 - A user who stops being an admin, or who removes a device, loses the invites and keys that they created.
 - Removing a member revokes all of the group's invites. Demoting one to reader revokes those that allow
@@ -32,11 +28,6 @@ NOT_COUNTED: Final = "The trackers could not count the last copies."
 
 @handles(Groups.impact)
 async def impact_of_group_action(host: Host, group: str, action: r.DryRunAction, target: str) -> r.Impact:
-    """Return the impact of `action` on `target`, which is a user (default: the caller) or, for "remove-replica", a device.
-
-    "reader" and "member" are demotions to that role, "remove-member" and "leave" end a membership, "delete" deletes the group,
-    and "remove-replica" removes a replica.
-    """
     if action == "remove-replica":
         return r.Impact(last_copies=await _last_copies(host, group, target or "this"))
     listed = await host.read(t.ListMembers(group))
@@ -79,7 +70,6 @@ async def impact_of_group_action(host: Host, group: str, action: r.DryRunAction,
 
 @handles(Devices.impact)
 async def impact_of_device_removal(host: Host, peer_id: str) -> r.Impact:
-    """Return the impact of removing one of the user's devices or, without `peer_id`, of changing the password."""
     user = (await accounts.saved(host)).user
     links, keys, last = 0, [], []
     for group in await groups.list_groups(host, own=True):

@@ -2,10 +2,7 @@
 
 The secret of an invite is generated on this device. The trackers store only its hash.
 
-A *grant* says what an invite allows: joining a group (`GroupGrant`), adding a device to the caller's account
-(`DeviceGrantBody`), or using a group without an account (`KeyGrant`, an access key). A `link` is an invite's
-text, with the secret, the tracker addresses and a hash of the cluster's CA. A `valid_seconds` of None selects
-the trackers' default for the grant.
+A *grant* says what an invite allows. A `valid_seconds` of None selects the trackers' default for the grant.
 """
 
 from __future__ import annotations

@@ -4,11 +4,8 @@ Each cluster has its own home. The primary home serves the user's first cluster,
 the others. The handler picks the home whose CA matches the invite's pin, redeems the invite there, starts that home's
 daemon, and records which home the group's name routes to.
 
-Each home has its own daemon. A group invite admits the user to a group, a device invite adds this device to an
-existing account, and a tracker invite adds a Raft node on this device. An `InviteLink` is a parsed invite: its `pin`
-is a hash of the cluster's CA certificate, and its `subject` is the group or the user. Group names are unique only
-within a cluster, so each name routes to one home, by default the primary one. `asked` means that the join awaits an
-admin's approval.
+Group names are unique only within a cluster, so each name routes to one home, by default the primary one. `asked`
+means that the join awaits an admin's approval.
 """
 
 from __future__ import annotations
@@ -52,12 +49,6 @@ async def join(
     tracker_port: Port | None,
     on_note: OnNote,
 ) -> JoinResult:
-    """Redeem the invite `link`, and start the daemon of the home that redeemed it.
-
-    `name` is the user name for a new account, and `tracker_port` the port for a new tracker. A group in the
-    primary cluster takes over a name that routes to another cluster. If the user may still be in that other
-    group, this needs the confirmation `takes_group_name`.
-    """
     parsed = parse_invite_link(link)
     primary = host.options
     if (primary_folder := primary_home(primary.home_folder)) != primary.home_folder:

@@ -1,8 +1,4 @@
-"""The warnings that `status` shows about access keys that have expired or expire soon.
-
-The trackers store an access key as an invite of the type "key". A key without `expires_at` never expires. `devices`
-counts the key's devices that were online within the last hour, and `running` those that are online now.
-"""
+"""The warnings that `status` shows about access keys that have expired or expire soon."""
 
 from __future__ import annotations
 

@@ -9,8 +9,7 @@ The device is treated as stolen. If it ran a tracker, it has the private key of 
 Step 3 runs even if the others fail. The trackers list the device until a rotation has succeeded, so the call can be
 repeated, also for a device that its user or a thief has already removed.
 
-The user of a device that runs a tracker is an operator. Users need no operator for their own device, unless it ran a
-tracker.
+Users need no operator for their own device, unless it ran a tracker.
 """
 
 from __future__ import annotations

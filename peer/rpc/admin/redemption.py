@@ -4,10 +4,6 @@ Anyone can forge an invite, so its address, its CA and the new account are saved
 have accepted it. Until the outcome is known, the credentials stay in the staging folder `HOME/joining-PIN`, from
 which a repeated command resumes.
 
-- `link` is the parsed invite. A group invite admits a user to the group `subject`. A device invite adds this
-  device to the account `subject`. A tracker invite adds a Raft node in this
-  home.
-- The *pin* is a hash of the cluster's CA certificate.
 - `candidate` holds the options with the invite's address, which are not saved yet. The helpers that send
   requests receive it as `options`. Falling back to the original options discards the address.
 - An error whose `outcome` is "definite" had no effect, so only then may the staged login key be deleted.
@@ -157,7 +153,6 @@ async def _with_address_of(options: HomeOptions, link: InviteLink) -> HomeOption
 
 
 async def _join_group(options: HomeOptions, link: InviteLink) -> GroupEntryResponse:
-    """Join the group as the logged-in user."""
     async with signed_in(options) as account:
         return await account.write(
             ("enter", link.subject),
@@ -217,7 +212,6 @@ def _stage_login(home: Path, staging: Path, user: str) -> SavedLogin:
 
 
 def _move_into_home(home: Path, staging: Path, account: SavedLogin) -> None:
-    """Move the staged device key and account into the home."""
     if (staging / KEY_FILE).exists() and not (home / KEY_FILE).exists():
         (staging / KEY_FILE).replace(home / KEY_FILE)
     save_pending_login(home, account.user, account.login.file.read_bytes())

@@ -1,7 +1,4 @@
-"""Range reads of a shared file without downloading all of it, for the streaming RPC methods and web UI previews.
-
-An `Entry` names one file in one version of a share, so a read is not affected by newer versions.
-"""
+"""Range reads of a shared file without downloading all of it, for the streaming RPC methods and web UI previews."""
 
 from __future__ import annotations
 

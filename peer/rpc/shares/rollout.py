@@ -1,11 +1,4 @@
-"""The `rollout` RPC handler, which reports how many of the devices that sync a group have a version.
-
-With `wait`, it polls the trackers until all of them have the version, the rollout fails, or the timeout expires.
-
-Each syncing device reports its status to the trackers, which count the devices that are `done`, `fetching`, `failed`
-or `offline`. `long_offline` is the part of `offline` that has been offline for an hour, and is not waited for. `key`
-restricts the count to the devices of one access key; "" counts all devices.
-"""
+"""The `rollout` RPC handler, which reports how many of the devices that sync a group have a version."""
 
 from __future__ import annotations
 
@@ -81,7 +74,6 @@ async def rollout(
 
 
 async def _ask(host: Host, group: str, name: str, version: int | None, key: str) -> r.Rollout:
-    """Fetch the rollout status from the trackers. Raises `TrimaranError`."""
     answer = await host.read(t.ShowRollout(group, name, version=version, key_name=key))
     return convert_struct(answer, r.Rollout, key=key)
 

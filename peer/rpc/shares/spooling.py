@@ -182,7 +182,6 @@ async def _spool(
 async def prepare_stream(
     host: Host, group: str, name: str, replace: bool, message: str, creates_group: bool, wait: bool
 ) -> str:
-    """Check that the share can succeed before the client reads its input, and return the folder to spool it to."""
     require_valid_name(name)
     files.check_message(message)
     engine = await host.engine()
@@ -227,7 +226,6 @@ async def share_spooled(
     on_progress: r.OnProgress,
     on_shared: Callable[[r.ShareResult], None],
 ) -> r.ShareResult:
-    """Share a spooled file. `on_shared` is called before the optional wait for replicas."""
     files.check_message(message)
     request = ShareRequest(replace=replace, force=replace, message=message, is_spooled=True)
     report = await files.submit_share(

@@ -1,8 +1,6 @@
 """RPC handlers that stream the bytes of a shared file to a client, for `open`, `cat` and fsspec.
 
-An `Entry` names one path in one version of a share, so a read is not affected by newer versions. Group names
-and version numbers can be reused, so the group id and the manifest id (the hash of the version's file list)
-identify it. `on_data` waits while the client is slow, which provides backpressure.
+Group names and version numbers can be reused, so the group id and the manifest id identify the version of an `Entry`.
 """
 
 from __future__ import annotations

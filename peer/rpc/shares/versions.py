@@ -183,7 +183,6 @@ async def list_trash(host: Host, below: Path | None) -> list[r.TrashEntry]:
 
 @handles(declared.Trash.restore)
 async def restore(host: Host, what: Path, to: Path | None) -> list[r.TrashEntry]:
-    """Restore the trash entry whose id is `what`, or else the newest entry of each path at or below `what`."""
     trash, rows = await _trash(host, None)
     rows = [row for row in rows if row.stored[:ID_CHARS] == what.name] or (await _trash(host, what))[1]
     if not rows:

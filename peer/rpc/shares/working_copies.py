@@ -43,7 +43,6 @@ def _is_current_share(live: LiveCopy) -> bool:
 
 
 def without_replica_rows(host: Host, rows: Sequence[Transfer]) -> list[Transfer]:
-    """Return the transfer rows without the downloads of replicas."""
     engine = host.running_engine
     return [row for row in rows if engine is None or not engine.replicas.contains(Path(row.path))]
 

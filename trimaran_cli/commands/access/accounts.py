@@ -1,10 +1,4 @@
-"""The `register`, `login`, `logout` and `passwd` commands.
-
-Accounts are stored by the tracker cluster. Logging in saves a login key in this device's home. `start` and
-`join` create an account without a password.
-
-Changing the password revokes the access keys that the user created.
-"""
+"""The `register`, `login`, `logout` and `passwd` commands."""
 
 from __future__ import annotations
 

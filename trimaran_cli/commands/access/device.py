@@ -1,8 +1,4 @@
-"""The `device` commands.
-
-The trackers remove a device at once, but other peers check permissions offline, and may serve the device until they
-hear of the removal. `unconfirmed` lists those unconfirmed peers.
-"""
+"""The `device` commands."""
 
 from __future__ import annotations
 

@@ -1,8 +1,4 @@
-"""The `key` commands.
-
-All devices of a key act as one synthetic user, which `is_key_user` recognizes. `AccessKey.running` counts the key's
-devices that are online, and `AccessKey.devices` those of the last hour.
-"""
+"""The `key` commands."""
 
 from __future__ import annotations
 

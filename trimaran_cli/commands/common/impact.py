@@ -1,6 +1,5 @@
 """Warnings for commands that revoke access: a dry run and a confirmation before the change, and a summary after it.
 
-A command calls `dry_run` to learn the `Impact` of its change, and makes the change inside `revoking_keys`.
 The dry run is advisory: the trackers check the change itself.
 """
 

@@ -17,7 +17,6 @@ def is_password_given(from_stdin: bool) -> bool:
 
 
 def current_password(from_stdin: bool, prompt: str = "Password: ") -> str:
-    """Read the password of an existing account."""
     return _read_password(from_stdin, "TRIMARAN_PASSWORD", prompt)
 
 

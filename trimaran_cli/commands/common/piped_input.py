@@ -14,7 +14,7 @@ from typing import BinaryIO
 from peer.paths import PathError, check_share_name
 from trimaran.errors import usage_error
 
-STDIN = Path("/dev/stdin")  # `with_streams` substitutes this path for `-`.
+STDIN = Path("/dev/stdin")  # `expand_stdio_dashes` substitutes this path for `-`.
 
 
 def is_stream(path: Path) -> bool:

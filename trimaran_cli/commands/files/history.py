@@ -1,7 +1,4 @@
-"""The commands for the history of a share: `log`, `diff`, `mv`, `rm` and `restore`.
-
-A name can be reused, so `file_id` tells deleted shares apart.
-"""
+"""The commands for the history of a share: `log`, `diff`, `mv`, `rm` and `restore`."""
 
 from __future__ import annotations
 

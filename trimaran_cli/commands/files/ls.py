@@ -1,7 +1,6 @@
 """The `ls` command: the shares of a group, the files in a share, deleted shares, and the peers of a share.
 
-Peers are the online devices in a swarm, whereas holders are all devices with a complete copy, including
-offline ones. `as_of` is set only if no tracker was reachable and the data comes from the daemon's cache.
+Peers are the online devices in a swarm, whereas holders are all devices with a complete copy, including offline ones.
 """
 
 from __future__ import annotations

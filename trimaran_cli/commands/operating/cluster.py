@@ -1,9 +1,6 @@
 """The `cluster` commands.
 
-These commands call the nodes directly over HTTP, and all but `status` need an operator's certificate. The parameter
-`operator` is its folder; if empty, `operator_client` uses the folder that was remembered on this device.
-
-`confirm` asks only on a terminal.
+These commands call the nodes directly over HTTP, and all but `status` need an operator's certificate.
 """
 
 from __future__ import annotations

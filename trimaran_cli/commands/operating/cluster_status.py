@@ -146,7 +146,6 @@ def _node_status(node: NodeView, response: StatusResponse | None, failures: dict
 
 
 def status_document(status: ClusterStatus) -> dict[str, object]:
-    """Return the status in its `--json` form."""
     latest = status.latest
     return {
         "quorum": status.has_quorum,
@@ -182,7 +181,6 @@ def _node_document(node: NodeStatus, lag: int | None) -> dict[str, object]:
 
 
 def print_status(out: Output, status: ClusterStatus) -> None:
-    """Print a summary of the quorum, and a table of the nodes."""
     quorum = (
         "has a quorum"
         if status.has_quorum

@@ -1,10 +1,4 @@
-"""The `cluster user` commands.
-
-These commands call the trackers directly as an operator, and the parameter `operator` names the certificate's folder.
-A device invite (`link`) is generated here, and the cluster gets only its hash.
-
-`confirm` asks only on a terminal.
-"""
+"""The `cluster user` commands."""
 
 from __future__ import annotations
 

@@ -1,7 +1,6 @@
 """The `invite` commands for the types that need an operator's certificate: tracker invites and account invites.
 
-The parameter `operator` names the folder of the operator's certificate. Without `valid_seconds`, an invite gets the
-default lifetime of its type.
+Without `valid_seconds`, an invite gets the default lifetime of its type.
 """
 
 from __future__ import annotations

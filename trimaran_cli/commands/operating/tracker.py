@@ -2,8 +2,6 @@
 
 These commands work on a node's data folder, without the user's daemon. `record_data_folder` notes that folder in the
 home, where operator commands later find the cluster's addresses and the operator's certificate.
-
-An empty option means "not given", and falls back to the environment or `node.toml`.
 """
 
 from __future__ import annotations

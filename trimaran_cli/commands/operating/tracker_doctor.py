@@ -1,7 +1,6 @@
 """The `tracker doctor` command, which runs read-only health checks on a node, its cluster or a snapshot.
 
-The checks authenticate with the node's own certificate, so they need no operator. Each yields a `Finding`, whose hint
-is the next step.
+The checks authenticate with the node's own certificate, so they need no operator.
 """
 
 from __future__ import annotations
@@ -155,7 +154,6 @@ async def _check_cluster(common: CommonOptions, config: NodeConfig, now: datetim
 
 
 def _check_status(status: ClusterStatus) -> Iterator[Finding]:
-    """Check the quorum, the clock skew and the consistency of the nodes' states."""
     unready = [f"{node.view.id}: {node.unready_reason}" for node in status.nodes if node.unready_reason]
     if not status.has_quorum:
         state = Severity.BROKEN
@@ -222,7 +220,6 @@ async def _check_addresses(status: ClusterStatus) -> Finding:
 
 
 async def _check_operators_and_snapshot(client: TrackerClient, now: datetime) -> list[Finding]:
-    """Check the operators' certificates, and when the last snapshot was saved."""
     now_ms = now.timestamp() * 1000
     findings = [
         certificate_finding(

@@ -1,8 +1,4 @@
-"""The `tracker restore` command.
-
-`new_cluster.recover` rewrites a node's data directory in place, and `new_cluster.restore` fills a new one from a
-snapshot. `confirm` asks only on a terminal.
-"""
+"""The `tracker restore` command."""
 
 from __future__ import annotations
 
@@ -138,7 +134,6 @@ async def restore(
 
     config, state = cluster.config, cluster.state
     record_data_folder(home, config.data_dir)  # Later operator commands then default to this directory.
-    # `state` is what was restored. Its `changed_at_ms` is the time of its last change, if that is known.
     lost_since = rfc3339(state.changed_at_ms) if state.changed_at_ms else None
     out.result(
         state.summary()
