@@ -14,16 +14,16 @@ import os
 import re
 import stat
 from collections.abc import Collection, Mapping
-from fnmatch import fnmatchcase
 from itertools import islice
 from pathlib import Path
 from typing import Final
 
 from msgspec import Struct
 
-from peer.paths import canonical_name, fold_case
+from peer.paths import canonical_name, fold_case, with_ancestors
 from peer.patterns import SECRETS, Patterns
 from peer.storage.store import open_regular_file
+from peer.storage.unsafe_paths import HOME_MARKERS, TRACKER_MARKERS, has_entries
 from trimaran.errors import TrimaranError, UsageError
 from trimaran.formatting import format_count
 from trimaran.hints import shell_line
@@ -32,29 +32,25 @@ from trimaran.values import exact_pattern
 
 class _SecretFolder(Struct, frozen=True):
     description: str
-    marker_files: frozenset[str]  # A folder is of this kind if it contains all of these files.
-    secrets: frozenset[str]  # Lowercase glob patterns of the entries that must never be shared.
+    marker_files: Collection[str]  # A folder is of this kind if it contains all of these files.
+    secrets: re.Pattern[str]  # Matches the `canonical_name` of the entries that must never be shared.
 
 
 _SECRET_FOLDERS: Final = (
     _SecretFolder(
         "the home of a peer, with its keys",
-        frozenset({"peer.key", "state.db"}),
-        frozenset(
-            {"peer.key", "login.pem", "next-login.pem", "links", "manifests", "history", "restored"}
-            | {"state.db", "state.db-wal", "state.db-shm", "next-identity", "joining-*", "tracker-request"}
+        HOME_MARKERS,
+        re.compile(
+            r"peer\.key|(next-)?login\.pem|links|manifests|history|restored"
+            r"|state\.db(-wal|-shm)?|next-identity|joining-(?s:.*)|tracker-request"
         ),
     ),
     _SecretFolder(
         "the data folder of a tracker, with its keys",
-        frozenset({"node.toml", "cluster.json"}),
-        frozenset({"ca", "tls", "operator", "signing", "raft"}),
+        TRACKER_MARKERS,
+        re.compile("ca|tls|operator|signing|raft"),
     ),
-    _SecretFolder(
-        "an operator's key",
-        frozenset({"operator.pem", "operator.key"}),
-        frozenset({"operator.key"}),
-    ),
+    _SecretFolder("an operator's key", ("operator.pem", "operator.key"), re.compile(r"operator\.key")),
 )
 
 
@@ -68,20 +64,18 @@ def secret_folder(names: Collection[str]) -> str:
 
 def secret_folder_markers(folder: Path) -> set[str]:
     """Return the names of the files that make a folder look as if it held Trimaran's keys. Blocks."""
-    kinds = (
-        kind for kind in _SECRET_FOLDERS if all(os.path.lexists(folder / name) for name in kind.marker_files)
-    )
+    kinds = (kind for kind in _SECRET_FOLDERS if has_entries(folder, kind.marker_files))
     return {name for kind in kinds for name in kind.marker_files}
 
 
 def secret_file(path: Path) -> str:
-    """Return a description of `path` if it is, or is inside, one of Trimaran's secrets, or "" otherwise."""
-    for folder in path.parents:
+    """Return a description of a resolved path if it is, or is inside, one of Trimaran's secrets, or "" otherwise."""
+    for entry in with_ancestors([str(path)]):
+        folder, _, name = entry.rpartition("/")
         # Resolving a path does not normalize its spelling on a case-insensitive disk.
-        name = canonical_name(path.relative_to(folder).parts[0])
+        name = canonical_name(name)
         for kind in _SECRET_FOLDERS:
-            is_secret = any(fnmatchcase(name, pattern) for pattern in kind.secrets)
-            if is_secret and all((folder / marker).exists() for marker in kind.marker_files):
+            if kind.secrets.fullmatch(name) and has_entries(folder, kind.marker_files):
                 return f"part of {kind.description}"
     return ""
 
