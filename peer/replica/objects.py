@@ -19,7 +19,7 @@ from cluster.api.durable_files import drop_cache, sync_folder
 from peer.chunks import SMALL_BYTES_MAX, blake3_digest, chunk_file
 from peer.home.records import GroupKey
 from peer.manifest import Manifest
-from peer.paths import PathError, check_name
+from peer.paths import is_valid_name
 from peer.replica.directory import ShareDirectory, ShareRecord, read_records
 from peer.replica.rules import StoredVersion
 from peer.storage.atomic import PROCESS_UMASK, remove_tree
@@ -284,11 +284,12 @@ class ObjectStore:
                 if version.is_intermediate is False:
                     unevictable.discard(entry.file_hash)
         files = []
+        shown_name = record.name if is_valid_name(record.name) else share.id
         for file_hash in leaving.keys() & share.objects.keys():
             path, number = leaving[file_hash]
             # The trash may evict `REPLACED` entries early, but never `DROPPED` ones.
             reason = TrashReason.DROPPED if file_hash in unevictable else TrashReason.REPLACED
-            shown_path = f"{_display_name(record)}/{path}".rstrip("/")
+            shown_path = f"{shown_name}/{path}".rstrip("/")
             files.append(
                 Trashed(share.directory.object_path(file_hash), shown_path, reason, file_hash, number)
             )
@@ -322,12 +323,3 @@ class ObjectStore:
             self.drop(share, file_hash)
         remove_tree(share.directory.objects)
         remove_tree(share.directory.path)
-
-
-def _display_name(record: ShareRecord) -> str:
-    """Return the share's name, or its id if the name is not a valid file name."""
-    try:
-        check_name(record.name)
-    except PathError:
-        return str(record.share_id)
-    return record.name

@@ -14,7 +14,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from peer.manifest import Manifest
-from peer.paths import PathError, check_name, covering_path
+from peer.paths import covering_path, is_valid_name
 from peer.replica.directory import PlainFiles
 from peer.replica.objects import READ_ONLY, ObjectStore, StoredShare, Trashed
 from peer.storage.atomic import PROCESS_UMASK, Tree
@@ -25,11 +25,7 @@ from peer.storage.unsafe_paths import first_unsafe_path, iter_unsafe_paths
 
 def is_safe_name(name: str) -> bool:
     """Whether a share's name may become an entry of the replica's directory."""
-    try:
-        check_name(name)
-    except PathError:
-        return False
-    return first_unsafe_path(name) is None
+    return is_valid_name(name) and first_unsafe_path(name) is None
 
 
 def overhead_bytes(manifest: Manifest) -> int:

@@ -52,4 +52,4 @@ def test_an_alias_of_the_metadata_folder_is_rejected(name: str) -> None:
     with pytest.raises(PathError):
         check_name(name)
     with pytest.raises(PathError):
-        check_paths([f"{name}/trash/file"], [])
+        check_paths([f"{name}/trash/file"])

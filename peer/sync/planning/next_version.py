@@ -29,8 +29,8 @@ from peer.manifest import (
 from peer.paths import (
     conflict_copy_paths,
     covering_path,
+    is_valid_path,
     parent_of,
-    path_errors,
     path_in_share,
     with_ancestors,
 )
@@ -215,7 +215,7 @@ def _can_add(tree: Tree, path: str, change: TreeEntry) -> bool:
     if any(parent in tree and not _is_folder(tree[parent]) for parent in with_ancestors([parent_of(path)])):
         return False
     relative = path_in_share(path)
-    return not relative or not any(path_errors([relative], ()))
+    return not relative or is_valid_path(relative)
 
 
 def _entry_of(row: Row) -> TargetEntry:
