@@ -27,7 +27,7 @@ from typing import Final, NamedTuple
 from msgspec.structs import asdict, replace
 
 from cluster.api.durable_files import sync_folder, sync_open_folder
-from peer.chunks import Chunk, ChunkListError, buffer_for
+from peer.chunks import ChunkList, ChunkListError, buffer_for
 from peer.home.records import GroupKey, WorkingCopy
 from peer.paths import METADATA_FOLDER, PART_BYTES_MAX, base_name, staging_name
 from peer.storage import sqlite_files
@@ -318,12 +318,12 @@ class Trash:
                 file.write(buffer)
         os.utime(path, ns=(row.mtime_ns, row.mtime_ns))
 
-    def chunks_of(self, row: TrashRow) -> list[Chunk]:
+    def chunks_of(self, row: TrashRow) -> ChunkList:
         """Return the chunks of a published file. Raises OSError if the home has lost its chunk list."""
         with suppress(ChunkListError):
             chunks = self._store.chunks(row.group, row.content, row.size_bytes)
             if chunks is not None and is_file(row.content):
-                return [chunks[number] for number in range(len(chunks))]
+                return chunks
         raise OSError(errno.EIO, "its chunk list in the home is damaged")
 
     # --- Removing published files early ---
