@@ -18,12 +18,13 @@ import signal
 import stat
 import sys
 import time
+from collections.abc import Container
 from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
 from typing import Final, NamedTuple, Self
 
-from peer.paths import staging_name
+from peer.paths import temporary_name
 from peer.storage.index import Signature
 
 _DIRECTORY_FLAGS: Final = os.O_RDONLY | os.O_DIRECTORY
@@ -116,7 +117,7 @@ def stores_executable_bit(folder: Path) -> bool:
 
     exFAT and many SMB mounts show one fixed mode for all files. A folder that cannot be written counts as storing it.
     """
-    probe = folder / staging_name(os.urandom(12).hex())  # Scans skip this name.
+    probe = folder / temporary_name()
     try:
         probe.touch(exist_ok=False)
     except OSError:
@@ -173,6 +174,13 @@ def remove_tree(path: Path) -> None:
             path.unlink()
 
 
+def hard_link(source: DirEntryRef, target: DirEntryRef) -> None:
+    """Give a file or symlink another name. Raises OSError."""
+    os.link(
+        source.name, target.name, src_dir_fd=source.folder, dst_dir_fd=target.folder, follow_symlinks=False
+    )
+
+
 def rename_new(source: DirEntryRef, target: DirEntryRef) -> None:
     """Rename a file or folder. Raises FileExistsError if the target exists, instead of replacing it."""
     if _rename(source, target, _NO_REPLACE):
@@ -180,13 +188,7 @@ def rename_new(source: DirEntryRef, target: DirEntryRef) -> None:
     # The file system has no exclusive rename. A hard link also fails if the name exists. Without hard links,
     # fall back to a check followed by a rename.
     try:
-        os.link(
-            source.name,
-            target.name,
-            src_dir_fd=source.folder,
-            dst_dir_fd=target.folder,
-            follow_symlinks=False,
-        )
+        hard_link(source, target)
     except FileExistsError:
         raise
     except OSError:
@@ -223,10 +225,15 @@ def _rename(source: DirEntryRef, target: DirEntryRef, flag: int) -> bool:
         source.folder, os.fsencode(source.name), target.folder, os.fsencode(target.name), flag
     ):
         return True
-    code = ctypes.get_errno()
-    if code not in _UNSUPPORTED:
-        raise OSError(code, os.strerror(code), target.name)
+    _raise_errno(_UNSUPPORTED, target.name)
     return False
+
+
+def _raise_errno(ignored: Container[int] = (), name: str | None = None) -> None:
+    """Raise the error of the last failed call to `_libc`, unless it is `ignored`."""
+    code = ctypes.get_errno()
+    if code not in ignored:
+        raise OSError(code, os.strerror(code), name)
 
 
 def reflink(source: int, target: Path) -> bool:
@@ -249,8 +256,7 @@ def sync_file_system(descriptor: int) -> bool:
     if not HAS_SYNCFS:
         return False
     if _libc.syncfs(descriptor):
-        code = ctypes.get_errno()
-        raise OSError(code, os.strerror(code))
+        _raise_errno()
     return True
 
 
@@ -262,6 +268,10 @@ def reserve(descriptor: int, start: int, end: int) -> None:
     if not hasattr(_libc, "fallocate"):
         return
     if _libc.fallocate(descriptor, 0, ctypes.c_longlong(start), ctypes.c_longlong(end - start)):
-        code = ctypes.get_errno()
-        if code not in (*_UNSUPPORTED, errno.ENODEV):
-            raise OSError(code, os.strerror(code))
+        _raise_errno((*_UNSUPPORTED, errno.ENODEV))
+
+
+def write_all(descriptor: int, data: bytes | memoryview, offset: int) -> None:
+    while data:
+        count = os.pwrite(descriptor, data, offset)
+        data, offset = data[count:], offset + count

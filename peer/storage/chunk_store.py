@@ -17,6 +17,7 @@ from cluster.api.durable_files import drop_cache
 from peer.chunks import Chunk, blake3_digest
 from peer.home.records import GroupKey
 from peer.manifest_folder import HASH_GLOB
+from peer.storage.atomic import write_all
 
 
 def chunk_name(group: GroupKey, chunk: Chunk) -> str:
@@ -37,9 +38,7 @@ class ChunkStore:
         try:
             if os.fstat(descriptor).st_size and os.pread(descriptor, len(data), 0) == data:
                 return False
-            written_bytes = 0
-            while written_bytes < len(data):
-                written_bytes += os.pwrite(descriptor, data[written_bytes:], written_bytes)
+            write_all(descriptor, data, 0)
             drop_cache(descriptor)  # This starts writeback.
         finally:
             os.close(descriptor)

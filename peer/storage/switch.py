@@ -13,7 +13,7 @@ import stat
 from collections.abc import Iterator
 from contextlib import suppress
 
-from peer.storage.atomic import DirEntryRef, Tree, exchange, make_folder, rename_new
+from peer.storage.atomic import DirEntryRef, Tree, exchange, hard_link, make_folder, rename_new
 from trimaran.errors import ConflictError, TrimaranError
 
 
@@ -50,13 +50,7 @@ def link_tree(live: Tree, assembled: Tree, top: str) -> Iterator[str]:
 
 def _link(source: DirEntryRef, target: DirEntryRef) -> None:
     try:
-        os.link(
-            source.name,
-            target.name,
-            src_dir_fd=source.folder,
-            dst_dir_fd=target.folder,
-            follow_symlinks=False,
-        )
+        hard_link(source, target)
     except FileNotFoundError:
         pass  # The file was deleted during the walk.
     except OSError as error:

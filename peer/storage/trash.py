@@ -29,7 +29,7 @@ from msgspec.structs import asdict, replace
 from cluster.api.durable_files import sync_folder, sync_open_folder
 from peer.chunks import ChunkList, ChunkListError, buffer_for
 from peer.home.records import GroupKey, WorkingCopy
-from peer.paths import METADATA_FOLDER, PART_BYTES_MAX, base_name, staging_name
+from peer.paths import METADATA_FOLDER, PART_BYTES_MAX, base_name, temporary_name
 from peer.storage import sqlite_files
 from peer.storage.atomic import (
     PROCESS_UMASK,
@@ -294,7 +294,7 @@ class Trash:
 
     def _copy_out(self, row: TrashRow, path: Path, target: DirEntryRef) -> None:
         """Copy an entry from another disk or from its chunks to `path`, which `target` also names. It appears atomically."""
-        source, temporary = location(row), path.with_name(staging_name(secrets.token_hex(12)))
+        source, temporary = location(row), path.with_name(temporary_name())
         try:
             if not os.path.lexists(source):
                 self._assemble(row, temporary)
