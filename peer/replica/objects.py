@@ -6,7 +6,6 @@ The index is rebuilt from the directory at startup, and takes about 400 bytes of
 from __future__ import annotations
 
 import os
-import re
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -24,12 +23,12 @@ from peer.replica.directory import ShareDirectory, ShareRecord, read_records
 from peer.replica.rules import StoredVersion
 from peer.storage.atomic import PROCESS_UMASK, remove_tree
 from peer.storage.index import Signature, TrashReason, disk_bytes
+from peer.storage.staged_files import entries_by_hash
 from peer.storage.store import NO_RESOURCES, Store, open_regular_file
 from peer.storage.threads import OnRead
 from peer.storage.trash import Origin, Trash, location
 
 READ_ONLY: Final = 0o444 & ~PROCESS_UMASK
-_OBJECT_NAME: Final = re.compile("[0-9a-f]{64}")
 
 
 class Trashed(NamedTuple):
@@ -71,14 +70,10 @@ class StoredShare:
     def scan(self) -> dict[bytes, Signature]:
         """Return the signatures of the objects that are on disk now. Blocks. Raises OSError."""
         self.directory.create()
-        signatures = {}
-        with os.scandir(self.directory.objects) as entries:
-            for entry in entries:
-                if _OBJECT_NAME.fullmatch(entry.name):
-                    signatures[bytes.fromhex(entry.name)] = Signature.from_stat(
-                        entry.stat(follow_symlinks=False)
-                    )
-        return signatures
+        return {
+            file_hash: Signature.from_stat(entry.stat(follow_symlinks=False))
+            for file_hash, entry in entries_by_hash(self.directory.objects)
+        }
 
     def save(self) -> None:
         """Write the record durably. Blocks. Raises OSError."""

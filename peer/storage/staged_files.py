@@ -7,13 +7,22 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Set
+from collections.abc import Iterator, Set
 from contextlib import suppress
+from pathlib import Path
 from typing import Final
 
 from peer.home.records import GroupKey
 
-STAGED_NAME: Final = re.compile("[0-9a-f]{64}")
+_HASH_NAME: Final = re.compile("[0-9a-f]{64}")
+
+
+def entries_by_hash(folder: Path | str) -> Iterator[tuple[bytes, os.DirEntry[str]]]:
+    """Yield the entries of a folder that are named by a file hash, each with that hash. Raises OSError."""
+    with os.scandir(folder) as entries:
+        for entry in entries:
+            if _HASH_NAME.fullmatch(entry.name):
+                yield bytes.fromhex(entry.name), entry
 
 
 class StagedFiles:
@@ -29,7 +38,7 @@ class StagedFiles:
         self._sizes[file_hash] = size_bytes
 
     def discard(self, name: str) -> None:
-        if STAGED_NAME.fullmatch(name):
+        if _HASH_NAME.fullmatch(name):
             self._sizes.pop(bytes.fromhex(name), None)
 
     def find(self, wanted: Set[bytes]) -> dict[bytes, int]:
@@ -43,9 +52,8 @@ class StagedFiles:
 
     def _list_folder(self) -> None:
         """Add the files that an earlier download has left. If the disk is unmounted, the next lookup tries again."""
-        with suppress(OSError), os.scandir(self.folder) as entries:
-            for entry in entries:
-                if STAGED_NAME.fullmatch(entry.name):
-                    with suppress(FileNotFoundError):  # A running update has just moved it into place.
-                        self._sizes.setdefault(bytes.fromhex(entry.name), entry.stat().st_size)
+        with suppress(OSError):
+            for file_hash, entry in entries_by_hash(self.folder):
+                with suppress(FileNotFoundError):  # A running update has just moved it into place.
+                    self._sizes.setdefault(file_hash, entry.stat().st_size)
             self._is_listed = True
