@@ -9,9 +9,7 @@ from __future__ import annotations
 
 import os
 import stat
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import suppress
-from pathlib import Path
+from collections.abc import Callable, Mapping
 
 from peer.manifest import Manifest
 from peer.paths import covering_path, is_valid_name
@@ -20,6 +18,7 @@ from peer.replica.objects import READ_ONLY, ObjectStore, StoredShare, Trashed
 from peer.storage.atomic import PROCESS_UMASK, Tree
 from peer.storage.index import BLOCK_BYTES, FOLDER, Signature, is_file, link_target
 from peer.storage.plan import TargetEntry, target_entries
+from peer.storage.switch import walk
 from peer.storage.unsafe_paths import first_unsafe_path, iter_unsafe_paths
 
 
@@ -49,9 +48,8 @@ def materialize(
     unsafe = {f"{name}/{path}" for path in iter_unsafe_paths("", manifest.paths())}
     tree = target_entries(manifest, name)
     size_bytes = _overhead_of(tree)
-    if size_bytes > share.record.plain.size_bytes and not has_space(
-        size_bytes - share.record.plain.size_bytes
-    ):
+    growth_bytes = size_bytes - share.record.plain.size_bytes
+    if growth_bytes > 0 and not has_space(growth_bytes):
         remove_outdated(objects, share, {}, now)
         return PlainFiles(name=name, manifest_id=manifest.id)
     wanted = {path: entry for path, entry in tree.items() if covering_path(path, unsafe) is None}
@@ -82,42 +80,33 @@ def remove_outdated(
     """
     verified = {signature.inode: signature for signature in share.objects.values()}
     up_to_date, local_changes, directories = {}, [], []
-    for path, status in _walk(objects.folder, share.record.plain.name):
-        content = wanted[path].content if path in wanted else b""
-        full_path, signature = objects.folder / path, Signature.from_stat(status)
-        if stat.S_ISDIR(status.st_mode):
-            is_current = content == FOLDER
-        elif stat.S_ISLNK(status.st_mode):
-            is_current = os.readlink(full_path) == link_target(content)  # noqa: PTH115 - Path would normalize it
-        else:
-            is_current = content in share.objects and share.objects[content].inode == signature.inode
+    with Tree(objects.folder) as root:
+        for path, status in walk(root, share.record.plain.name):
+            content = wanted[path].content if path in wanted else b""
+            full_path, signature = objects.folder / path, Signature.from_stat(status)
+            if stat.S_ISDIR(status.st_mode):
+                is_current = content == FOLDER
+            elif stat.S_ISLNK(status.st_mode):
+                is_current = os.readlink(full_path) == link_target(content)  # noqa: PTH115 - Path would normalize it
+            else:
+                is_current = content in share.objects and share.objects[content].inode == signature.inode
 
-        if is_current:
-            up_to_date[path] = stat.S_IMODE(status.st_mode)
-        elif stat.S_ISDIR(status.st_mode):
-            directories.append(full_path)
-        elif stat.S_ISLNK(status.st_mode):
-            full_path.unlink()
-        elif status.st_nlink == 1 or verified.get(signature.inode, signature) != signature:
-            # The file has no other name, or it is an object that was edited in place.
-            local_changes.append(Trashed(str(full_path), os.fsencode(path).decode(errors="replace")))
-        elif not is_file(content):
-            # The file is only an extra hard link, and no other file will replace it.
-            full_path.unlink()
+            if is_current:
+                up_to_date[path] = stat.S_IMODE(status.st_mode)
+            elif stat.S_ISDIR(status.st_mode):
+                directories.append(full_path)
+            elif stat.S_ISLNK(status.st_mode):
+                full_path.unlink()
+            elif status.st_nlink == 1 or verified.get(signature.inode, signature) != signature:
+                # The file has no other name, or it is an object that was edited in place.
+                local_changes.append(Trashed(str(full_path), os.fsencode(path).decode(errors="replace")))
+            elif not is_file(content):
+                # The file is only an extra hard link, and no other file will replace it.
+                full_path.unlink()
     objects.move_to_trash(share, local_changes, now)
-    for directory in directories:
+    for directory in reversed(directories):
         directory.rmdir()
     return up_to_date
-
-
-def _walk(folder: Path, path: str) -> Iterator[tuple[str, os.stat_result]]:
-    """Yield the entries at and below `path` with their `lstat` results. A directory follows its contents."""
-    with suppress(FileNotFoundError):
-        status = os.lstat(f"{folder}/{path}")
-        if stat.S_ISDIR(status.st_mode):
-            for name in os.listdir(f"{folder}/{path}"):  # noqa: PTH208 - faster
-                yield from _walk(folder, f"{path}/{name}")
-        yield path, status
 
 
 def _create(root: Tree, share: StoredShare, path: str, content: bytes) -> None:
