@@ -99,6 +99,7 @@ class ShareDirectory:
         self.objects = self.path / "objects"
         self.lost_and_found = self.path / "lost+found"
         self._manifests = self.path / "manifests"
+        self.manifest_bytes = 0  # The disk space of the saved manifests, once they have been measured.
 
     def object_path(self, file_hash: bytes) -> str:
         return f"{self.objects}/{file_hash.hex()}"
@@ -117,10 +118,10 @@ class ShareDirectory:
     def save_manifest(self, manifest: Manifest) -> None:
         self.create()
         ManifestFolder(self._manifests).save(manifest)
+        self.measure_manifests()
 
-    def manifest_bytes(self) -> int:
-        """Return the disk space of the saved manifests."""
-        return sum(disk_bytes(file.stat().st_size) for file in self._manifests.glob("*"))
+    def measure_manifests(self) -> None:
+        self.manifest_bytes = sum(disk_bytes(file.stat().st_size) for file in self._manifests.glob("*"))
 
     def unsaved_bytes(self, manifest: Manifest) -> int:
         """Return the disk space that `save_manifest` would add."""
@@ -136,6 +137,7 @@ class ShareDirectory:
         for manifest_id in manifest_ids:
             (self._manifests / manifest_id).unlink(missing_ok=True)
         ManifestFolder(self._manifests).delete_unused_pages()
+        self.measure_manifests()
 
 
 def read_owner(folder: Path) -> Owner | None:

@@ -108,7 +108,8 @@ class Inventory:
         """Return the disk space of all shares. Any thread may call this."""
         shares = list(self.shares.values())
         return sum(
-            share.object_bytes + share.manifest_bytes + share.record.plain.size_bytes for share in shares
+            share.object_bytes + share.directory.manifest_bytes + share.record.plain.size_bytes
+            for share in shares
         )
 
     def require_disk_space(self, needed_bytes: int) -> None:
@@ -174,7 +175,7 @@ class Inventory:
                 scrubbed_at=time.time(),
             )
             share = self.shares[listed.file_id] = StoredShare(self.folder, record)
-        await self.on_disk(share.save_manifest, manifest)
+        await self.on_disk(share.directory.save_manifest, manifest)
         _record_version(share.record, listed, response.era, response.revision)
         await self.on_disk(share.save)
         # Any member can publish the manifest of a retired version, and must not get its content back that
@@ -289,7 +290,7 @@ class Inventory:
             # Save the record first, so that after a crash it cannot refer to a deleted manifest.
             share.save()
             needed = {version.manifest_id for version in record.versions}
-            share.delete_manifests({version.manifest_id for version in ended} - needed)
+            share.directory.delete_manifests({version.manifest_id for version in ended} - needed)
 
         await self.on_disk(delete_manifests)
 

@@ -50,7 +50,6 @@ class StoredShare:
         self.directory = ShareDirectory(replica_folder, record.share_id)
         self.objects: dict[bytes, Signature] = {}
         self.object_bytes = 0  # The disk space of `objects`.
-        self.manifest_bytes = 0  # The disk space of its manifests.
 
     def has(self, file_hash: bytes, size_bytes: int) -> bool:
         """Whether an object is present, and not known to be damaged."""
@@ -80,16 +79,6 @@ class StoredShare:
         self.record.object_count = len(self.objects)
         self.directory.save_record(self.record)
 
-    def save_manifest(self, manifest: Manifest) -> None:
-        """Write a manifest durably. Blocks. Raises OSError."""
-        self.directory.save_manifest(manifest)
-        self.manifest_bytes = self.directory.manifest_bytes()
-
-    def delete_manifests(self, manifest_ids: Iterable[str]) -> None:
-        """Delete manifests, and the pages that only they use. Blocks. Raises OSError."""
-        self.directory.delete_manifests(manifest_ids)
-        self.manifest_bytes = self.directory.manifest_bytes()
-
 
 @dataclass(eq=False)
 class ObjectStore:
@@ -117,7 +106,7 @@ class ObjectStore:
     def _open_share(self, record: ShareRecord) -> StoredShare:
         """Index the objects of a share."""
         share = StoredShare(self.folder, record)
-        share.manifest_bytes = share.directory.manifest_bytes()
+        share.directory.measure_manifests()
         signatures, saved_ns = share.scan(), share.directory.index_file.stat().st_mtime_ns
         large = {file_hash for file_hash, found in signatures.items() if found.size_bytes > SMALL_BYTES_MAX}
         # A large object cannot be served without its chunk list, which a new home lacks. A scrub recomputes
@@ -140,7 +129,7 @@ class ObjectStore:
             share.record, share_id=share_id, withdrawn_revision=0, damaged=set(share.record.damaged)
         )
         moved = StoredShare(self.folder, record)
-        moved.manifest_bytes = share.manifest_bytes
+        moved.directory.manifest_bytes = share.directory.manifest_bytes
         share.directory.path.rename(moved.directory.path)
         sync_folder(moved.directory.path.parent)
         for file_hash, signature in list(share.objects.items()):
@@ -244,7 +233,7 @@ class ObjectStore:
         for manifest_id in {version.manifest_id for version in share.record.versions}:
             if share.directory.load_manifest(manifest_id) is None:
                 if (manifest := self._store.manifest(manifest_id)) is not None:
-                    share.save_manifest(manifest)
+                    share.directory.save_manifest(manifest)
                 self.update_completeness(share, manifest_id)
 
     # --- Removing objects ---
