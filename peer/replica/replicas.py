@@ -122,8 +122,6 @@ class Replicas:
         versions = share.record.versions if share is not None else ()
         return any(version.is_whole and version.manifest_id == manifest_id for version in versions)
 
-    # --- Events ---
-
     def _view_changed(self, view: GroupView, share_ids: Collection[int] | None) -> None:
         if (replica := self._all.get(view.key)) is None:
             return
@@ -131,18 +129,6 @@ class Replicas:
             replica.request_full_round()
         for share_id in share_ids or ():
             replica.share_changed(view, share_id)
-
-    def peer_joined(self, group: str, manifest_id: str, *, is_seeder: bool) -> None:
-        if (replica := self.by_group.get(group)) is not None:
-            replica.peer_joined(manifest_id, is_seeder=is_seeder)
-
-    def swarms_changed(self, group: str) -> None:
-        if (replica := self.by_group.get(group)) is not None:
-            replica.swarms_changed()
-
-    def assignments_changed(self, group: str) -> None:
-        if (replica := self.by_group.get(group)) is not None:
-            replica.request_full_round()
 
     # --- Commands ---
 

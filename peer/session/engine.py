@@ -368,13 +368,15 @@ class Engine:
         if peer.peer_id != self.peer_id:
             self.sync.reconciler.swarms_changed(group)
         # The replica also waits for this device to announce what the user has shared here.
-        self.replicas.peer_joined(group, manifest_id, is_seeder=peer.complete)
+        if replica := self.replicas.by_group.get(group):
+            replica.peer_joined(manifest_id, is_seeder=peer.complete)
         for driver in self._drivers(group, manifest_id):
             self.peer_discovery.add_peers(driver, [peer])
 
     def swarms_changed(self, group: str) -> None:
         self.sync.reconciler.swarms_changed(group)
-        self.replicas.swarms_changed(group)
+        if replica := self.replicas.by_group.get(group):
+            replica.swarms_changed()
         for driver in self._drivers(group):
             if not driver.has_source:
                 self.peer_discovery.find(driver, has_updates=True)
@@ -406,7 +408,8 @@ class Engine:
             driver.feed(ev.TokenExpired())
 
     def replicas_changed(self, group: str) -> None:
-        self.replicas.assignments_changed(group)
+        if replica := self.replicas.by_group.get(group):
+            replica.request_full_round()
 
     def group_lost(self, group: str, reason: str) -> None:
         self.agent.leave_group(group, reason)
