@@ -10,7 +10,6 @@ from pathlib import Path
 from typing import Final
 
 import msgspec
-from msgspec.structs import replace
 
 from cluster.api import types as t
 from cluster.api.tasks import TaskSet, cancel_and_wait
@@ -183,10 +182,7 @@ class Replicas:
             namesake.config.is_removed = True  # It belongs to a deleted group of this name.
         await asyncio.to_thread(directory.take_ownership, folder, group, self._agent.peer_id)
         if previous is not None and previous.inventory.folder != folder:
-            rows = await asyncio.to_thread(self._store.index.trash, previous.config.folder)
-            await asyncio.to_thread(
-                self._store.index.put_trash, [replace(row, folder=str(folder)) for row in rows]
-            )
+            await asyncio.to_thread(self._store.index.move_trash, previous.config.folder, str(folder))
         replica = self._new_replica(ReplicaConfig(group=group, folder=str(folder), quota_bytes=quota_bytes))
         await replica.inventory.open()
         self._all[group] = replica
