@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Final, TypeVar
 
 import msgspec
@@ -33,24 +34,17 @@ def write_rate_pause(size_bytes: int) -> float:
     return max(SAVED_SECONDS, size_bytes / SAVED_BYTES_PER_SECOND)
 
 
+@dataclass(eq=False)
 class SavedSetting:
-    """A value that `run_autosave` writes in the background after each `mark_changed`. For the event loop only.
+    """A value that `run_autosave` writes in the background after each `mark_changed`. For the event loop only."""
 
-    `encode` returns the current value as MessagePack. `pause_seconds(size_bytes)` returns the delay after a write of
-    that size, which limits the write rate.
-    """
+    _database: StateDatabase
+    _name: str
+    _encode: Callable[[], bytes]  # Returns the current value as MessagePack.
+    # Returns the delay after a write of this many bytes, which limits the write rate.
+    pause_seconds: Callable[[int], float] = lambda size_bytes: 0.0
 
-    def __init__(
-        self,
-        database: StateDatabase,
-        name: str,
-        encode: Callable[[], bytes],
-        pause_seconds: Callable[[int], float] = lambda size_bytes: 0.0,
-    ) -> None:
-        self._database = database
-        self._name = name
-        self._encode = encode
-        self._pause_seconds = pause_seconds
+    def __post_init__(self) -> None:
         self._changed = asyncio.Event()
         self._saving = asyncio.Lock()
 
@@ -70,7 +64,7 @@ class SavedSetting:
         while True:
             await self._changed.wait()
             size_bytes = await self.save()
-            await asyncio.sleep(RETRY_SECONDS if size_bytes is None else self._pause_seconds(size_bytes))
+            await asyncio.sleep(RETRY_SECONDS if size_bytes is None else self.pause_seconds(size_bytes))
 
     async def save(self) -> int | None:
         """Save the value if it has changed. Return the number of bytes written, or None if the write failed."""
