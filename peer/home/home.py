@@ -56,13 +56,6 @@ UNUSED_SECONDS = 3600.0  # The minimum age at which an unreferenced manifest is 
 class HomeInUseError(ConflictError):
     """Another process has locked the home."""
 
-    def __init__(self, home: Path, pid: str) -> None:
-        super().__init__(
-            f"The home {home} is in use by another process{f' ({pid})' if pid else ''}.",
-            code="home-in-use",
-            hint="Wait for it to exit, or use a different home with --home.",
-        )
-
 
 class Home:
     """A home folder, which is created if it is missing. Call `lock` before changing anything in it."""
@@ -109,7 +102,12 @@ class Home:
         except OSError as error:
             holder = os.pread(descriptor, 32, 0).decode("ascii", "replace").strip()
             os.close(descriptor)
-            raise HomeInUseError(self.folder, f"process {holder}" if holder else "") from error
+            process = f" (process {holder})" if holder else ""
+            raise HomeInUseError(
+                f"The home {self.folder} is in use by another process{process}.",
+                code="home-in-use",
+                hint="Wait for it to exit, or use a different home with --home.",
+            ) from error
         os.ftruncate(descriptor, 0)
         os.pwrite(descriptor, f"{os.getpid()}\n".encode(), 0)
         self._lock, self._lock_count = descriptor, 1

@@ -82,8 +82,7 @@ class Identity:
         self.sign_in = load_sign_in(home.folder)
         self._certificate = self._load_certificate()
         self._sign_in_lock = threading.Lock()
-        self._server_context: ssl.SSLContext | None = None
-        self._client_context: ssl.SSLContext | None = None
+        self._contexts: dict[ContextMaker, ssl.SSLContext] = {}
 
     # --- login ------------------------------------------------------------------------------------
 
@@ -147,8 +146,8 @@ class Identity:
         )
         self._certificate = await asyncio.to_thread(self._load_certificate)
         # The contexts are updated on the event loop. From a thread, a handshake could see a half-loaded chain.
-        for context in (self._server_context, self._client_context):
-            if context is not None and self._ca is not None:
+        if self._ca is not None:
+            for context in self._contexts.values():
                 # After a rotation, only the new chain names the CA that certified the other peers.
                 certificates.trust_cas(context, self._ca, self._home.certificate_file)
                 certificates.load_chain(context, self._home.certificate_file, self._home.key_file)
@@ -159,19 +158,15 @@ class Identity:
         """Return the TLS context for incoming connections, or None without TLS. Raises `TrimaranError` without a
         certificate.
         """
-        if self.insecure:
-            return None
-        if self._server_context is None:
-            self._server_context = self._make_context(certificates.peer_server_context)
-        return self._server_context
+        return None if self.insecure else self._context(certificates.peer_server_context)
 
     def client_context(self) -> ssl.SSLContext:
         """Return the TLS context for connections to other peers. Raises `TrimaranError` without a certificate."""
-        if self._client_context is None:
-            self._client_context = self._make_context(certificates.peer_client_context)
-        return self._client_context
+        return self._context(certificates.peer_client_context)
 
-    def _make_context(self, make: ContextMaker) -> ssl.SSLContext:
+    def _context(self, make: ContextMaker) -> ssl.SSLContext:
+        if make in self._contexts:
+            return self._contexts[make]
         if self._ca is None:
             raise UsageError(
                 "The cluster's CA is not configured, so other peers cannot be authenticated.",
@@ -179,13 +174,14 @@ class Identity:
                 hint="Pass its file with --ca or TRIMARAN_CA.",
             )
         try:
-            return make(self._ca, self._home.certificate_file, self._home.key_file)
+            self._contexts[make] = make(self._ca, self._home.certificate_file, self._home.key_file)
         except certificates.CertificateError as problem:
             raise DeniedError(
                 f"{problem}.",
                 code="no-certificate",
                 hint=f"Log in again while a tracker is reachable: {command_line('login', 'USER')}",
             ) from problem
+        return self._contexts[make]
 
 
 def _seconds_left(certificate: x509.Certificate) -> float:
