@@ -13,7 +13,10 @@ i is in byte i // 8, and the first piece is the most significant bit.
 from __future__ import annotations
 
 import random
+import re
 from collections.abc import Iterable
+from functools import reduce
+from operator import or_
 from typing import Final, TypeAlias
 
 PieceSet: TypeAlias = int
@@ -46,15 +49,8 @@ def mask_from_indices(indices: Iterable[int]) -> PieceSet:
 
 def mask_indices(mask: PieceSet) -> list[int]:
     """Return the piece indices in a set, in ascending order."""
-    if not mask:
-        return []
     digits = bin(mask)[:1:-1]  # Reversed and without "0b", so that `digits[i]` is bit i.
-    indices = []
-    index = digits.find("1")
-    while index >= 0:
-        indices.append(index)
-        index = digits.find("1", index + 1)
-    return indices
+    return [match.start() for match in re.finditer("1", digits)]
 
 
 def without(mask: PieceSet, removed: PieceSet) -> PieceSet:
@@ -138,16 +134,13 @@ class PieceCounts:
 
     def at_least_one(self) -> PieceSet:
         """Return the pieces whose count is not zero."""
-        mask = 0
-        for plane in self._planes:
-            mask |= plane
-        return mask
+        return reduce(or_, self._planes, 0)
 
     def rarest(self, among: PieceSet) -> tuple[int, PieceSet]:
         """Return the lowest count in the non-empty set `among`, and the pieces with that count (the rarest)."""
         # Determine the lowest count bit by bit, from the highest, and drop the pieces that exceed it.
         count, candidates = 0, among
-        for level in range(len(self._planes) - 1, -1, -1):
+        for level in reversed(range(len(self._planes))):
             with_bit = candidates & self._planes[level]
             if with_bit == candidates:
                 count |= 1 << level  # Every candidate has this bit, so the lowest count has it too.

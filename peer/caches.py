@@ -53,14 +53,11 @@ class LruCache(Generic[T]):
     def _insert(self, key: Hashable, value: T) -> None:
         with self._lock:
             self._values[key] = value
-            self._add_parts(value)
+            parts = self._parts_of(value)
+            self._weight += sum(weight for part, weight in parts.items() if part not in self._references)
+            self._references.update(parts.keys())
             while self._weight > self._weight_max and len(self._values) > 1:
                 self._remove_parts(self._values.popitem(last=False)[1])
-
-    def _add_parts(self, value: T) -> None:
-        parts = self._parts_of(value)
-        self._weight += sum(weight for part, weight in parts.items() if part not in self._references)
-        self._references.update(parts.keys())
 
     def _remove_parts(self, value: T) -> None:
         for part, weight in self._parts_of(value).items():

@@ -193,10 +193,6 @@ class ReadCache:
             for segment in list(self._in_memory):
                 self._evict_from_memory(segment)
 
-    def flush(self) -> None:
-        """Wait for all queued disk writes. Blocks."""
-        self._writer.submit(lambda: None).result()
-
     def delete_folder(self) -> None:
         """Delete the disk tier's folder, at startup and on `close`. Blocks."""
         shutil.rmtree(self.folder, ignore_errors=True)

@@ -40,6 +40,11 @@ async def shared(
     return data
 
 
+async def flush_cache(device: Device) -> None:
+    """Wait for the queued disk writes of the read cache."""
+    await asyncio.wrap_future(device.internals.engine.store.cache._writer.submit(lambda: None))
+
+
 async def stat(device: Device, path: str = "hull.bin") -> Entry:
     return await device.files.stat(f"boats/{path}")
 
@@ -133,7 +138,7 @@ async def test_random_reads_agree_with_the_files_while_a_seeder_dies_and_the_cac
     await asyncio.to_thread(agrees)
     await killing
     await settled(cleo)
-    await asyncio.to_thread(cleo.internals.engine.store.cache.flush)
+    await flush_cache(cleo)
     assert cached_bytes(cleo) <= MIB
 
 
@@ -160,7 +165,7 @@ async def test_a_read_fetches_little_extra_and_its_cache_is_not_seeded(
     assert not swarm.have
     assert not await ben.transfers.list() and not ben.internals.session.has_work()
     monkeypatch.setattr("peer.download.readings.IDLE_SECONDS", 0.0)
-    await asyncio.to_thread(engine.store.cache.flush)
+    await flush_cache(ben)
     engine.readings.tidy()
     await until(lambda: not list(engine.drivers))
     assert not list(engine.swarms)
@@ -195,7 +200,7 @@ async def test_an_entry_keeps_its_version_until_that_is_removed(devices: Devices
         await read(ben, replace(entry, group_id=entry.group_id + 1))
     with pytest.raises(NotFoundError):
         await read(ben, replace(entry, manifest_id="ab" * 32))
-    await asyncio.to_thread(ben.internals.engine.store.cache.flush)
+    await flush_cache(ben)
     await ada.rm("boats/keel.bin")
     await until(
         lambda: (
@@ -314,7 +319,7 @@ async def test_a_revocation_ends_a_stream_of_cached_bytes(
     assert await read(ben, entry) == data
     async with aclosing(read_range(ben.internals.host, entry, 0, len(data))) as blocks:
         await anext(blocks)
-        await asyncio.to_thread(ben.internals.engine.store.cache.flush)
+        await flush_cache(ben)
         assert cached_bytes(ben) == len(data)
         path = "/v1/invites/key/ci?group=boats" if has_key else "/v1/groups/boats/members/ben"
         assert (await devices.trackers.call("DELETE", path, login=devices.owner_login)).status == 200
