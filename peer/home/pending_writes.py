@@ -62,7 +62,9 @@ class PendingWrites:
         return await self._write(intent, key, write)
 
     def _saved_key(self, intent: str, body: bytes) -> str | None:
-        key, saved_body = self._database.pending(intent) or ("", None)
+        if (pending := self._database.pending(intent)) is None:
+            return None
+        key, saved_body = pending
         if saved_body != body:
             return None
         # A UUIDv7 starts with a 48-bit Unix time in milliseconds (RFC 9562).

@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from cluster.api.durable_files import drop_cache, sync_folder
-from peer.chunks import SMALL_BYTES_MAX, blake3_digest, chunk_file
+from peer.chunks import SMALL_BYTES_MAX, chunk_file
 from peer.home.records import GroupKey
 from peer.manifest import Manifest
 from peer.paths import is_valid_name
@@ -212,11 +212,8 @@ class ObjectStore:
             with open_regular_file(path, flags=os.O_NOFOLLOW) as descriptor:
                 drop_cache(descriptor)  # Otherwise this would verify the page cache, and not the disk.
                 size_bytes = os.fstat(descriptor).st_size
-                if size_bytes == 0:
-                    return file_hash == blake3_digest(b"")
-                if size_bytes <= SMALL_BYTES_MAX or self._store.index.chunks.hashes_with_chunk_lists(
-                    self._group, [file_hash]
-                ):
+                is_large = size_bytes > SMALL_BYTES_MAX
+                if is_large and self._store.index.chunks.hashes_with_chunk_lists(self._group, [file_hash]):
                     return self._store.has_content(self._group, descriptor, file_hash, size_bytes, on_read)
                 with open(descriptor, "rb", closefd=False) as file:
                     chunks = chunk_file(file, size_bytes, on_read)
@@ -224,7 +221,7 @@ class ObjectStore:
             if error.errno in NO_RESOURCES:
                 raise
             return False
-        if chunks.file_hash == file_hash:
+        if is_large and chunks.file_hash == file_hash:
             self._store.index.chunks.put_chunk_lists(self._group, [chunks])
         return chunks.file_hash == file_hash
 

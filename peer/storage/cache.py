@@ -33,6 +33,7 @@ CACHE_BYTES_MAX: Final = 1 << 30
 DISK_SHARE_MAX: Final = 0.1  # The disk tier's maximum fraction of the space that would be free without it.
 MEMORY_BYTES_MAX: Final = 32 << 20
 CHUNK_BYTES_MIN: Final = 16 << 10  # Smaller chunks are charged this size, which bounds the entry count.
+_NOT_CACHED: Final = (None, 0, 0)  # The location of a chunk that is in no segment.
 
 
 @dataclass(slots=True, eq=False)
@@ -73,7 +74,7 @@ class ReadCache:
         self._writer = ThreadPoolExecutor(1, thread_name_prefix="cache")
 
     def has(self, group: GroupKey, chunk: Chunk) -> bool:
-        segment, _, length = self._locations.get((group, chunk.digest), (None, 0, 0))
+        segment, _, length = self._locations.get((group, chunk.digest), _NOT_CACHED)
         return segment is not None and length == chunk.length
 
     def has_version(self, version: tuple[GroupKey, str]) -> bool:
@@ -140,7 +141,7 @@ class ReadCache:
         """Return a zero-copy view of the longest prefix of `chunks` that is contiguous in memory. It may be
         empty.
         """
-        segment, start, _ = self._locations.get((group, chunks[0].digest), (None, 0, 0))
+        segment, start, _ = self._locations.get((group, chunks[0].digest), _NOT_CACHED)
         if segment is None or (data := segment.data) is None:
             return memoryview(b"")
         end = start
@@ -157,7 +158,7 @@ class ReadCache:
         base, missing = chunks[0].offset, []
         for chunk in chunks:
             with self._lock:
-                segment, offset, length = self._locations.get((group, chunk.digest), (None, 0, 0))
+                segment, offset, length = self._locations.get((group, chunk.digest), _NOT_CACHED)
                 if segment is None or length != chunk.length:
                     missing.append(chunk)
                     continue
@@ -227,7 +228,7 @@ class ReadCache:
             return
         for digest in segment.digests:
             key = segment.version[0], digest
-            indexed_segment, _, _ = self._locations.get(key, (None, 0, 0))
+            indexed_segment, _, _ = self._locations.get(key, _NOT_CACHED)
             if indexed_segment is segment:  # Otherwise the entry was replaced or is already gone.
                 del self._locations[key]
         self._segment_counts[segment.version] -= 1

@@ -107,18 +107,19 @@ def secret_reason(
     With `relative`, the path inside the share, an entry of a directory such as `.ssh` looks secret too.
     `is_link` means that `path` is a symbolic link whose target is shared. `status` is then that of the target.
     """
-    if allowed.match(relative or path.name, is_folder=stat.S_ISDIR(status.st_mode)):
+    relative = relative or path.name
+    if allowed.match(relative, is_folder=stat.S_ISDIR(status.st_mode)):
         return ""
     reason = _own_reason(path, status, relative)
     return _target_reason(path, status) if is_link and not reason else reason
 
 
-def _own_reason(path: Path, status: os.stat_result, relative: str = "") -> str:
+def _own_reason(path: Path, status: os.stat_result, relative: str) -> str:
     """Return why the name or the content of an entry looks secret, or ""."""
     if stat.S_ISDIR(status.st_mode):
-        is_secret = _secrets.match(relative or path.name, is_folder=True)
+        is_secret = _secrets.match(relative, is_folder=True)
         return "folders with this name often contain credentials" if is_secret else ""
-    if _secrets.match(relative or path.name):
+    if _secrets.match(relative):
         return "files with this name often contain credentials"
     with open_regular_file(str(path)) as file:
         start = os.read(file, _SNIFFED_BYTES)
@@ -130,7 +131,7 @@ def _own_reason(path: Path, status: os.stat_result, relative: str = "") -> str:
 def _target_reason(link: Path, status: os.stat_result) -> str:
     """Return why the target of a symbolic link looks secret, or "". `status` is that of the target. Raises OSError."""
     target = link.resolve()
-    if reason := _own_reason(target, status):
+    if reason := _own_reason(target, status, target.name):
         return f"it links to {target}, and {reason}"
     for folder in target.parents:
         if not link.is_relative_to(folder) and _secrets.match(folder.name, is_folder=True):
