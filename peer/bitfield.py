@@ -1,7 +1,5 @@
 """Bitfields of pieces (`PieceSet`) and per-piece availability counts (`PieceCounts`).
 
-The download scheduler, the peer connections and the piece server use these types.
-
 A `PieceSet` is an `int` in which bit i stands for piece i, so `&`, `|` and `~` combine sets without a loop.
 One operation takes 0.1 µs for 4,096 pieces, and 2 to 6 µs for 262,144. By convention, `mask` is a `PieceSet`,
 `pieces` is a piece count, and `index` is one piece. On the wire and on disk, a set is a BEP 3 bitfield: piece
@@ -29,7 +27,6 @@ class BitfieldError(ValueError):
 
 
 def full_mask(pieces: int) -> PieceSet:
-    """Return the set of all pieces."""
     return (1 << pieces) - 1
 
 
@@ -129,7 +126,6 @@ class PieceCounts:
             planes.pop()
 
     def count(self, index: int) -> int:
-        """Return the count of one piece."""
         return sum(((plane >> index) & 1) << level for level, plane in enumerate(self._planes))
 
     def at_least_one(self) -> PieceSet:

@@ -1,8 +1,6 @@
 """A directory-tree view of a manifest: path lookup, symlink resolution, and sorted, searchable listings.
 
-The RPC methods for browsing shares use it. Manifest paths are sorted, so a folder's contents are contiguous
-and are found by binary search. This module does no I/O, but sorting a large folder takes a second, so call it
-in a thread.
+This module does no I/O, but sorting a large folder takes a second, so call it in a thread.
 
 A manifest stores only *leaves* (files, links and empty folders). One leaf can imply 63 parent folders, and
 their paths together can be far larger than the manifest. A listing therefore holds four-byte *rows* instead

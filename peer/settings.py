@@ -1,9 +1,4 @@
-"""The typed settings of the daemon, parsed from `HomeOptions`.
-
-`HomeOptions` holds a home's settings as text, from flags, environment variables and `config.toml`. `peer_settings`
-parses them into `PeerSettings`, which is immutable: the daemon applies new settings, other than rate limits, by
-restarting its transfer engine.
-"""
+"""The typed settings of the daemon. It applies new ones, other than rate limits, by restarting its engine."""
 
 from __future__ import annotations
 
@@ -66,8 +61,6 @@ DEFAULT_TIMINGS = Timings()  # Chaos tests replace it in the daemons that they s
 
 
 class PeerSettings(FrozenStruct):
-    """The parsed settings of one home."""
-
     home: Path
     trackers: tuple[str, ...]  # URLs
     ca: Path | None = None  # The certificate of the cluster's CA.
@@ -79,9 +72,7 @@ class PeerSettings(FrozenStruct):
     advertise: tuple[str, ...] = ()
     up_bytes_per_second: int = 0  # For both rates, 0 means unlimited.
     down_bytes_per_second: int = 0
-    history_bytes: int | None = (
-        None  # The budget of the history store. None is the default, and 0 is unlimited.
-    )
+    history_bytes: int | None = None  # The history store's budget. None is the default, and 0 is unlimited.
     memory_bytes: int = 128 << 20
     compress: Compress = "auto"
     map_port: bool = False  # Whether to ask the router for a port mapping.

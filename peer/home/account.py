@@ -29,8 +29,6 @@ A = TypeVar("A")
 
 @dataclass(frozen=True, slots=True)
 class Account:
-    """A user name, and a tracker client that presents this device's login."""
-
     user: str
     trackers: TrackerClient
     ca: Path | None  # The certificate of the cluster's CA.

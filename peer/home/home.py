@@ -90,9 +90,7 @@ class Home:
             ) from error
 
     def lock(self) -> None:
-        """Take the home's exclusive lock without waiting. Calls nest, and each needs an `unlock`. Raises
-        `HomeInUseError`.
-        """
+        """Lock the home without waiting. Calls nest, and each needs an `unlock`. Raises `HomeInUseError`."""
         if self._lock is not None:
             self._lock_count += 1
             return
@@ -224,9 +222,7 @@ def check_home_account_type(home: Path, user: str) -> None:
 
 
 def record_owner_name(user: str) -> str:
-    """Return the owner name in the home's records. All access keys use one name, so that a new key inherits the
-    records.
-    """
+    """Return the owner name in the home's records. Access keys share one, so that a new key inherits them."""
     return ANY_KEY if is_key_user(user) else user
 
 
@@ -245,7 +241,6 @@ def load_cluster(home: Path) -> HomeCluster | None:
 
 
 def has_signed_in(home: Path) -> bool:
-    """Return whether a user has ever logged in on this home."""
     return (home / _CLUSTER_FILE).exists()
 
 

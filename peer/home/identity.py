@@ -1,10 +1,7 @@
 """The identity of a device: its private key, its certificate and its login.
 
 `Identity` stores all three in the home, builds the engine's mutual TLS contexts, and computes when a renewal is due.
-The tracker agent requests the renewals. The peer id is derived from the public key.
-
-The certificate, issued by the trackers, authenticates the device to other peers. `SignIn` records the user who is
-logged in. With `insecure`, there is no TLS and no certificate.
+With `insecure`, there is no TLS and no certificate.
 
 A home that turns out to be a clone of another stages a new identity in `Home.next_identity`.
 """
@@ -155,9 +152,7 @@ class Identity:
     # --- TLS contexts ---------------------------------------------------------------------------
 
     def server_context(self) -> ssl.SSLContext | None:
-        """Return the TLS context for incoming connections, or None without TLS. Raises `TrimaranError` without a
-        certificate.
-        """
+        """Return the context for incoming connections, or None without TLS. Raises as `client_context` does."""
         return None if self.insecure else self._context(certificates.peer_server_context)
 
     def client_context(self) -> ssl.SSLContext:

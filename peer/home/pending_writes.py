@@ -4,8 +4,8 @@
 command after a crash or a timeout, the write reuses the key, and the trackers return the original response instead of
 applying the write again.
 
-This relies on the trackers' idempotency cache, which stores each write's result under its key. The key is deleted
-("settled") only after a success or a rejection. A retry that fails to connect says nothing about earlier attempts.
+The key is deleted ("settled") only after a success or a rejection. A retry that fails to connect says nothing about
+earlier attempts.
 """
 
 from __future__ import annotations

@@ -1,10 +1,7 @@
-"""`SavedSetting`: write-behind persistence of one value in the state database.
+"""`SavedSetting`: write-behind persistence of one named blob in the state database.
 
-The tracker cache, the saved tokens and the sync state use it. Changes are coalesced, and a write that fails on a full
-disk is retried later.
-
-The state database is the device's SQLite file, and a *setting* is one named blob in it. A crash loses the
-changes since the last write, so call `save` where a change must be durable, and at shutdown.
+Changes are coalesced, and a write that fails on a full disk is retried later. A crash loses the changes since the
+last write, so call `save` where a change must be durable, and at shutdown.
 """
 
 from __future__ import annotations
@@ -56,7 +53,6 @@ class SavedSetting:
             return None
 
     def mark_changed(self) -> None:
-        """Report that the content has changed, so that it is saved soon."""
         self._changed.set()
 
     async def run_autosave(self) -> None:

@@ -1,10 +1,4 @@
-"""Writes a home's settings file, `config.toml`, preserving the user's formatting and comments.
-
-`HomeOptions` are the settings in effect, which flags and environment variables may override. A home belongs to one
-tracker cluster, identified by its CA certificate. Three functions save tracker addresses: `save_trackers` only the
-first time, `replace_trackers` only later and without checking the cluster, and `save_new_addresses` after checking
-that the cluster is the same.
-"""
+"""Writes a home's settings file, `config.toml`, preserving the user's formatting and comments."""
 
 from __future__ import annotations
 
@@ -51,7 +45,7 @@ def save_trackers(options: HomeOptions) -> Path | None:
 
 
 def replace_trackers(options: HomeOptions) -> None:
-    """Overwrite the tracker addresses in the settings file, if it lists any."""
+    """Overwrite the tracker addresses in the settings file, if it lists any, without checking the cluster."""
     if "trackers" in saved_settings(options.home_folder):
         save_settings(options.home_folder, trackers=list(options.tracker_urls))
 

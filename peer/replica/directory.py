@@ -91,8 +91,6 @@ class ShareRecord(Struct, kw_only=True):
 
 
 class ShareDirectory:
-    """The files of one share in a replica's directory."""
-
     def __init__(self, replica_folder: Path, share_id: int) -> None:
         self.path = replica_folder / SHARES / str(share_id)
         self.index_file = self.path / "index.json"
@@ -166,10 +164,7 @@ def is_empty(folder: Path) -> bool:
 
 
 def take_ownership(folder: Path, group: GroupKey, peer_id: str) -> None:
-    """Create a replica's directory, or adopt an existing one.
-
-    Raises TrimaranError if another user owns it.
-    """
+    """Create a replica's directory, or adopt one. Raises TrimaranError if another user owns it."""
     folder.mkdir(parents=True, exist_ok=True)
     previous_owner = read_owner(folder)
     make_trash(folder)
@@ -185,16 +180,12 @@ def take_ownership(folder: Path, group: GroupKey, peer_id: str) -> None:
 
 
 def read_records(folder: Path) -> list[ShareRecord]:
-    """Return the records of all shares.
-
-    A share whose index is missing or corrupt is skipped, and keeps its files.
-    """
+    """Return the records of all shares. One with a missing or corrupt index is skipped, and keeps its files."""
     records = []
     for index_file in (folder / SHARES).glob("*/index.json"):
         try:
             record = msgspec.json.decode(index_file.read_bytes(), type=ShareRecord)
-            # The directory name is authoritative, because `ObjectStore.reassign` changes a share's id by
-            # renaming the directory.
+            # The directory's name is authoritative, because `ObjectStore.reassign` only renames it.
             record.share_id = int(index_file.parent.name)
             records.append(record)
         except (OSError, ValueError) as error:

@@ -1,7 +1,5 @@
 """Downloads versions into a replica, within its quota.
 
-The peer's download queue decides in which order they run.
-
 The versions of a share have most of their files in common, so downloading all of them at once would fetch
 those files many times. A share therefore has *lanes*, each with one download at a time and its own staging
 directory. Every author has one lane for the current version and one for earlier versions, so that nobody can
@@ -54,8 +52,7 @@ log = logging.getLogger("trimaran.peer.replica")
 # The most jobs for one author's versions, including stalled and queued ones. This bounds tasks and claims.
 JOBS_PER_AUTHOR_MAX: Final = 32
 NO_SEEDER_RETRY_FACTOR: Final = 60  # A version that no peer has whole is retried this many times less often.
-# A download waits for another one that fetches the same files, for as long as those files would take at this
-# rate.
+# A download waits for another one that fetches the same files, for as long as they would take at this rate.
 OVERLAP_BYTES_PER_SECOND: Final = 100_000
 OVERLAP_CHECK_SECONDS: Final = 0.25  # How often a job compares its files with those of other downloads.
 EXPRESS_FILE_BYTES: Final = 1 << 20  # An express job fetches only files below this size.
@@ -75,8 +72,6 @@ TOO_MANY_VERSIONS: Final = Problem(
 
 
 class Job(Struct, kw_only=True, eq=False):
-    """The download of one version."""
-
     version: t.FileView
     head: t.FileView  # The newest version of the share when the job was planned.
     first: int  # The first version number that the replica's claim covers.
@@ -95,8 +90,6 @@ class Job(Struct, kw_only=True, eq=False):
 
 
 class Failure(NamedTuple):
-    """Why the last download of a version failed."""
-
     name: str
     problem: Problem
     retry_at: float  # Monotonic time.
@@ -104,10 +97,7 @@ class Failure(NamedTuple):
 
 @dataclass(eq=False)
 class ReplicaDownloads:
-    """Plans and runs the downloads of one replica, and tracks their failures and reserved space.
-
-    Use only from the event loop.
-    """
+    """Plans and runs the downloads of one replica. Use only from the event loop."""
 
     _agent: TrackerAgent
     _store: Store
@@ -257,10 +247,7 @@ class ReplicaDownloads:
         return self._inventory.share_bytes() + total_used_bytes(self._trash.rows(self._inventory.folder))
 
     def _available_bytes(self) -> int:
-        """Return the space that is free on the disk and within the quota, or that the trash can give up.
-
-        Blocks.
-        """
+        """Return the space that is free on the disk and within the quota, or evictable from the trash. Blocks."""
         trash, folder = self._trash, self._inventory.folder
         free_bytes = free_disk_bytes(shutil.disk_usage(folder), keeps_reserve=True)
         if quota_bytes := self._inventory.quota_bytes:

@@ -90,10 +90,7 @@ def export_version(
 
 
 def _write_version(directory: ShareDirectory, manifest: Manifest, output: Path) -> list[str]:
-    """Write all entries without following symbolic links.
-
-    Return the paths of the missing and corrupt files.
-    """
+    """Write all entries without following symlinks, and return the paths of missing and corrupt files."""
     folder_mode, damaged = 0o777 & ~PROCESS_UMASK, []
     if manifest.kind == "folder":
         output.mkdir()

@@ -179,8 +179,7 @@ class Inventory:
         _record_version(share.record, listed, response.era, response.revision)
         await self.on_disk(share.save)
         # Any member can publish the manifest of a retired version, and must not get its content back that
-        # way. So the trash is used only if this author wrote all retired versions, and had their content
-        # anyway.
+        # way. So the trash is used only if this author wrote all retired versions.
         author = listed.sole_author if head.withdrawn_revision else listed.shared_by
         if share.record.retired_authors <= {author}:
             await self.on_disk(self.objects.recover_from_trash, share, manifest)
@@ -231,10 +230,9 @@ class Inventory:
     async def reconcile(
         self, share: StoredShare, assignment: t.AssignmentView, response: t.AssignmentsResponse
     ) -> LocalShareState:
-        """Update a stored share to match the history that the trackers list, and return its local state.
+        """Update a stored share, its plain files and its offers to match the trackers' history.
 
-        Unlisted versions are either marked as orphaned or retired. The plain files and offers are updated
-        too.
+        Unlisted versions are either marked as orphaned or retired.
         """
         record, head = share.record, assignment.versions[-1]
         record_before = msgspec.json.encode(record)
@@ -310,10 +308,7 @@ class Inventory:
     # --- Plain files ---
 
     async def _update_plain_files(self, share: StoredShare) -> None:
-        """Show the newest listed version that has arrived.
-
-        A damaged version stays as it is until it is repaired.
-        """
+        """Show the newest listed version that has arrived. A damaged one stays as it is until it is repaired."""
         record = share.record
         if record.released_at is not None or record.plain.name not in ("", record.name):
             await self._hide(share)
@@ -420,8 +415,7 @@ class Inventory:
                 for version in record.versions:
                     version.is_orphaned |= version.number > removal.version
             elif record.removed_era != removed.era:
-                # The trackers were restored and do not know the deletion, so the retention period no longer
-                # runs.
+                # The restored trackers do not know the deletion, so the retention period stops.
                 record.removed_at = None
             record.is_orphaned = removal is None
             # `removed_at` was taken from the later clock and is compared with the earlier one, so that a

@@ -32,8 +32,6 @@ READ_ONLY: Final = 0o444 & ~PROCESS_UMASK
 
 
 class Trashed(NamedTuple):
-    """A file to move to the trash."""
-
     source: str  # Its absolute path.
     path: str  # The path that `trash list` shows, relative to the replica's directory.
     reason: TrashReason = TrashReason.CHANGED
@@ -104,13 +102,11 @@ class ObjectStore:
         return [self._open_share(record) for record in read_records(self.folder)]
 
     def _open_share(self, record: ShareRecord) -> StoredShare:
-        """Index the objects of a share."""
         share = StoredShare(self.folder, record)
         share.directory.measure_manifests()
         signatures, saved_ns = share.scan(), share.directory.index_file.stat().st_mtime_ns
         large = {file_hash for file_hash, found in signatures.items() if found.size_bytes > SMALL_BYTES_MAX}
-        # A large object cannot be served without its chunk list, which a new home lacks. A scrub recomputes
-        # the list.
+        # A large object cannot be served without its chunk list, which a new home lacks until a scrub.
         if without_list := large - self._store.index.chunks.hashes_with_chunk_lists(self._group, large):
             record.damaged |= without_list
             record.scrubbed_at, record.scrub_position = 0.0, b""
@@ -204,10 +200,7 @@ class ObjectStore:
     # --- Verification ---
 
     def is_intact(self, path: str, file_hash: bytes, on_read: OnRead = lambda count: None) -> bool:
-        """Read a file from the disk, and return whether it has this hash.
-
-        Saves its chunk list if the home lacks it.
-        """
+        """Read a file from the disk, and return whether it has this hash. Saves a missing chunk list."""
         try:
             with open_regular_file(path, flags=os.O_NOFOLLOW) as descriptor:
                 drop_cache(descriptor)  # Otherwise this would verify the page cache, and not the disk.

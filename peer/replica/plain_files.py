@@ -110,10 +110,7 @@ def remove_outdated(
 
 
 def _create(root: Tree, share: StoredShare, path: str, content: bytes) -> None:
-    """Create a directory or a symbolic link, or create or replace a hard link to an object.
-
-    Raises OSError.
-    """
+    """Create a directory or a symlink, or create or replace a hard link to an object. Raises OSError."""
     entry = root.at(path)
     if content == FOLDER:
         os.mkdir(entry.name, dir_fd=entry.folder)

@@ -45,8 +45,7 @@ log = logging.getLogger("trimaran.peer.replica")
 DEBOUNCE_SECONDS: Final = 0.1  # Events within this time are handled in one round.
 # The minimum pause before a periodic full round, as a multiple of the last full round's duration.
 PERIODIC_PAUSE_FACTOR: Final = 20
-# The same for a full round that an event requests. The pause is needed because any member can cause such
-# events.
+# The same for a full round that an event requests, because any member can cause such events.
 REQUESTED_PAUSE_FACTOR: Final = 4
 RETRY_SECONDS: Final = 3.0  # The pause after a failed round.
 # The failure codes that a new seeder may resolve.
@@ -229,12 +228,10 @@ class Replica:
                 await self._client.change_claims(self._group_name, own.peer_id, is_stopped=True)
 
     async def _own_listing(self) -> t.ReplicaView | None:
-        """Return this replica as the trackers list it, or None if they do not."""
         replicas = (await self._client.list_replicas(self._group_name)).replicas
         return next((replica for replica in replicas if replica.peer_id == self._agent.peer_id), None)
 
     def _access_problem(self) -> Problem | None:
-        """Return why this device has lost access to the group, or None if it has not."""
         if self._agent.credentials.is_former_group(*self.config.group):
             return GROUP_REPLACED
         if self._agent.credentials.login_error is not None:
@@ -249,10 +246,7 @@ class Replica:
         return None
 
     async def check_folder(self) -> Problem | None:
-        """Open the directory if it belongs to this replica.
-
-        Otherwise close it, and return why. Raises OSError.
-        """
+        """Open the directory if it belongs to this replica, or else close it and return why. Raises OSError."""
         inventory, folder = self.inventory, self.inventory.folder
         owner, problem = None, None
         try:
@@ -295,7 +289,6 @@ class Replica:
         return None
 
     def _take_dirty(self) -> set[str]:
-        """Return and reset the names of the shares that need attention."""
         names, self._dirty = self._dirty, set()
         sources = dict.fromkeys(self._awaited, True) if self._has_unknown_sources else self._new_sources
         self._new_sources, self._has_unknown_sources = {}, False
@@ -339,8 +332,7 @@ class Replica:
     async def _reconcile_all(self) -> None:
         """Run a full round: handle deleted and orphaned shares, then all listed shares, smallest first."""
         inventory, downloads = self.inventory, self.downloads
-        # The order matters: a share that is restored between the two requests must not be missing from both
-        # lists.
+        # In this order, a share that is restored between the two requests is not missing from both lists.
         removed = await self._client.list_removed(self._group_name)
         heads = (await self._client.list_files(self._group_name)).files
         listed_ids = {head.file_id for head in heads}
@@ -380,8 +372,7 @@ class Replica:
     async def _reconcile_shares(self, names: list[str]) -> t.AssignmentsResponse:
         """Fetch the assignments of the named shares in batches, act on them, and return the last response.
 
-        One request is sent even if `names` is empty, because the response also carries the cluster's
-        timeouts.
+        One request is sent even if `names` is empty, because the response has the cluster's timeouts.
         """
         while True:
             batch = names[:CLAIMS_PER_REQUEST_MAX]

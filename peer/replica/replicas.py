@@ -56,7 +56,7 @@ def saved_replica_reports(database: StateDatabase, user: str) -> list[LocalRepli
 
 @dataclass(eq=False)
 class Replicas:
-    """Manages the replicas on this device, and implements the commands that change them.
+    """Manages the replicas on this device.
 
     The replicas serve content after `load`, and reconcile between `start` and `stop`. Commands raise
     `TrimaranError` and `OSError`. Use only from the event loop.
@@ -172,10 +172,7 @@ class Replicas:
             )
 
     async def add(self, group: GroupKey, folder: Path, quota_bytes: int) -> LocalReplica:
-        """Start a replica in a directory that `check_folder` has accepted.
-
-        The trackers know the replica already.
-        """
+        """Start a replica that the trackers already know, in a directory that `check_folder` has accepted."""
         previous = self._all.get(group)
         await cancel_and_wait(self._loops.pop(group.name, None))
         if (namesake := self.by_group.get(group.name)) is not None and namesake is not previous:
@@ -235,10 +232,7 @@ class Replicas:
     # --- Orphans ---
 
     def _find_orphan(self, group: str, name: str) -> StoredShare:
-        """Return a share with this name that has orphaned versions.
-
-        Raises `NotFoundError` if there is none.
-        """
+        """Return a share with this name that has orphaned versions. Raises `NotFoundError`."""
         for share in self._shares_named(group, name):
             if share.record.orphaned_versions():
                 return share

@@ -30,8 +30,7 @@ class StoredVersion(Struct, kw_only=True):
     was_whole: bool = False  # It has been whole at some time, even if it is damaged now.
     is_orphaned: bool = False  # The trackers have lost it, as after a restore from a snapshot.
     is_purged: bool = False  # It was orphaned, and the user has purged it.
-    # Whether the version was short-lived, so that it may leave the trash early. None until it has a
-    # successor.
+    # The version was short-lived, so it may leave the trash early. None until it has a successor.
     is_intermediate: bool | None = None
 
     def is_same(self, listed: t.FileView) -> bool:
@@ -44,8 +43,6 @@ class StoredVersion(Struct, kw_only=True):
 
 
 class LocalShareState(FrozenStruct):
-    """What a replica has of a share."""
-
     exists: bool = False  # The replica has a record of the share.
     whole: Container[str] = ()  # The ids of the manifests of which it has every file.
     was_whole: Container[str] = ()  # The same, including versions that have been damaged since.

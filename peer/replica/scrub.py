@@ -36,10 +36,7 @@ _Results = dict[bytes, tuple[Signature | None, bool]]
 
 @dataclass(eq=False)
 class Scrubber:
-    """Verifies the objects of one replica, and records the results in its inventory.
-
-    Use only from the event loop.
-    """
+    """Verifies the objects of one replica. Use only from the event loop."""
 
     _timings: Timings
     _file_threads: FileThreads
@@ -55,10 +52,7 @@ class Scrubber:
             await asyncio.sleep(CHECK_PAUSE_FACTOR * scan_seconds)
 
     async def check(self) -> float:
-        """Verify the objects that look different or failed a read.
-
-        Return the CPU time of the search, in seconds.
-        """
+        """Verify the objects that look different or failed a read. Return the search's CPU time in seconds."""
         inventory, scan_seconds = self._inventory, 0.0
         suspects, inventory.suspects = inventory.suspects, set()
 
@@ -91,8 +85,7 @@ class Scrubber:
         """Scrub each share once a month, until cancelled."""
         while True:
             for share in sorted(self._inventory.shares.values(), key=lambda share: share.record.scrubbed_at):
-                # With `abs`, a time far in the future, which a wrong clock may have saved, also triggers a
-                # scrub.
+                # A wrong clock may have saved a time far in the future, which also triggers a scrub.
                 if abs(time.time() - share.record.scrubbed_at) > SCRUB_INTERVAL_SECONDS:
                     try:
                         # A `scrubbed_at` of 0 means that chunk lists are missing. The affected objects count

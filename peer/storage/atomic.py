@@ -250,9 +250,7 @@ def reflink(source: int, target: Path) -> bool:
 
 
 def sync_file_system(descriptor: int) -> bool:
-    """Flush the whole file system of an open file with syncfs(2). Return False if unsupported. Raises
-    OSError.
-    """
+    """Flush the file system of an open file with syncfs(2). Return False if unsupported. Raises OSError."""
     if not HAS_SYNCFS:
         return False
     if _libc.syncfs(descriptor):

@@ -1,5 +1,4 @@
-"""A two-tier (memory and disk) cache of chunks that were fetched for streaming reads, outside any working
-copy.
+"""A two-tier (memory and disk) cache of chunks that were fetched for streaming reads.
 
 The chunks of one response form a *segment*, the unit of eviction. A segment enters memory first, and a
 background thread writes it to a `ChunkStore`, so a slow or full disk never blocks a reader. The memory
@@ -138,9 +137,7 @@ class ReadCache:
                 self._delete([segment])
 
     def in_memory(self, group: GroupKey, chunks: Sequence[Chunk]) -> memoryview:
-        """Return a zero-copy view of the longest prefix of `chunks` that is contiguous in memory. It may be
-        empty.
-        """
+        """Return a zero-copy view of the longest prefix of `chunks` that is contiguous in memory, if any."""
         segment, start, _ = self._locations.get((group, chunks[0].digest), _NOT_CACHED)
         if segment is None or (data := segment.data) is None:
             return memoryview(b"")
@@ -152,9 +149,7 @@ class ReadCache:
         return data[start:end]
 
     def read(self, group: GroupKey, chunks: Sequence[Chunk], buffer: memoryview) -> list[Chunk]:
-        """Copy cached chunks into `buffer`, which starts at the first chunk's offset. Return the misses.
-        Blocks.
-        """
+        """Copy cached chunks into `buffer`, which starts at the first chunk. Return the misses. Blocks."""
         base, missing = chunks[0].offset, []
         for chunk in chunks:
             with self._lock:
@@ -189,7 +184,6 @@ class ReadCache:
         self._submit(self._delete, dropped)
 
     def release_memory(self) -> None:
-        """Evict all segments from the memory tier."""
         with self._lock:
             for segment in list(self._in_memory):
                 self._evict_from_memory(segment)
@@ -240,8 +234,6 @@ class ReadCache:
 
 
 def _drop_page_cache(segment: _Segment) -> None:
-    """Drop a segment's file from the OS page cache. Reusing pages is much faster than filling all free
-    memory.
-    """
+    """Drop a segment's file from the page cache. Reusing pages is much faster than filling free memory."""
     with segment.path.open("rb", buffering=0) as file:
         drop_cache(file.fileno())

@@ -115,7 +115,6 @@ def secret_reason(
 
 
 def _own_reason(path: Path, status: os.stat_result, relative: str) -> str:
-    """Return why the name or the content of an entry looks secret, or ""."""
     if stat.S_ISDIR(status.st_mode):
         is_secret = _secrets.match(relative, is_folder=True)
         return "folders with this name often contain credentials" if is_secret else ""

@@ -120,7 +120,6 @@ def stored_path(row: TrashRow) -> str:
 
 
 def location(row: TrashRow) -> Path:
-    """Return the absolute path of a trash entry."""
     return Path(trash_root(row), TRASH, row.stored)
 
 
@@ -140,7 +139,6 @@ def was_modified(row: TrashRow, now: Signature) -> bool:
 
 
 def total_used_bytes(rows: Iterable[TrashRow]) -> int:
-    """Return the disk space that these entries take."""
     return sum(row.used_bytes for row in rows)
 
 
@@ -172,9 +170,7 @@ class Trash:
         self._busy: Counter[str] = Counter()
         self._busy_lock = threading.Lock()
         self._release_lock = threading.Lock()  # Keeps `rows` from taking an absorbed file for a deleted one.
-        self.on_changed: Callable[[], object] = lambda: (
-            None
-        )  # Any thread calls this after entries have arrived.
+        self.on_changed: Callable[[], object] = lambda: None  # Any thread calls this after entries arrive.
 
     def rows(self, folder: Path | None = None) -> list[TrashRow]:
         """Return the entries, oldest first, after reconciling the index with manual deletions and edits."""
