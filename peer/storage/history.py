@@ -41,7 +41,7 @@ from peer.storage.eviction import ENTRIES_MAX, most_valuable_first, unabsorbable
 from peer.storage.index import FileStatus, Row, TrashReason, TrashRow, disk_bytes
 from peer.storage.store import Store, open_in_copy, open_regular_file
 from peer.storage.threads import OnRead
-from peer.storage.trash import Origin, Trash, as_snapshot, is_idle, location, open_entry
+from peer.storage.trash import Origin, Trash, as_snapshot, is_idle, is_in_trash, open_entry
 
 DEFAULT_BUDGET_BYTES_MAX: Final = 10 << 30
 BATCH_FILES: Final = 500
@@ -200,7 +200,7 @@ class History:
         if not frees_home:
             with suppress(OSError):
                 self.absorb(trash)
-            needed_bytes -= sum(row.used_bytes for row in trash if not os.path.lexists(location(row)))
+            needed_bytes -= sum(row.used_bytes for row in trash if not is_in_trash(row))
         if needed_bytes <= 0:
             return 0
         whole = self._trash.evictable_rows(trash)

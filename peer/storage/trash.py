@@ -123,6 +123,11 @@ def location(row: TrashRow) -> Path:
     return Path(trash_root(row), TRASH, row.stored)
 
 
+def is_in_trash(row: TrashRow) -> bool:
+    """Whether an entry is at its `location`. It is not before an update has moved it there, or once it is absorbed."""
+    return os.path.lexists(location(row))
+
+
 def open_entry(row: TrashRow) -> AbstractContextManager[int]:
     """Open a whole file in the trash for reading, without following a symlink. Raises OSError."""
     return open_regular_file(str(location(row)), flags=os.O_NOFOLLOW)
@@ -245,14 +250,10 @@ class Trash:
 
     def delete(self, rows: Iterable[TrashRow]) -> list[TrashRow]:
         """Permanently delete entries, and return them. Those that a running update has yet to move are skipped."""
-        rows = [
-            row
-            for row in rows
-            if row.is_chunked or not self._busy[row.folder] or os.path.lexists(location(row))
-        ]
+        rows = [row for row in rows if row.is_chunked or not self._busy[row.folder] or is_in_trash(row)]
         for row in rows:
             _remove_stored(row)
-        deleted = [row for row in rows if not os.path.lexists(location(row))]
+        deleted = [row for row in rows if not is_in_trash(row)]
         self._index.delete_trash(deleted)
         self._on_deleted(deleted)
         return deleted
@@ -272,7 +273,7 @@ class Trash:
         with Tree(folder) as tree:
             try:
                 target = tree.at(path, folder_mode=0o777 & ~PROCESS_UMASK)
-                if os.path.lexists(location(row)):
+                if is_in_trash(row):
                     with Tree(location(row).parent) as trash:
                         rename_new(DirEntryRef(trash.root, location(row).name), target)
                 else:
@@ -343,7 +344,7 @@ class Trash:
                     present_bytes = Path(row.folder, row.path).lstat().st_size
                     if row.reason is not TrashReason.REPLACED or 2 * present_bytes < row.size_bytes:
                         continue
-                if os.path.lexists(location(row)):
+                if is_in_trash(row):
                     evictable.append(row)
         return evictable
 
@@ -359,7 +360,7 @@ class Trash:
 
     def _is_intact(self, row: TrashRow) -> bool:
         """Whether deleting an entry loses only published content. A file that differs becomes a local change."""
-        if row.is_chunked and not os.path.lexists(location(row)):
+        if row.is_chunked and not is_in_trash(row):
             return True
         with suppress(OSError), open_entry(row) as file:
             if self._store.has_content(row.group, file, row.content, row.size_bytes):
