@@ -85,9 +85,11 @@ class TrackerAgent:
         self.is_outage_confirmed = False
         self.permissions = rights = SavedPermissions(database, user, authorizer)
         self.cache = TrackerCache(database, user)
-        self.views = GroupViews(client, database, user, self._tasks.start)
+        self.views = GroupViews(client, database, user, self._tasks)
         self.swarm_listeners = SwarmListeners()
-        self.credentials = Credentials(client, identity, rights, clock, events, self._tasks.start, timings)
+        self.credentials = Credentials(
+            client, identity, rights, clock, events, self._tasks, timings.certify_seconds
+        )
         self.announcer = Announcer(
             client, identity.peer_id, self.credentials, events, self._on_tracker_response
         )
@@ -106,7 +108,7 @@ class TrackerAgent:
             self.announcer,
             events,
             self._on_tracker_response,
-            self._tasks.start,
+            self._tasks,
         )
         self._saved_settings = (rights.setting, self.cache.setting, self.views.setting)
         for group in rights.tokens:

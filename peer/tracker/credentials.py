@@ -13,15 +13,16 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Callable, Coroutine, Iterable
-from typing import Any, Final
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import Final
 
 from cluster.api.certificates import CertificateError
+from cluster.api.tasks import TaskSet
 from cluster.client.errors import TrackerError
 from peer.errors import is_rejection, translate_tracker_error
 from peer.home.identity import Identity
 from peer.home.records import GroupKey
-from peer.settings import Timings
 from peer.swarm.cluster_clock import ClusterClock
 from peer.tracker.events import TrackerEvents
 from peer.tracker.saved_permissions import SavedPermissions, SavedToken
@@ -39,28 +40,19 @@ TOKEN_AGE_MS_MAX: Final = 15 * 60_000
 NOT_A_MEMBER: Final = "this user is no longer a member of the group"
 
 
+@dataclass(eq=False)
 class Credentials:
-    """The credentials of one peer. Use only from the event loop.
+    """The credentials of one peer. Use only from the event loop."""
 
-    `run_in_background` must start a task that is cancelled when the peer stops.
-    """
+    _client: Trackers
+    _identity: Identity
+    _rights: SavedPermissions
+    _clock: ClusterClock
+    _events: TrackerEvents
+    _tasks: TaskSet
+    _certify_seconds: float  # The minimum interval between scheduled certificate requests.
 
-    def __init__(
-        self,
-        client: Trackers,
-        identity: Identity,
-        rights: SavedPermissions,
-        clock: ClusterClock,
-        events: TrackerEvents,
-        run_in_background: Callable[[Coroutine[Any, Any, None]], object],
-        timings: Timings,
-    ) -> None:
-        self._client = client
-        self._identity = identity
-        self._rights = rights
-        self._clock = clock
-        self._events = events
-        self._run_in_background = run_in_background
+    def __post_init__(self) -> None:
         # Groups whose token was issued in this run and needs no early renewal. Removing a group makes its
         # renewal due, while the old token stays in use.
         self._up_to_date: set[str] = set()
@@ -69,7 +61,6 @@ class Credentials:
         self._expired: set[str] = set()  # Groups whose token expiry has been reported to `events`.
         self._renewing: set[str] = set()  # Groups with a renewal in flight.
         self._certify_at = 0.0  # The earliest time of the next certificate request, on the monotonic clock.
-        self._certify_seconds = timings.certify_seconds  # The minimum interval between scheduled requests.
         self.login_error: TrackerError | None = None  # Set once the login has ended.
 
     # --- login ----------------------------------------------------------------------------------
@@ -87,7 +78,7 @@ class Credentials:
             log.warning("the login has ended; log in again to continue sharing")
             self._rights.invalidate()
             self._events.login_ended()
-            self._run_in_background(self._save_login_rejection())
+            self._tasks.start(self._save_login_rejection())
         return True
 
     async def _save_login_rejection(self) -> None:
@@ -255,11 +246,11 @@ class Credentials:
                 self._events.token_expired(group)
             if self.login_error is None and group not in self._renewing and self._is_renewal_due(group):
                 self._renewing.add(group)
-                self._run_in_background(self._try_to_renew_token(group))
+                self._tasks.start(self._try_to_renew_token(group))
         now = time.monotonic()
         if self.login_error is None and now >= self._certify_at and self._identity.renewal_in_seconds() <= 0:
             self._certify_at = now + self._certify_seconds
-            self._run_in_background(self.try_to_certify())
+            self._tasks.start(self.try_to_certify())
 
     def seconds_to_next_expiry(self) -> float:
         """Return the time until the next token expires, or infinity if no token is valid.

@@ -13,15 +13,15 @@ import asyncio
 import itertools
 import logging
 from collections import Counter
-from collections.abc import Callable, Collection, Coroutine, Iterable, Sequence
-from typing import Any, Final, NamedTuple, TypeAlias
+from collections.abc import Callable, Collection, Iterable, Sequence
+from typing import Final, NamedTuple, TypeAlias
 
 import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
 from cluster.api import types as t
-from cluster.api.tasks import cancel_and_wait
+from cluster.api.tasks import TaskSet, cancel_and_wait
 from cluster.client.errors import ApiProblem, TrackerError
 from peer.errors import is_outage
 from peer.home.records import GroupKey
@@ -219,21 +219,12 @@ Subscriber = Callable[[GroupView, Collection[int] | None], None]
 
 
 class GroupViews:
-    """The views of all of a user's groups. Use only from the event loop.
+    """The views of all of a user's groups. Use only from the event loop."""
 
-    `run_in_background` must start a task that is cancelled when the peer stops.
-    """
-
-    def __init__(
-        self,
-        client: Trackers,
-        database: StateDatabase,
-        user: str,
-        run_in_background: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]],
-    ) -> None:
+    def __init__(self, client: Trackers, database: StateDatabase, user: str, tasks: TaskSet) -> None:
         self._client = client
         self._user = user
-        self._run_in_background = run_in_background
+        self._tasks = tasks
         self._named = load_views(database, user)  # The group that has each name now.
         self._views = {view.key: view for view in self._named.values()}
         self._lost_reasons: dict[str, str] = {}  # By group name.
@@ -388,7 +379,7 @@ class GroupViews:
         loads = self._loads.setdefault(view.key, {})
         if share_id not in loads and _lacks_history(view, share_id):
             events: list[ShareChange] = []
-            task = self._run_in_background(self._load_history(view, share_id, events))
+            task = self._tasks.start(self._load_history(view, share_id, events))
             loads[share_id] = _HistoryLoad(task, events)
 
     async def _load_history(self, view: GroupView, share_id: int, events: list[ShareChange]) -> None:
