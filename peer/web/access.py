@@ -24,6 +24,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from cluster.api.invite_links import hash_secret
+from peer.caches import evict_oldest
 
 CODE_SECONDS: Final = 600.0
 TOKEN_SECONDS: Final = 30 * 86_400.0
@@ -73,8 +74,7 @@ class WebUiAuth:
             return None
         token = secrets.token_urlsafe(32)
         self._tokens[hash_secret(token)] = validity._replace(expiry=now + TOKEN_SECONDS)
-        if len(self._tokens) > TOKENS_MAX:
-            del self._tokens[next(iter(self._tokens))]
+        evict_oldest(self._tokens, TOKENS_MAX)
         return token
 
     def is_valid(self, token: str) -> bool:
