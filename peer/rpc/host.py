@@ -25,7 +25,8 @@ from peer.errors import translated_errors
 from peer.home.account import Account, signed_in, tracker_client
 from peer.home.home import Home
 from peer.session.engine import Engine
-from peer.session.local import LocalSession, SessionEvents
+from peer.session.events import SessionEvents
+from peer.session.local import LocalSession
 from peer.settings import PeerSettings, peer_settings
 from state_machine.schema.operations import Operation
 from trimaran.client import Client

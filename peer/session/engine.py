@@ -14,8 +14,9 @@ import asyncio
 import errno
 import os
 import socket
-from collections.abc import Callable, Coroutine, Iterator, Sequence
+from collections.abc import Coroutine, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
 from functools import partial
 from typing import Any, TypeVar
 
@@ -34,7 +35,7 @@ from peer.download.queue import DownloadQueue
 from peer.download.readings import Readings
 from peer.download.space import DiskSpace
 from peer.errors import as_sentence, not_signed_in_error
-from peer.home.home import Home, record_owner_name
+from peer.home.home import Home
 from peer.home.identity import Identity
 from peer.home.records import ShareKey, WorkingCopy
 from peer.home.state_db import StateDatabase
@@ -43,6 +44,7 @@ from peer.public_links.server import PublicLinkServer
 from peer.replica.replica import Replica
 from peer.replica.replicas import Replicas
 from peer.router.port_mapping import PortMapping
+from peer.session.events import SessionEvents
 from peer.settings import PeerSettings
 from peer.sharing.cleanup import Cleaner
 from peer.sharing.fetcher import Fetcher, MetadataClient
@@ -72,31 +74,27 @@ from trimaran.reports import Limits
 T = TypeVar("T")
 
 
+@dataclass(eq=False)
 class Engine:
     """The running peer of the logged-in user. Raises `TrimaranError` if no user is logged in.
 
     Call `start` once and `stop` at the end. `LocalSession` creates a new engine for each login or change of settings.
     """
 
-    def __init__(
-        self,
-        settings: PeerSettings,
-        home: Home,
-        database: StateDatabase,
-        identity: Identity,
-        client: Trackers,
-    ) -> None:
+    settings: PeerSettings
+    home: Home
+    database: StateDatabase
+    identity: Identity
+    client: Trackers
+    _events: SessionEvents
+
+    def __post_init__(self) -> None:
+        settings, database, identity = self.settings, self.database, self.identity
         if identity.sign_in is None:
             raise not_signed_in_error()
-        self.settings = settings
         self.timings = settings.timings
-        self.home = home
-        self.database = database
-        self.identity = identity
         self.signed_in_as = identity.sign_in.user
-        self.records_owner = record_owner_name(self.signed_in_as)
         self.peer_id = identity.peer_id
-        self.client = client
         self.swarms = Swarms()
         clock = ClusterClock()
         self.authorizer = Authorizer(wall_ms=clock.now_ms)
@@ -131,7 +129,7 @@ class Engine:
         records: dict[int, WorkingCopy] = {}
         soon = asyncio.get_running_loop().call_soon_threadsafe
         self.store = Store(
-            home,
+            self.home,
             Index(database),
             records,
             lambda copy_id, path: soon(self.sync.scanner.mark_suspect, copy_id, path),
@@ -181,7 +179,7 @@ class Engine:
             threads_per_user=threads // 2,
             store=self.store,
             compress=settings.compress,
-            manifest_file=home.manifest_file,
+            manifest_file=self.home.manifest_file,
             on_lack=self.offers.recheck_pieces,
             connect=self.connections.accept,
             limits_by_network=settings.is_send_link,
@@ -216,8 +214,7 @@ class Engine:
             Replica, agent, store, trash, offers, self.space, self.downloads, self.file_threads
         )
         self.replicas: Replicas = Replicas(agent, store, offers, tasks, new_replica)
-        self.on_login_ended: Callable[[], None] = lambda: None
-        self.on_join_requests: Callable[[], None] = lambda: None
+        agent.announcer.on_announced = self._events.announced
         self._is_resumed = False
         self.listen_address = ""
         self.port_mapping: PortMapping | None = None
@@ -389,10 +386,10 @@ class Engine:
 
     def login_ended(self) -> None:
         self.permissions_changed()
-        self.on_login_ended()
+        self._events.login_rejected(self.agent.credentials.login_error)
 
     def join_requests_changed(self) -> None:
-        self.on_join_requests()
+        self._events.join_requests_changed()
 
     def public_links_allowed(self, group: str, allowed: bool) -> None:
         self.public_links.set_allowed(group, allowed)

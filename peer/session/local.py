@@ -13,10 +13,8 @@ from typing import NamedTuple
 
 from msgspec.structs import asdict, replace
 
-from cluster.api.types import AnnounceResponse
 from cluster.client.address_updates import TRACKERS_PATH
 from cluster.client.client import TrackerClient
-from cluster.client.errors import TrackerError
 from peer.errors import not_signed_in_error
 from peer.home.account import Account
 from peer.home.home import Home, record_owner_name
@@ -25,6 +23,7 @@ from peer.public_links.links import saved_public_links
 from peer.replica.replicas import saved_replica_reports
 from peer.session.accounts import AccountSession
 from peer.session.engine import Engine
+from peer.session.events import SessionEvents
 from peer.settings import PeerSettings
 from peer.sync.status.folders import saved_folder_reports
 from peer.sync.status.transfers import saved_transfer_rows
@@ -39,27 +38,6 @@ from trimaran.reports import (
     SyncFolder,
     Transfer,
 )
-
-
-class SessionEvents:
-    """Callbacks from a session to its `Host`. They do nothing by default."""
-
-    def engine_started(self) -> None: ...
-
-    def join_requests_changed(self) -> None:
-        """The requests to join any group of the user, or this device's request to run a tracker, may have changed."""
-
-    def access_ended(self) -> None:
-        """The user has logged out, or the login was replaced."""
-
-    def login_rejected(self, rejection: TrackerError | None) -> None:
-        """The trackers reject the engine's login. The engine may still be starting."""
-
-    def announced(self, answer: AnnounceResponse) -> None:
-        """A tracker has responded to an announce."""
-
-    async def closing(self) -> None:
-        """The session is closing, and is about to stop the engine."""
 
 
 class PeerStatus(NamedTuple):
@@ -111,12 +89,9 @@ class LocalSession(AccountSession):
         async with self._engine_lock:
             if self.engine is None:
                 trackers = self._trackers_for_engine()
-                engine = Engine(self._settings, self._home, self.database, self.identity, trackers)
-                engine.on_login_ended = lambda: self.events.login_rejected(
-                    engine.agent.credentials.login_error
+                engine = Engine(
+                    self._settings, self._home, self.database, self.identity, trackers, self.events
                 )
-                engine.agent.announcer.on_announced = self.events.announced
-                engine.on_join_requests = self.events.join_requests_changed
                 try:
                     await engine.start(resume=resume)
                 except BaseException:

@@ -26,7 +26,8 @@ from peer.send_links.link import SendLink
 from peer.send_links.peer_search import token_user_name
 from peer.send_links.trackers import SendLinkTrackers
 from peer.session.engine import Engine
-from peer.session.local import LocalSession, SessionEvents
+from peer.session.events import SessionEvents
+from peer.session.local import LocalSession
 from peer.settings import PeerSettings
 from peer.swarm.connection import SwarmConnection
 from peer.tracker.saved_permissions import clear_saved_permissions

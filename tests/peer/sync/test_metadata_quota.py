@@ -415,7 +415,7 @@ async def test_the_bitfields_of_one_publishers_versions_are_limited(
         await mal.publish(f"bait{number}", manifest)
         await ben.until_sync(lambda report, count=number + 1: len(report.skipped) == count)  # type: ignore[misc]
     engine = ben.internals.engine
-    rows = load_offered(engine.database, engine.records_owner)
+    rows = load_offered(engine.database, engine.agent.records_owner)
     assert sum(len(row.have) for row in rows) <= 2 * (128 << 10)
     await ana.share(write(tmp_path, plan="honest") / "plan")
     await arrives(tmp_path / "crew/plan", "honest")
