@@ -77,10 +77,6 @@ class LocalSession(AccountSession):
 
     # --- engine ---------------------------------------------------------------------------------
 
-    @property
-    def listen_address(self) -> str | None:
-        return self.engine.listen_address if self.engine is not None else None
-
     async def start_engine(self, *, resume: bool = False) -> Engine:
         """Return the engine, starting it if necessary. Raises `TrimaranError`.
 
@@ -130,22 +126,20 @@ class LocalSession(AccountSession):
         if settings == previous:
             return
         try:
-            await self._use_settings(settings)
-            if was_running:
-                await self.start_engine(resume=True)
+            await self._use_settings(settings, starts_engine=was_running)
         except TrimaranError:
-            await self._use_settings(previous)
-            if was_running:
-                await self.start_engine(resume=True)
+            await self._use_settings(previous, starts_engine=was_running)
             raise
 
-    async def _use_settings(self, settings: PeerSettings) -> None:
+    async def _use_settings(self, settings: PeerSettings, *, starts_engine: bool) -> None:
         async with self._engine_lock:
             await self._stop_engine()
             self.identity = Identity(self._home, settings.ca, insecure=settings.insecure)
             client, self._client, self._settings = self._client, None, settings
             if client is not None:
                 await client.close()
+        if starts_engine:
+            await self.start_engine(resume=True)
 
     async def use_next_identity(self) -> None:
         """Switch to the staged device key, and restart the engine.
@@ -201,7 +195,7 @@ class LocalSession(AccountSession):
         reports = (self.engine.serving_report(), mapping.report if mapping else "")
         return PeerStatus(
             peer_id=self.identity.peer_id,
-            listen=self.listen_address,
+            listen=self.engine.listen_address,
             reachable=self.engine.agent.reachability.is_reachable,
             reachability=" ".join(filter(None, reports)),
             history_bytes=self.engine.history.used_bytes,
@@ -252,7 +246,7 @@ class LocalSession(AccountSession):
                 download.driver and download.driver.wait_reason is None
                 for download in engine.downloads.active
             )
-            or any(True for _ in engine.public_links)
+            or bool(engine.public_links)
             or bool(engine.sync.copies.folders)
             or bool(engine.replicas.by_group)
         )

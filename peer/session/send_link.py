@@ -101,8 +101,8 @@ class LinkSession(LocalSession):
     @property
     def port(self) -> int:
         """The port on which this peer accepts connections."""
-        assert self.listen_address is not None
-        return int(self.listen_address.rpartition(":")[2])
+        assert self.engine is not None
+        return int(self.engine.listen_address.rpartition(":")[2])
 
     def link(self, name: str, *, lan: bool = False, dht: bool = False) -> SendLink:
         """Return the link to the shared or downloaded file, with this peer's addresses. The engine must be running."""
