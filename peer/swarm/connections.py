@@ -211,7 +211,7 @@ class SwarmConnections:
 
     # --- Incoming connections ---
 
-    async def accept(self, request: web.BaseRequest, swarm: Swarm, claims: Claims) -> web.StreamResponse:
+    async def accept(self, request: web.BaseRequest, claims: Claims, swarm: Swarm) -> web.StreamResponse:
         """Serve an incoming connection until it ends. The caller has verified the token."""
         peer_id = claims.peer_id
         if self._is_redundant(swarm, peer_id, is_outgoing=False):

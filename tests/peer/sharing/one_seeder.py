@@ -113,7 +113,7 @@ async def piece_server(
     data: bytes,
     peer_id: str,
     access: Authorizer,
-    connect: Callable[[web.BaseRequest, Swarm, Claims], Awaitable[web.StreamResponse]],
+    connect: Callable[[web.BaseRequest, Claims, Swarm], Awaitable[web.StreamResponse]],
     on_suspect: Callable[[str], None] = lambda path: None,
     swarms: Swarms | None = None,
 ) -> AsyncIterator[tuple[PieceServer, Swarm]]:
@@ -156,7 +156,7 @@ async def seeding(tmp_path: Path) -> AsyncIterator[Seeder]:
     access, key, doubted = Authorizer(), Ed25519PrivateKey.generate(), list[str]()
     access.set_keys([VerifyingKey("k", key.public_key().public_bytes_raw())])
 
-    async def connection(request: web.BaseRequest, swarm: Swarm, claims: Claims) -> web.StreamResponse:
+    async def connection(request: web.BaseRequest, claims: Claims, swarm: Swarm) -> web.StreamResponse:
         return web.Response(text="connected")
 
     swarms = Swarms()

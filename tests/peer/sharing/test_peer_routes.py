@@ -159,7 +159,7 @@ async def here(tmp_path: Path) -> AsyncIterator[Here]:
         ]
     )
 
-    async def connection(request: web.BaseRequest, swarm: Swarm, claims: Claims) -> web.StreamResponse:
+    async def connection(request: web.BaseRequest, claims: Claims, swarm: Swarm) -> web.StreamResponse:
         connected.append(claims.user)
         return web.Response(text="connected")
 
