@@ -16,6 +16,7 @@ import random
 import ssl
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from dataclasses import dataclass
 from typing import Final
 from weakref import WeakValueDictionary
 
@@ -74,32 +75,19 @@ class PeerRejectedError(Exception):
     """One of the two peers does not accept the connection."""
 
 
+@dataclass(eq=False, kw_only=True)
 class SwarmConnections:
-    """All control connections of this peer.
+    """All control connections of this peer."""
 
-    `token(group)` returns this peer's current token, or None. `addresses()` returns the addresses to
-    advertise. `tls()` returns the client's TLS context. `publisher(swarm)` returns the user who published the
-    swarm's share.
-    """
+    peer_id: str
+    swarms: Swarms
+    authorizer: Authorizer
+    token: Callable[[str], str | None]  # Returns this peer's current token for a group.
+    addresses: Callable[[], Iterable[str]]  # Returns the addresses to advertise.
+    tls: Callable[[], ssl.SSLContext] | None  # Returns the client's TLS context.
+    publisher: Callable[[Swarm], str]  # Returns the user who published the swarm's share.
 
-    def __init__(
-        self,
-        *,
-        peer_id: str,
-        swarms: Swarms,
-        authorizer: Authorizer,
-        token: Callable[[str], str | None],
-        addresses: Callable[[], Iterable[str]],
-        tls: Callable[[], ssl.SSLContext] | None,
-        publisher: Callable[[Swarm], str],
-    ) -> None:
-        self._peer_id = peer_id
-        self._swarms = swarms
-        self._authorizer = authorizer
-        self._token = token
-        self._addresses = addresses
-        self._tls = tls
-        self._publisher = publisher
+    def __post_init__(self) -> None:
         # A publisher's semaphore exists only while an attempt holds it or waits for it.
         self._attempts: WeakValueDictionary[str, asyncio.Semaphore] = WeakValueDictionary()
         self._peer_exchange = PeerExchange(
@@ -142,14 +130,14 @@ class SwarmConnections:
 
     def _connected_swarms(self) -> list[Swarm]:
         """Return the swarms with connections, except removed swarms, whose connections are already closing."""
-        return [swarm for swarm in self._active_swarms if self._swarms.get(swarm.key) is swarm]
+        return [swarm for swarm in self._active_swarms if self.swarms.get(swarm.key) is swarm]
 
     # --- Outgoing connections ---
 
     def open(self, swarm: Swarm, endpoint: Endpoint) -> None:
         """Start connecting. The swarm's downloads get `on_connected`, also for an existing connection, or `Disconnected`."""
         key = (swarm, endpoint.peer_id)
-        if key in self._opening or endpoint.peer_id == self._peer_id:
+        if key in self._opening or endpoint.peer_id == self.peer_id:
             return
         if (connection := swarm.connections.get(endpoint.peer_id)) is not None:
             swarm.report_connected(connection)
@@ -161,7 +149,7 @@ class SwarmConnections:
     async def _open_in_turn(self, swarm: Swarm, endpoint: Endpoint) -> None:
         """Connect once the shares of the swarm's publisher may have another attempt."""
         attempts = self._attempts.setdefault(
-            self._publisher(swarm), asyncio.Semaphore(ATTEMPTS_PER_PUBLISHER_MAX)
+            self.publisher(swarm), asyncio.Semaphore(ATTEMPTS_PER_PUBLISHER_MAX)
         )
         must_wait = attempts.locked()
         async with attempts:
@@ -173,11 +161,11 @@ class SwarmConnections:
         """Try the addresses of a peer one after the other."""
         reached = False
         swarm.connect_failures.pop(endpoint.peer_id, None)
-        for address in await answering_first(endpoint.addresses, is_encrypted=self._tls is not None):
+        for address in await answering_first(endpoint.addresses, is_encrypted=self.tls is not None):
             try:
                 async with asyncio.timeout(CONNECT_SECONDS + HELLO_SECONDS):
                     connection = await self._connect(swarm, endpoint.peer_id, address)
-            except (PeerRejectedError, OSError, aiohttp.ClientError, TimeoutError, ValueError) as error:
+            except (PeerRejectedError, OSError, aiohttp.ClientError, ValueError) as error:
                 reached |= isinstance(error, PeerRejectedError | aiohttp.WSServerHandshakeError)
                 swarm.record_connect_failure(
                     endpoint.peer_id, f"{address}: {describe_connection_failure(error)}"
@@ -192,16 +180,16 @@ class SwarmConnections:
             swarm.feed(ev.Disconnected(endpoint.peer_id, reached))
 
     async def _connect(self, swarm: Swarm, peer_id: str, address: str) -> SwarmConnection:
-        token = self._token(swarm.group.name)
+        token = self.token(swarm.group.name)
         if token is None or self._http is None:
             raise PeerRejectedError("this peer has no token for the group")
         # This only validates the URL, and raises ValueError.
-        host_and_port(address, is_encrypted=self._tls is not None)
+        host_and_port(address, is_encrypted=self.tls is not None)
         socket = await self._http.ws_connect(
             address + swarm_path(swarm.manifest_id, "link"),
             headers={"Authorization": f"Bearer {token}"},
-            ssl=self._tls() if self._tls is not None else True,
-            server_hostname=peer_id if self._tls is not None else None,
+            ssl=self.tls() if self.tls is not None else True,
+            server_hostname=peer_id if self.tls is not None else None,
             max_msg_size=frame_bytes_max(swarm.pieces),
             compress=0,
             heartbeat=PING_SECONDS,
@@ -216,7 +204,7 @@ class SwarmConnections:
         peer_id = claims.peer_id
         if self._is_redundant(swarm, peer_id, is_outgoing=False):
             return web.Response(status=409, text="this peer is already connected to you")
-        token = self._token(claims.group)
+        token = self.token(claims.group)
         if token is None:
             return web.Response(status=503, text="this peer has no valid token for the group")
         if not swarm.accepts_connection(peer_id) and not swarm.evict_connection_for(claims.user):
@@ -253,7 +241,7 @@ class SwarmConnections:
         try:
             announced = swarm.have
             bitmap = to_wire(announced, swarm.pieces)
-            await socket.send_bytes(encode(Hello(self._peer_id, token, list(self._addresses()), bitmap)))
+            await socket.send_bytes(encode(Hello(self.peer_id, token, list(self.addresses()), bitmap)))
             async with asyncio.timeout(HELLO_SECONDS):
                 hello = await _receive_hello(socket)
             claims, have = self._check_hello(swarm, hello, peer_id)
@@ -278,11 +266,11 @@ class SwarmConnections:
         if peer_id in swarm.banned:
             raise PeerRejectedError("the peer is banned from this swarm")
         try:
-            claims = self._authorizer.check(hello.token, peer_id, swarm.group.name)
+            claims = self.authorizer.check(hello.token, peer_id, swarm.group.name)
             have = from_wire(hello.have, swarm.pieces)
         except (RequestRejectedError, BitfieldError) as error:
             raise PeerRejectedError(str(error)) from error
-        if not self._authorizer.allows(claims, swarm.manifest_id):
+        if not self.authorizer.allows(claims, swarm.manifest_id):
             raise PeerRejectedError("the peer's access was revoked")
         return claims, have
 
@@ -295,7 +283,7 @@ class SwarmConnections:
         existing = swarm.connections.get(peer_id)
         if existing is None or existing.is_outgoing is is_outgoing:
             return False
-        opened_by_lower_id = is_outgoing == (self._peer_id < peer_id)
+        opened_by_lower_id = is_outgoing == (self.peer_id < peer_id)
         return not opened_by_lower_id
 
     def _add(self, swarm: Swarm, connection: SwarmConnection) -> None:
@@ -344,7 +332,7 @@ class SwarmConnections:
         elif isinstance(frame, PexFrame):
             self._on_pex(swarm, connection, frame.peers)
         elif isinstance(frame, TokenFrame):
-            connection.claims = self._authorizer.check(frame.token, connection.peer_id, swarm.group.name)
+            connection.claims = self.authorizer.check(frame.token, connection.peer_id, swarm.group.name)
         elif isinstance(frame, GoneFrame):
             connection.is_leaving = True
             connection.close()
@@ -375,7 +363,7 @@ class SwarmConnections:
 
     def push_token(self, group: str) -> None:
         """Send the renewed token of this peer on every connection of the group."""
-        token = self._token(group)
+        token = self.token(group)
         if token is None:
             return
         frame = encode(TokenFrame(token))
@@ -416,7 +404,7 @@ class SwarmConnections:
                     not swarm.known_names
                     or (connection.claims.group, connection.claims.group_id) != swarm.group
                     or connection.peer_id in swarm.banned
-                    or not self._authorizer.allows(connection.claims, swarm.manifest_id)
+                    or not self.authorizer.allows(connection.claims, swarm.manifest_id)
                 ):
                     connection.close()
 
@@ -464,12 +452,9 @@ async def _reject_redirects(
 
 async def _receive_hello(socket: WebSocket) -> Hello:
     message = await socket.receive()
-    if message.type is not aiohttp.WSMsgType.BINARY:
-        raise PeerRejectedError("the peer sent no hello")
     try:
-        frame = decode(message.data)
+        if message.type is aiohttp.WSMsgType.BINARY and isinstance(frame := decode(message.data), Hello):
+            return frame
     except FrameError as error:
         raise PeerRejectedError(str(error)) from error
-    if not isinstance(frame, Hello):
-        raise PeerRejectedError("the peer sent no hello")
-    return frame
+    raise PeerRejectedError("the peer sent no hello")
