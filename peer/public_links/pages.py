@@ -40,7 +40,8 @@ HEADERS: Final = {
 
 def file_page(link: PublicLink) -> str:
     """Return the landing page of a link to a single file."""
-    return _page(link.name, _summary(link) + _download_button(f"{link_path(link)}?download=1"))
+    button = f'<a class="get" href="{escape(link_path(link))}?download=1">Download</a>'
+    return _page(link.name, _summary(link) + button)
 
 
 def folder_page(link: PublicLink, folder: Sequence[str], entries: Sequence[tuple[str, int, bool]]) -> str:
@@ -79,10 +80,6 @@ def _summary(link: PublicLink) -> str:
     return (
         f"<p>{size}, from {_isolated(link.made_by)}. The link works until {until}, by the sender's clock.</p>"
     )
-
-
-def _download_button(target: str) -> str:
-    return f'<a class="get" href="{escape(target)}">Download</a>'
 
 
 def _isolated(text: str) -> str:

@@ -289,8 +289,7 @@ class PublicLinkServer:
                 block = read
             count = await self._uploads.wait_for_limit(len(block))  # The bytes that may be sent now.
             # The headers are sent only after the first read, so that its failure can still be a 503.
-            if not response.prepared:
-                await response.prepare(request)
+            await response.prepare(request)
             async with asyncio.timeout(WRITE_SECONDS_MAX):
                 await response.write(block[:count])
             start, block = start + count, block[count:]
@@ -298,8 +297,7 @@ class PublicLinkServer:
             if swarm is not None:
                 swarm.uploaded_bytes += count
                 swarm.upload_rate.add(count, loop.time())
-        if not response.prepared:  # The file is empty.
-            await response.prepare(request)
+        await response.prepare(request)  # This does nothing unless the file is empty.
         async with asyncio.timeout(WRITE_SECONDS_MAX):
             await response.write_eof()
         return True
