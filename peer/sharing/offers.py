@@ -254,8 +254,7 @@ class Offers:
                 and not (self._is_in_use(held) or self._is_own(held.newest))
             ]
             if dropped:
-                self._remove(dropped)
-                self._save_changes(group, share_id, deleted=dropped, unlisted=dropped)
+                self._apply_changes(group, share_id, dropped)
         await self._wait_for_writes(group)
 
     def recheck_pieces(self, swarm: Swarm) -> None:
@@ -342,25 +341,25 @@ class Offers:
                 held.versions, held.era = listed, view.era
             if (held.state, held.era, _labels(held.versions)) != before:
                 changed.append(held)
-        self._remove(withdrawn)
         if changed or withdrawn:
-            self._save_changes(view.key, share_id, changed, withdrawn, [*unlisted, *withdrawn], relisted)
+            self._apply_changes(view.key, share_id, withdrawn, changed, unlisted, relisted)
 
-    def _save_changes(
+    def _apply_changes(
         self,
         group: GroupKey,
         share_id: int,
+        deleted: Sequence[OfferedManifest],
         saved: Sequence[OfferedManifest] = (),
-        deleted: Sequence[OfferedManifest] = (),
         unlisted: Sequence[OfferedManifest] = (),
         relisted: Sequence[OfferedManifest] = (),
     ) -> None:
-        """Save and delete rows in the background, and mark their files in the same transaction.
+        """Remove the `deleted` rows. In the background, write all changes and mark the files in one transaction.
 
-        The files of `unlisted` rows become `WITHDRAWN`, unless a listed version of the share also has them.
-        The files of `relisted` rows may be served to the group again.
+        The files of `deleted` and `unlisted` rows become `WITHDRAWN`, unless a listed version of the share also has
+        them. The files of `relisted` rows may be served to the group again.
         """
-        store = self._store
+        self._remove(deleted)
+        store, unlisted = self._store, [*unlisted, *deleted]
         remaining = [
             held.manifest_id for held in self._of_share(group, share_id) if held.state is OfferState.LISTED
         ]
@@ -493,8 +492,7 @@ class Offers:
             ]
             for held in expired:
                 if not self._is_in_use(held):
-                    self._remove([held])
-                    self._save_changes(held.group, held.share_id, deleted=[held], unlisted=[held])
+                    self._apply_changes(held.group, held.share_id, [held])
             await asyncio.sleep(EXPIRY_SECONDS)
 
     # --- measuring ------------------------------------------------------------------------------
