@@ -14,6 +14,7 @@ another request.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import dataclass
 
 from peer.bitfield import PieceSet
 from peer.strategy import events as ev
@@ -24,17 +25,17 @@ from peer.strategy.piece_picker import PiecePicker
 from peer.strategy.request import Request, Stage
 
 
+@dataclass(eq=False)
 class OpenRequests:
     """Creates, tracks and ends requests. It appends the resulting driver actions to the shared `actions` list."""
 
-    def __init__(
-        self, picker: PiecePicker, peers: PeerList, piece_bytes: int, size_bytes: int, actions: list[Action]
-    ) -> None:
-        self._picker = picker
-        self._peers = peers
-        self._piece_bytes = piece_bytes
-        self._last_piece_bytes = size_bytes - (picker.pieces - 1) * piece_bytes
-        self._actions = actions
+    _picker: PiecePicker
+    _peers: PeerList
+    _piece_bytes: int
+    _size_bytes: int
+    _actions: list[Action]
+
+    def __post_init__(self) -> None:
         self._by_piece: dict[int, list[Request]] = {}
         self._by_number: dict[int, Request] = {}
         self._next_number = 1
@@ -54,7 +55,7 @@ class OpenRequests:
 
     def piece_length(self, index: int) -> int:
         """Return the length of a piece in bytes; the last piece may be shorter."""
-        return self._last_piece_bytes if index == self._picker.pieces - 1 else self._piece_bytes
+        return min(self._piece_bytes, self._size_bytes - index * self._piece_bytes)
 
     def request_piece(self, source: SourcePeer, index: int, now: float) -> None:
         """Request one piece from a peer."""

@@ -19,13 +19,8 @@ CHOICE_PIECES: Final = 2  # A peer that already knows of this many needed pieces
 class ConnectedPeer(Protocol):
     """The other end of a connection."""
 
-    @property
-    def have(self) -> PieceSet:
-        """The remote peer's pieces."""
-
-    @property
-    def announced(self) -> PieceSet:
-        """The local pieces that were announced to the remote peer."""
+    have: PieceSet  # The remote peer's pieces.
+    announced: PieceSet  # The local pieces that were announced to the remote peer.
 
 
 _Peer = TypeVar("_Peer", bound=ConnectedPeer)

@@ -15,6 +15,7 @@ import asyncio
 import logging
 import random
 import time
+from dataclasses import dataclass
 from ipaddress import ip_address
 from typing import Final
 from urllib.parse import urlsplit
@@ -38,22 +39,17 @@ CERTIFICATE_BEHIND_MS_MAX: Final = 86_400_000
 CERTIFICATE_AHEAD_MS_MAX: Final = 2 * 86_400_000
 
 
+@dataclass(eq=False)
 class Reachability:
     """Runs the dial-back check and keeps its latest result. Use only from the event loop."""
 
-    def __init__(
-        self,
-        client: Trackers,
-        peer_id: str,
-        announcer: Announcer,
-        clock: ClusterClock,
-        relay: RelayClient,
-    ) -> None:
-        self._client = client.with_timeout(RESPONSE_SECONDS_MAX)
-        self._peer_id = peer_id
-        self._announcer = announcer
-        self._clock = clock
-        self._relay = relay
+    _client: Trackers
+    _peer_id: str
+    _announcer: Announcer
+    _clock: ClusterClock
+    _relay: RelayClient
+
+    def __post_init__(self) -> None:
         self._checks: list[t.AddressCheck] | None = None  # The result for each address in the latest check.
         self._error: str | None = None  # Why the latest check could not be run.
 
@@ -100,7 +96,9 @@ class Reachability:
     async def _check(self, addresses: list[str]) -> bool:
         """Ask a tracker to dial this peer, and turn the relay on or off. Return whether the dial succeeded."""
         try:
-            response = await self._client.check_peer(self._peer_id, addresses)
+            response = await self._client.with_timeout(RESPONSE_SECONDS_MAX).check_peer(
+                self._peer_id, addresses
+            )
         except TrackerError as error:
             log.info("the reachability check failed: %s", error.message)
             if error.code != "no-such-route":  # Send links have no tracker that could dial back.

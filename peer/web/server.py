@@ -37,6 +37,7 @@ from peer.web.access import WebUiAuth
 from peer.web.actions import Actions
 from peer.web.clusters import ClusterDocuments
 from peer.web.documents import DocumentStore
+from peer.web.downloads import Downloads
 from peer.web.groups import GroupDocuments
 from peer.web.origin import listen, new_hostname
 from peer.web.previews import Previews
@@ -75,7 +76,9 @@ class WebUiServer:
         self._store = DocumentStore()
         other_clusters = ClusterDocuments(self._store, host)
         self._previews = Previews(host, self._access.is_valid)
-        self._actions = Actions(self._store, host, other_clusters, self._previews, self._access)
+        self._actions = Actions(
+            Downloads(self._store, host), host, other_clusters, self._previews, self._access
+        )
         self._readers: tuple[Reader, ...] = (
             partial(poll_transfers, self._store, host),
             GroupDocuments(self._store, host).run_updates,
