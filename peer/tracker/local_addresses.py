@@ -16,12 +16,14 @@ from typing import Final, TypeAlias
 from urllib.parse import urlsplit
 
 from cluster.api.network.addresses import join_host_port
+from cluster.api.network.own_addresses import source_address_for
 from state_machine import limits
 
 IpAddress: TypeAlias = ipaddress.IPv4Address | ipaddress.IPv6Address
 
 # The IP versions that each wildcard listen address accepts.
 _VERSIONS: Final = {"0.0.0.0": {4}, "::": {6}, "": {4, 6}}  # noqa: S104
+_FAMILIES: Final = {4: socket.AF_INET, 6: socket.AF_INET6}
 _LOOPBACK: Final = (ipaddress.ip_address("127.0.0.1"), ipaddress.ip_address("::1"))
 # Documentation addresses (RFC 5737, RFC 3849), which only the default route matches.
 _DEFAULT_ROUTE_PROBES: Final = (ipaddress.ip_address("192.0.2.1"), ipaddress.ip_address("2001:db8::1"))
@@ -76,19 +78,9 @@ class LocalAddresses:
 
 def _local_addresses(targets: Iterable[IpAddress]) -> list[IpAddress]:
     """Return the source addresses for the targets, excluding loopback and link-local addresses."""
-    found = dict.fromkeys(_source_address_for(target) for target in targets)
-    return [local for local in found if local and not local.is_loopback and not local.is_link_local]
-
-
-def _source_address_for(target: IpAddress) -> IpAddress | None:
-    """Return the source address of the route to `target`, or None if there is no route."""
-    family = socket.AF_INET6 if target.version == 6 else socket.AF_INET
-    try:
-        with socket.socket(family, socket.SOCK_DGRAM) as probe:
-            probe.connect((str(target), 443))
-            return ipaddress.ip_address(probe.getsockname()[0])
-    except OSError:
-        return None
+    sources = (source_address_for(str(target), _FAMILIES[target.version]) for target in targets)
+    found = map(ipaddress.ip_address, dict.fromkeys(sources))
+    return [local for local in found if not local.is_loopback and not local.is_link_local]
 
 
 def is_loopback(host: str) -> bool:

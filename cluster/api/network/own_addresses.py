@@ -22,7 +22,7 @@ def local_ip_addresses(towards: Iterable[str] = ()) -> list[str]:
     The source addresses for the hosts in `towards` come first, then the source address of the default route,
     then the addresses of other interfaces. The list is empty if the device has no network.
     """
-    routed = [_source_address_for(host) for host in (*towards, _DEFAULT_ROUTE_PROBE)]
+    routed = [source_address_for(host) for host in (*towards, _DEFAULT_ROUTE_PROBE)]
     assigned = [
         address.ip
         for adapter in ifaddr.get_adapters()
@@ -33,11 +33,11 @@ def local_ip_addresses(towards: Iterable[str] = ()) -> list[str]:
     return [str(host) for host in hosts if not host.is_loopback and not host.is_link_local][:HOSTS_MAX]
 
 
-def _source_address_for(target: str) -> str:
+def source_address_for(target: str, family: socket.AddressFamily = socket.AF_INET) -> str:
     """Return the local address of the route to `target`, or `LOOPBACK` if there is no route."""
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
-        try:
+    try:
+        with socket.socket(family, socket.SOCK_DGRAM) as probe:
             probe.connect((target, 9))  # Connecting a UDP socket selects a source address but sends nothing.
             return str(probe.getsockname()[0])
-        except OSError:
-            return LOOPBACK
+    except OSError:
+        return LOOPBACK
