@@ -17,6 +17,7 @@ import resource
 import socket
 import ssl
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Final
 
 from aiohttp import web
@@ -79,7 +80,7 @@ class LimitedServer(web.Server):
         self._networks: dict[web.RequestHandler, str] = {}
         self.tls = tls  # May be replaced with another context, which applies to new connections.
         slots = min(slots_max, connections_max())
-        self._handshakes = Acceptor(self._handshake, pending_max=slots // 8, log=log)
+        self._handshakes = Acceptor(partial(self._serve, self), pending_max=slots // 8, log=log)
         self._unauthenticated: ConnectionSlots[web.RequestHandler] = ConnectionSlots(slots // 8)
         self._users: ConnectionSlots[web.RequestHandler] = ConnectionSlots(slots - 2 * (slots // 8))
         # The timer that closes each unauthenticated connection.
@@ -128,9 +129,6 @@ class LimitedServer(web.Server):
         """Close each relayed connection after its current response, so that the peer reconnects directly."""
         for connection in list(self._relayed):
             connection.close()
-
-    async def _handshake(self, opened: socket.socket, address: str) -> None:
-        await self._serve(self, opened, address)
 
     async def _relayed_handshake(self, opened: socket.socket, caller: str) -> None:
         connection = self()

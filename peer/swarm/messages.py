@@ -86,7 +86,6 @@ class GoneFrame(Struct, frozen=True, tag="gone", array_like=True):
 
 Frame: TypeAlias = Hello | HaveFrame | PexFrame | TokenFrame | GoneFrame
 
-_encoder = msgspec.msgpack.Encoder()
 _decoder = msgspec.msgpack.Decoder(Frame)
 
 
@@ -95,7 +94,7 @@ class FrameError(ValueError):
 
 
 def encode(frame: Frame) -> bytes:
-    return _encoder.encode(frame)
+    return msgspec.msgpack.encode(frame)
 
 
 def decode(data: bytes) -> Frame:

@@ -78,8 +78,8 @@ def create_app(index_file: str, hostname: str, is_valid: Callable[[str], bool]) 
 
     @web.middleware
     async def guard(request: web.Request, handler: Handler) -> web.StreamResponse:
-        rejection = await check(request)
-        if rejection is None:
+        response: web.StreamResponse | None = await check(request)
+        if response is None:
             try:
                 response = await handler(request)
             except TrimaranError as error:
@@ -88,8 +88,6 @@ def create_app(index_file: str, hostname: str, is_valid: Callable[[str], bool]) 
                 )
             except web.HTTPException as error:
                 response = reject(error.status, "rejected", error.reason)
-        else:
-            response = rejection
         if not response.prepared:
             response.headers.update(HEADERS)
         return response
