@@ -53,7 +53,6 @@ class Drivers:
 
         The first requests are sent in the next iteration of the event loop, so the caller can still set a
         rate limit or hold the driver. `answered` has the peers that were found while fetching metadata.
-        `DownloadDriver` describes the other arguments.
         """
         driver = DownloadDriver(
             self._agent,
@@ -91,7 +90,6 @@ class Drivers:
             self.update_budgets()
 
     def find_peers(self, key: SwarmKey) -> None:
-        """Ask the trackers for more peers for the drivers of a swarm."""
         for driver in self._running:
             if driver.swarm.key == key:
                 self._peer_discovery.find(driver)

@@ -55,9 +55,8 @@ class ManifestQuota:
     ) -> None:
         """Save the manifest of a version in the home, and charge it to its publisher.
 
-        `purpose` is "sync" or "replica". `quota_bytes` is the folder's quota, or 0 if it has none, in which
-        case the allowance is `QUOTA_BYTES_DEFAULT`. Raises `NoSpaceError` with the code `over-quota` if the
-        manifest does not fit, and `OSError` if the disk is full.
+        `purpose` is "sync" or "replica". `quota_bytes` is the folder's quota, or 0 for none. Raises `NoSpaceError`
+        with the code `over-quota` if the manifest does not fit, and `OSError` if the disk is full.
         """
         offers, publisher = self._offers, version.shared_by
         # A replica stores the whole history, which must not count against a synced folder of the same group.
@@ -85,8 +84,7 @@ class ManifestQuota:
     def _store_if_it_fits(self, account: str, manifest: Manifest, quota_bytes: int) -> bool:
         """Save and charge a manifest, or return False if that would exceed the allowance.
 
-        An account is charged only once for a manifest. This blocks, and the caller must hold the account's
-        lock.
+        This blocks, and the caller must hold the account's lock.
         """
         store, sizes = self._store, file_sizes(manifest)
         charges = {name: disk_bytes(sizes[name]) for name in store.index.uncharged(account, sizes)}

@@ -79,7 +79,6 @@ class DownloadQueue:
         return granted
 
     def _schedule(self, delay_seconds: float) -> None:
-        """Schedule the next round, replacing any round that is already scheduled."""
         if self._next_round is not None:
             self._next_round.cancel()
         self._next_round = asyncio.get_running_loop().call_later(delay_seconds, self._run_round)

@@ -1,9 +1,8 @@
 """Range reads of versions that are not downloaded, as for `cat`, `Client.open` and previews.
 
-A `Reading` fetches the chunks of one version into the read cache, which is private to this peer. This module
-finds the version of an entry, opens its reading, and closes the reading when it is idle. The chunks stay
-cached after that. If the user loses access to the version, or it leaves the history, the reading ends and its
-chunks are dropped at once.
+A `Reading` fetches the chunks of one version into the read cache, which is private to this peer. The chunks stay
+cached after the reading has closed, but are dropped at once if the user loses access to the version, or it leaves
+the history.
 """
 
 from __future__ import annotations
@@ -87,7 +86,6 @@ class Readings:
         return manifest_ids, file_hashes
 
     def _count(self, size_bytes: int) -> None:
-        """Add fetched bytes to the total and to the displayed rate."""
         self.received_bytes += size_bytes
         self._rate.add(size_bytes, time.monotonic())
 
@@ -157,10 +155,7 @@ class Readings:
         return None if cached is None else cached.names.get(entry.file_id)
 
     async def _begin(self, key: SwarmKey, entry: Entry) -> None:
-        """Open the reading of a version, or add a share to it.
-
-        Shares with the same manifest use one reading.
-        """
+        """Open the reading of a version, or add a share to it. Shares with the same manifest use one reading."""
         (group, manifest_id), share_id = key, entry.file_id
         if (name := self._name_of(key, entry)) is None:
             await self._ensure_token(group.name)
@@ -303,7 +298,6 @@ class Readings:
     # --- closing --------------------------------------------------------------------------------
 
     async def run_cleanup(self) -> None:
-        """Call `tidy` periodically until cancelled."""
         while True:
             await asyncio.sleep(TIDY_SECONDS)
             self.tidy()
@@ -322,10 +316,7 @@ class Readings:
                 self._end(key, errors.reading_stopped())
 
     def _close_idle(self, open_max: int) -> None:
-        """Close the idle readings that have timed out.
-
-        Other idle readings are closed too, in LRU order, while more than `open_max` readings are open.
-        """
+        """Close the idle readings that have timed out, and others in LRU order while over `open_max` are open."""
         idle = [(key, reading) for key, reading in self._open.items() if not reading.call_count]
         for key, reading in sorted(idle, key=lambda pair: pair[1].used_at):
             if len(self._open) > open_max or time.monotonic() > reading.used_at + IDLE_SECONDS:

@@ -52,7 +52,6 @@ class Cleaner:
         self._absorbed_at = 0.0  # The Unix time of the last pass over the small and the deleted files.
 
     async def run(self) -> None:
-        """Clean up periodically until cancelled."""
         await asyncio.sleep(self._agent.timings.rescan_seconds / 2)
         while True:
             await self.clean(self._agent.clock.tracker_time_seconds())
@@ -119,10 +118,7 @@ class Cleaner:
                     await asyncio.to_thread(index.release_withdrawn, group, share_id)
 
     def _clean(self, trackers_seconds: float | None, manifest_ids: set[str], file_hashes: set[bytes]) -> None:
-        """Delete what neither the arguments, an offer nor a working copy needs.
-
-        This blocks, and only logs disk errors.
-        """
+        """Delete what neither the arguments, an offer nor a working copy needs. Blocks, and logs disk errors."""
         home, store = self._store.home, self._store
         try:
             if trackers_seconds is not None:

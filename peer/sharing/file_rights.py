@@ -21,10 +21,7 @@ ASK_SECONDS_MAX: Final = 5.0
 
 
 class FilePermissions(Struct, frozen=True):
-    """The permissions of one user in one group.
-
-    `role` and the group's setting `editors` are None if unknown.
-    """
+    """The permissions of one user in one group. `role` and the setting `editors` are None if unknown."""
 
     user: str
     role: str | None = None
@@ -57,8 +54,7 @@ class FilePermissions(Struct, frozen=True):
     def name_taken_error(self, file: t.FileView, outcome: str) -> TrimaranError:
         """Return the error for publishing different content under the name of an existing file.
 
-        The hint suggests only what the user is permitted to do. `outcome` is a sentence that ends the
-        message.
+        `outcome` is a sentence that ends the message.
         """
         if self.may_replace(file):
             return ConflictError(

@@ -176,10 +176,7 @@ class LimitedServer(web.Server):
         return self._networks.get(connection, "")
 
     def mark_authenticated(self, connection: web.RequestHandler, user: str, *, is_link: bool = False) -> None:
-        """Move a connection to the authenticated pool, or refresh its age there.
-
-        `is_link` marks a swarm connection.
-        """
+        """Move a connection to the authenticated pool, or refresh its age. `is_link` marks a swarm connection."""
         if self._unauthenticated.release(connection) or self._users.release(connection):
             self._end_deadline(connection)
             abort_connection(self._users.take(connection, f"{user}/links" if is_link else user))

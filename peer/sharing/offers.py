@@ -1,9 +1,8 @@
 """Derives what this peer offers to other peers: the versions that it holds and that the trackers still list.
 
-A version is *held* if its manifest came from its group or was published here. It is offered with the pieces
-that the store has anywhere in that group: in working copies, the trash or a replica. To *measure* a version
-is to look those pieces up in the index. `_sync_swarm` then makes the swarm and the announcements agree with
-the result. No other class adds or removes a swarm.
+A held version is offered with the pieces that the store has anywhere in its group: in working copies, the trash or
+a replica. To *measure* a version is to look those pieces up in the index. `_sync_swarm` then makes the swarm and
+the announcements agree with the result.
 
 When a held version leaves its share's history, serving stops at once. In the background, the files that only
 this version had are marked `WITHDRAWN` in the index, so that they are neither served nor reused for another
@@ -401,10 +400,7 @@ class Offers:
         return [held for held in self._by_swarm.get(key, ()) if held.state is OfferState.LISTED]
 
     def _share_key(self, held: OfferedManifest) -> ShareKey:
-        """Return the key under which a row is announced.
-
-        It uses the share's current name if that is known.
-        """
+        """Return the key under which a row is announced, with the share's current name if that is known."""
         view = self._views.get(held.group)
         head = view.shares.get(held.share_id) if view.is_listed else None
         return ShareKey(held.group.name, (head or held.newest).name, held.manifest_id)
@@ -546,7 +542,6 @@ class Offers:
     # --- swarms ---------------------------------------------------------------------------------
 
     def swarm_of(self, key: SwarmKey, pieces: int) -> Swarm:
-        """Return the swarm of a version, and create it if there is none."""
         if (swarm := self._swarms.get(key)) is None:
             swarm = Swarm(self._agent.peer_id, *key, pieces)
             self._swarms.add(swarm)
@@ -579,10 +574,7 @@ class Offers:
             held.have = to_wire(swarm.have, swarm.pieces)
 
     def leave_if_unused(self, swarm: Swarm, reason: str) -> None:
-        """Leave a swarm that is not offered.
-
-        While the version is being read, stay connected without pieces.
-        """
+        """Leave a swarm that is not offered. While the version is being read, stay connected without pieces."""
         if swarm.names:
             return
         is_fetching = swarm.key in self._fetching
@@ -595,10 +587,7 @@ class Offers:
             self._set_pieces(swarm, 0)
 
     def _is_offered(self, held: OfferedManifest) -> bool:
-        """Return whether a listed row should be announced.
-
-        Unlike `is_offered`, this considers its content.
-        """
+        """Return whether a listed row should be announced. Unlike `is_offered`, this considers its content."""
         if self._views.get(held.group).lost_reason or self._share_key(held) in self._rejections:
             return False
         if held.is_whole or any(held.have) or held.swarm_key in self._fetching:

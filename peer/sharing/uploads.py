@@ -1,7 +1,7 @@
 """Streams response bodies to other peers under the upload rate limit.
 
-`PieceServer` authorizes the requests and grants the slots. An upload is aborted when its token expires or is
-revoked, or when the receiver stops reading. Use only from the event loop.
+An upload is aborted when its token expires or is revoked, or when the receiver stops reading. Use only from the
+event loop.
 """
 
 from __future__ import annotations
@@ -54,7 +54,6 @@ class Uploads:
                 reset(transport)
 
     def stop(self) -> None:
-        """Abort all uploads."""
         self.recheck(lambda claims, manifest_id: False)
 
     def seconds_for(self, size_bytes: int) -> float:
