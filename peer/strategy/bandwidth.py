@@ -1,8 +1,6 @@
 """Bandwidth and round-trip estimators, and a token-bucket rate limiter.
 
-Downloads and uploads enforce their limits with `RateLimiter`. The scheduler and the upload slots measure
-peers with the other classes. Nothing here reads a clock or sleeps: callers pass `now` in monotonic seconds,
-and do any waiting.
+Nothing here reads a clock or sleeps: callers pass `now` in monotonic seconds, and do any waiting.
 """
 
 from __future__ import annotations
@@ -73,7 +71,6 @@ class Latency:
         self._measured_at = 0.0
 
     def add(self, seconds: float, now: float) -> None:
-        """Add a measured round trip."""
         if seconds <= 0:
             return
         if not self.seconds or seconds <= self.seconds or now - self._measured_at > LATENCY_MEMORY_SECONDS:

@@ -1,14 +1,12 @@
 """The table of a download's outstanding piece requests, indexed by request number and by piece.
 
-`PieceScheduler` owns the table, and `RequestPlanner` adds requests to it. It maintains two invariants:
+It maintains two invariants:
 
 - A piece is in `PiecePicker.free` exactly while it is missing and has no open request.
 - `SourcePeer.in_flight` equals the number of that peer's open requests whose piece has not fully arrived.
 
-This module does no I/O: the *driver* executes the actions. A request normally names a piece. With
-`RequestNext`, the seeder chooses one, and `index` is None until it has. A request stays open while its piece
-is verified (`Stage.CHECKING`). Adding a peer to `PeerList.candidates` makes the planner consider it for
-another request.
+With `RequestNext`, the seeder chooses the piece, and `index` is None until it has. A request stays open while its
+piece is verified (`Stage.CHECKING`).
 """
 
 from __future__ import annotations
@@ -58,13 +56,11 @@ class OpenRequests:
         return min(self._piece_bytes, self._size_bytes - index * self._piece_bytes)
 
     def request_piece(self, source: SourcePeer, index: int, now: float) -> None:
-        """Request one piece from a peer."""
         request = self._add(source, index, self.piece_length(index), wanted=0, now=now)
         self._assign_piece(request, index)
         self._actions.append(ev.RequestPiece(request.number, source.peer_id, index))
 
     def request_next(self, source: SourcePeer, wanted: PieceSet, now: float) -> None:
-        """Request a piece that the peer chooses from `wanted`."""
         request = self._add(source, index=None, length_bytes=self._piece_bytes, wanted=wanted, now=now)
         self._actions.append(ev.RequestNext(request.number, source.peer_id, wanted))
 

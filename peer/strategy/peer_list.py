@@ -1,12 +1,10 @@
 """Peer selection for one download: tracks known, connected and banned peers, and decides whom to connect to.
 
-`PieceScheduler` forwards peer events to `PeerList`, which also keeps the piece picker's availability counts
-in sync with the open connections. The connection limits keep a flash crowd from forming a full mesh, or from
-piling onto the peers that arrived first.
+`PeerList` also keeps the piece picker's availability counts in sync with the open connections. The connection
+limits keep a flash crowd from forming a full mesh, or from piling onto the peers that arrived first.
 
-This module does no I/O: the *driver* executes the actions, and times are monotonic seconds. A peer is
-*listed* while a tracker or peer exchange (PEX) reports it, and *unverified* while only PEX does. A ban here
-applies only to this download. A report goes to the trackers, which may hide the peer from the swarm.
+A peer is *listed* while a tracker or peer exchange (PEX) reports it, and *unverified* while only PEX does. A ban
+here applies only to this download. A report goes to the trackers, which may hide the peer from the swarm.
 """
 
 from __future__ import annotations
@@ -94,7 +92,6 @@ class PeerList:
         )
 
     def bytes_per_second(self, now: float) -> float:
-        """Return the total download rate from all peers."""
         return sum(source.rate.bytes_per_second(now) for source in self.sources.values() if source.in_flight)
 
     def add_all_candidates(self) -> None:
@@ -104,9 +101,7 @@ class PeerList:
     # ---- Events ----
 
     def peer_joined(self, event: ev.PeerJoined, now: float) -> None:
-        """Add or update a peer. PEX data never overrides the trackers or the peer itself; it only adds
-        fallback addresses.
-        """
+        """Add or update a peer. PEX only adds fallback addresses, and never overrides the trackers or the peer."""
         if event.peer_id == self._own_peer_id or event.peer_id in self.banned:
             return
         if not event.unverified:

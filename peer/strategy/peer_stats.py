@@ -1,9 +1,7 @@
 """Per-peer download state: the peer's bitfield, its measured speed, and its backoff timers.
 
-`PeerList` holds one `SourcePeer` per peer. The measurements determine the request pipeline depth, the
-expected arrival time of a piece, and the stall timeouts. All times are monotonic seconds.
-
-With `RequestNext`, a seeder chooses which piece to send.
+The measurements determine the request pipeline depth, the expected arrival time of a piece, and the stall timeouts.
+All times are monotonic seconds.
 """
 
 from __future__ import annotations
@@ -35,8 +33,6 @@ REQUEST_RETRY_SECONDS_MAX: Final = 30.0
 
 
 class ConnectionState(Enum):
-    """The state of the swarm connection to a peer."""
-
     NONE = auto()
     CONNECTING = auto()
     CONNECTED = auto()
@@ -81,11 +77,9 @@ class SourcePeer:
         return tuple(dict.fromkeys(self.addresses + self.unverified_addresses))
 
     def is_available(self, now: float) -> bool:
-        """Return whether pieces may be requested from the peer now."""
         return self.is_connected and not self.is_leaving and now >= self.available_at
 
     def has_pipeline_capacity(self, piece_bytes: int, connection_count: int) -> bool:
-        """Return whether the peer's request pipeline has a free slot."""
         return self.in_flight < self._pipeline_depth(piece_bytes, connection_count)
 
     def _pipeline_depth(self, piece_bytes: int, connection_count: int) -> int:
@@ -135,10 +129,7 @@ class SourcePeer:
         return max(STALL_SECONDS_MIN, min(reading, _STALL_SECONDS_MAX))
 
     def request_failed(self, now: float, rng: random.Random, seconds_min: float = 0.0) -> None:
-        """Apply exponential backoff with jitter to further requests, and shrink the pipeline.
-
-        The pause lasts at least `seconds_min`.
-        """
+        """Pause requests with exponential backoff, for at least `seconds_min`, and shrink the pipeline."""
         self.failures += 1
         pause = backoff_seconds(self.failures, REQUEST_RETRY_SECONDS, REQUEST_RETRY_SECONDS_MAX)
         self.available_at = max(self.available_at, now + max(pause * (0.5 + rng.random()), seconds_min))

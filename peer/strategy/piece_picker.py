@@ -1,6 +1,6 @@
 """Rarest-first piece selection for one download, as in BitTorrent.
 
-`PieceScheduler` owns the picker, and `RequestPlanner` asks it for each piece to request. The rules are, in order:
+The rules are, in order:
 
 1. Consider only *free* pieces (missing, and not requested from any peer) that the peer has. If there are
    `priorities`, consider only the first set that has such a piece.
@@ -11,8 +11,7 @@ For streaming reads, the order given to `want` replaces rules 2 and 3.
 
 Availability counts are updated incrementally, so a pick does not loop over all pieces.
 
-A `PieceSet` is an integer bitmask of piece indices. After `want`, `have` also contains the pieces that are
-not wanted, so it no longer describes the disk.
+After `want`, `have` also contains the pieces that are not wanted, so it no longer describes the disk.
 """
 
 from __future__ import annotations
@@ -44,7 +43,6 @@ class PiecePicker:
         return self.pieces - self.have.bit_count()
 
     def is_full(self, pieces: PieceSet) -> bool:
-        """Return whether a set contains every piece of the file."""
         return pieces == self._all
 
     def has(self, index: int) -> bool:
@@ -88,7 +86,6 @@ class PiecePicker:
         return random_piece(rarest, self._rng)
 
     def mark_requested(self, index: int) -> None:
-        """Record that a piece was requested, so that it is no longer free."""
         self.free = without(self.free, 1 << index)
 
     def release(self, index: int) -> None:

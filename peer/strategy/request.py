@@ -1,8 +1,4 @@
-"""The state of one outstanding piece request. `OpenRequests` holds it, and the scheduler updates it.
-
-A request normally names a piece. A `RequestNext` instead lets a seeder choose one. Times are monotonic
-seconds.
-"""
+"""The state of one outstanding piece request. Times are monotonic seconds."""
 
 from __future__ import annotations
 
@@ -18,8 +14,6 @@ SLOWNESS_GRACE_SECONDS: Final = 10.0  # A response's rate is not judged before t
 
 
 class Stage(Enum):
-    """The progress of a request."""
-
     REQUESTED = "requested"  # No byte of the response has arrived.
     RECEIVING = "receiving"
     CHECKING = "checking"  # The whole piece has arrived, and the driver is verifying it.
@@ -42,7 +36,6 @@ class Request(Struct, gc=False, eq=False):
     is_latency_probe: bool = False  # Nothing was queued ahead, so the first byte measures the round trip.
 
     def mark_received(self, now: float) -> None:
-        """Record that part of the response has arrived."""
         self.last_received_at = now
         if self.stage is Stage.REQUESTED:
             self.stage = Stage.RECEIVING
@@ -51,8 +44,7 @@ class Request(Struct, gc=False, eq=False):
     def is_too_slow(self, now: float, own_limit_bytes_per_second: float) -> bool:
         """Return whether the response is so slow that another peer should send the piece.
 
-        `own_limit_bytes_per_second` is this request's share of the local download limit, or 0 without a
-        limit.
+        `own_limit_bytes_per_second` is this request's share of the local download limit, or 0 for none.
         """
         seconds = now - self.started_at
         if self.stage is not Stage.RECEIVING or seconds < SLOWNESS_GRACE_SECONDS:

@@ -8,8 +8,7 @@
 - Open requests are limited by the memory budget, the measured bandwidth and the local download limit.
 
 Only the peers in `PeerList.candidates` are considered for free pieces, and each run consumes that set. Code
-that frees a slot or a piece must therefore add the affected peers to it. A piece is *free* while it is
-missing and not requested. `PiecePicker.order` is set only for streaming reads.
+that frees a slot or a piece must therefore add the affected peers to it.
 """
 
 from __future__ import annotations
@@ -81,7 +80,6 @@ class RequestPlanner:
                 yield request
 
     def make_requests(self, now: float) -> None:
-        """Request pieces from all peers that can take another request."""
         sources = self._ready_sources(now)
         if not self._budget_pieces:  # The consumed candidates are not lost: `set_budget` adds all peers.
             return

@@ -1,7 +1,6 @@
 """The download scheduler: a sans-I/O state machine that turns events into the actions a download needs next.
 
-`DownloadDriver` feeds it events and executes its actions. It does no I/O and reads no clock, so the tests can
-simulate swarms of hundreds of schedulers.
+It does no I/O and reads no clock, so the tests can simulate swarms of hundreds of schedulers.
 
 This module dispatches events and handles failures:
 
@@ -10,11 +9,8 @@ This module dispatches events and handles failures:
   the data is not, and the piece is fetched elsewhere.
 - While the trackers are unreachable, the download continues with the known peers.
 
-`RequestPlanner` assigns pieces to peers, `OpenRequests` tracks the requests, `PeerList` manages the peers and
-connections, and `PiecePicker` tracks the pieces.
-
 Times are monotonic seconds. `picker.order` is set only for a *streaming read*, which wants specific pieces
-and never finishes. A request whose `index` is None lets the seeder choose the piece.
+and never finishes.
 """
 
 from __future__ import annotations
@@ -57,9 +53,8 @@ MINOR_EVENTS: Final = frozenset({ev.BytesArrived, ev.PieceStarted, ev.Have})
 class PieceScheduler:
     """The scheduler of one download.
 
-    `pieces`, `piece_bytes` and `size_bytes` come from the manifest. `have` is the set of verified pieces on
-    disk. `budget_pieces` limits the pieces in memory. `rng` breaks ties, and must be seeded differently on
-    each peer.
+    `have` is the set of verified pieces on disk. `budget_pieces` limits the pieces in memory. `rng` breaks ties,
+    and must be seeded differently on each peer.
     """
 
     def __init__(

@@ -65,7 +65,6 @@ class SeedPicker:
                 self.end_send(peer_id, index)
 
     def peer_disconnected(self, peer_id: str) -> None:
-        """Forget the pieces of a peer whose connection ended."""
         self._known.pop(peer_id, None)
         self._copies.remove(self._counted.pop(peer_id, 0))
 

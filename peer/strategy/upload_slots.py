@@ -131,7 +131,6 @@ class UploadSlots:
         return Counter(self._groups[ticket] for ticket, _ in self._sending.values())
 
     def add_bytes(self, count: int, now: float) -> None:
-        """Count sent bytes."""
         self._rate.add(count, now)
 
     def bytes_per_second(self, now: float) -> float:

@@ -48,8 +48,6 @@ class FetchError(Exception):
 
 
 class Endpoint(Struct, frozen=True):
-    """A peer and its candidate URLs."""
-
     peer_id: str
     addresses: tuple[str, ...]
 
@@ -80,7 +78,6 @@ class Request(Struct, frozen=True):
     limiters: Sequence[RateLimiter] = ()
 
     def encoded(self) -> bytes:
-        """Return the request in HTTP/1.1 wire format."""
         head = f"{self.path} HTTP/1.1\r\nHost: peer\r\nAuthorization: Bearer {self.token}\r\n"
         if self.body is None:
             return f"GET {head}\r\n".encode()

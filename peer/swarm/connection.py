@@ -1,11 +1,8 @@
 """One WebSocket control connection to a peer, with a bounded send queue and flood protection.
 
-`SwarmConnections` creates one per peer and swarm. Sending only enqueues a frame, so a slow peer never blocks
-the caller.
-
-Control connections carry piece announcements and peer exchange, never piece data. `claims` is the verified
-content of the remote peer's token. `SwarmConnections` replaces it on renewal, and closes the connection when
-it is no longer valid.
+Sending only enqueues a frame, so a slow peer never blocks the caller. `claims` is the verified content of the
+remote peer's token. `SwarmConnections` replaces it on renewal, and closes the connection when it is no longer
+valid.
 """
 
 from __future__ import annotations

@@ -44,7 +44,6 @@ def describe_connection_failure(error: Exception) -> str:
 
 
 def describe_rejection(status: int) -> str:
-    """Return the explanation for an HTTP error status from a peer."""
     match status:
         case 401:
             return "it does not accept this peer's token; perhaps its clock is wrong"

@@ -1,8 +1,5 @@
 """Manages the control connections: WebSockets on which the peers of a swarm announce their pieces.
 
-The engine owns `SwarmConnections`, which reports to the swarm's downloads. Downloads open connections, the piece server hands
-over incoming ones, and `Offers` closes them. Piece data travels separately, through `PeerClient`.
-
 Two peers keep one connection per shared swarm, and either may open it. In the handshake, each sends a `Hello`
 with its group token and bitfield, and closes the connection if the other's token is invalid. Everything here
 runs on the event loop.
@@ -115,7 +112,6 @@ class SwarmConnections:
         self._maintenance = asyncio.create_task(self._maintain())
 
     async def stop(self) -> None:
-        """Send `gone` on all connections, and close them."""
         if self._maintenance is not None:
             self._maintenance.cancel()
         for swarm in self._connected_swarms():
@@ -158,7 +154,6 @@ class SwarmConnections:
                 await self._open(swarm, endpoint)
 
     async def _open(self, swarm: Swarm, endpoint: Endpoint) -> None:
-        """Try the addresses of a peer one after the other."""
         reached = False
         swarm.connect_failures.pop(endpoint.peer_id, None)
         for address in await answering_first(endpoint.addresses, is_encrypted=self.tls is not None):
@@ -390,7 +385,6 @@ class SwarmConnections:
             connection.close()
 
     def drop_peer(self, swarm: Swarm, peer_id: str) -> None:
-        """Close the connection to a peer, if there is one."""
         connection = swarm.connections.get(peer_id)
         if connection is not None:
             connection.is_leaving = True

@@ -1,10 +1,7 @@
 """The peer wire protocol: request paths, request bodies, and the frames of a control connection.
 
-A frame is a msgpack array whose first element is its tag. The type annotations also limit the size of each
-field, and a peer closes the connection on a frame that violates them. The peer protocol reference has the
-full specification.
-
-Frames are encoded by position, so the order of their fields is part of the protocol.
+A frame is a msgpack array whose first element is its tag, so the order of its fields is part of the protocol. The
+type annotations also limit the size of each field, and a peer closes the connection on a frame that violates them.
 """
 
 from __future__ import annotations
@@ -59,8 +56,6 @@ class HaveFrame(Struct, frozen=True, tag="have", array_like=True):
 
 
 class PexPeer(Struct, frozen=True, array_like=True):
-    """One peer in a `PexFrame`."""
-
     peer_id: PeerId
     addresses: _Addresses
     complete: bool

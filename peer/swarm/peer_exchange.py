@@ -1,7 +1,6 @@
 """Peer exchange (PEX, similar to BEP 11): connected peers tell each other about more peers in the same swarm.
 
-This lets a downloader find peers while the trackers are unreachable. `SwarmConnections` calls it for each
-incoming connection, and periodically to advertise newcomers.
+This lets a downloader find peers while the trackers are unreachable.
 """
 
 from __future__ import annotations

@@ -77,7 +77,6 @@ class Swarm:
         return sorted(self.names.union(self.read_names))
 
     def feed(self, event: Event) -> None:
-        """Report an event to the running downloads."""
         for driver in self.drivers:
             driver.feed(event)
 
@@ -86,7 +85,6 @@ class Swarm:
             driver.on_connected(connection.peer_id, connection.addresses, connection.have, connection.user)
 
     def record_connect_failure(self, peer_id: str, reason: str) -> None:
-        """Record why a connection to a peer failed. Only the latest failures are kept."""
         self.connect_failures[peer_id] = reason
         evict_oldest(self.connect_failures, CONNECT_FAILURES_MAX)
 
