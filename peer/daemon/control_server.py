@@ -4,9 +4,8 @@ Each connection carries one call as length-prefixed MessagePack. The server send
 and `Data` messages, and then a `Result` or a `Failure`. A client cancels its call by closing the connection. The only
 access control is the socket's file mode, 0600.
 
-`Host` is the daemon as RPC handlers see it. Each call carries the caller's options, which `Host.merge_options` merges
-into the daemon's, and a build id: client and daemon must be the same build. `EXIT` skips that check, so that an
-upgraded client can stop an old daemon.
+Each call carries the caller's options and a build id: client and daemon must be the same build. `EXIT` skips that
+check, so that an upgraded client can stop an old daemon.
 """
 
 from __future__ import annotations
@@ -180,5 +179,4 @@ async def _wait_for_end(reader: asyncio.StreamReader) -> None:
 
 
 def failure_message(error: TrimaranError) -> Failure:
-    """Convert an error to the message that reports it to a client."""
     return Failure(**asdict(ErrorDocument.from_error(error)), exit_code=error.exit_code)

@@ -3,8 +3,7 @@
 The process reads `HomeOptions` as JSON from stdin. Once it accepts calls or fails to start, it writes a `Result` or a
 `Failure` as JSON to stdout, and closes stdout.
 
-The home's lock admits one daemon, so several clients may safely spawn one at the same time. The daemon exits when it
-is idle, unless `trimaran start` keeps it running.
+The home's lock admits one daemon, so several clients may safely spawn one at the same time.
 """
 
 from __future__ import annotations

@@ -1,7 +1,4 @@
-"""The engine: the composition root of a running peer.
-
-`Engine` creates, starts and stops the components, and routes events between them. It passes each component its
-collaborators. The tracker agent reports to it through `TrackerEvents`, which documents the event methods.
+"""The engine: creates, starts and stops the components of a running peer, and routes their events.
 
 All components run in one event loop. Blocking work goes to three thread pools: `piece_threads` reads, hashes and writes
 single pieces, and `file_threads` runs long jobs such as hashing a share, so that they do not delay pieces.

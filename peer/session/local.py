@@ -2,8 +2,6 @@
 
 The engine starts on first use, and restarts whenever the login, the settings or the device key change. Status queries
 read the state database while the engine is stopped.
-
-A `LocalSession` is a home while it is locked and open. It outlives logins.
 """
 
 from __future__ import annotations
@@ -105,9 +103,7 @@ class LocalSession(AccountSession):
             await stopped.stop()
 
     async def _set_sign_in(self, sign_in: SignIn | None) -> None:
-        """Save the login, or None for a logout. The engine and the web UI's tokens belong to one login, so they are
-        reset.
-        """
+        """Save the login (None for a logout), and reset the engine and the web UI's tokens, which belong to it."""
         was_running = self.engine is not None or self.is_serving
         self.events.access_ended()
         if self.engine is not None and sign_in is None:
@@ -174,9 +170,7 @@ class LocalSession(AccountSession):
         engine.run_in_background(search.run())
 
     async def account(self) -> Account:
-        """Return the logged-in account with the engine's client, starting the engine if necessary. Raises
-        `TrimaranError`.
-        """
+        """Return the account with the engine's client, starting the engine if necessary. Raises `TrimaranError`."""
         engine = await self.start_engine()
         assert self._user_client is not None
         return Account(engine.signed_in_as, self._user_client, self._settings.ca, self._pending_writes)

@@ -2,8 +2,6 @@
 
 It runs the same engine as a group does, but gives it `SendLinkTrackers` instead of a tracker client, and a CA that is
 derived from the link's secret.
-
-Each transfer has a temporary home. `places` are the ways to discover other peers (LAN, DHT).
 """
 
 from __future__ import annotations

@@ -1,14 +1,4 @@
-"""The tracker agent, which owns and runs everything in a peer that talks to the trackers.
-
-* `Announcer` reports which files this peer offers.
-* `Credentials` renews its tokens and certificate.
-* `GroupWatch` applies the trackers' events, such as revocations and file changes.
-* `Reachability` and `RelayClient` check for inbound connectivity and fall back to a relay.
-* `GroupViews` holds the shares and histories of each group.
-* `SavedPermissions` and `TrackerCache` persist what the peer needs during a tracker outage.
-
-The agent also detects tracker outages. The engine starts and stops the agent, and sharing and downloads reach
-the components through it.
+"""The tracker agent, which runs everything in a peer that talks to the trackers, and detects outages.
 
 The `Authorizer` *holds* (delays) a group's requests until this peer has fetched its revocations, or an outage is
 confirmed. `join_group` and `leave_group` change only what this peer tracks, not the user's membership.
@@ -154,9 +144,7 @@ class TrackerAgent:
         self._watch.join_group(group)
 
     def watch_groups(self, groups: list[t.GroupView]) -> None:
-        """Watch the user's groups even if this peer has none of their files, so they are cached for an
-        outage.
-        """
+        """Watch the user's groups even if this peer has none of their files, to cache them for an outage."""
         self.cache.set_groups([group for group in groups if group.role][:GROUPS_MAX])
         for group in self.cache.groups:
             self.join_group(group.name)

@@ -3,9 +3,7 @@
 A token is renewed halfway through its lifetime, or after `TOKEN_AGE_MS_MAX` if that is sooner. `TrackerAgent` calls
 `renew_due` about once a second.
 
-The certificate authenticates this device to other peers. Tokens are persisted in `SavedPermissions` (`rights`), so
-transfers continue during a tracker outage until they expire. A deleted group's name can be reused, so a token also
-carries a group id.
+Tokens are persisted in `SavedPermissions`, so transfers continue during a tracker outage until they expire.
 """
 
 from __future__ import annotations

@@ -74,7 +74,6 @@ class GroupView:
         self._ahead: dict[int, int] = {}
 
     def by_name(self, name: str) -> t.FileView | None:
-        """Return the head of the share that has this name."""
         return self.shares.get(self._ids_by_name.get(name, 0))
 
     def history(self, share_id: int) -> Sequence[t.FileView] | None:

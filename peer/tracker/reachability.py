@@ -1,9 +1,7 @@
-"""Checks whether other peers can connect to this peer, by asking a tracker to dial back (like libp2p's
-AutoNAT).
+"""Checks whether other peers can connect to this peer, by a tracker's dial-back (like libp2p's AutoNAT).
 
-A peer cannot detect by itself that a firewall or NAT blocks its inbound connections. The check runs
-periodically and whenever the peer's addresses change. While it fails, the peer uses a relay
-(`RelayClient`). `TrackerAgent` runs the check, and `trimaran transfer` shows the result.
+A peer cannot detect by itself that a firewall or NAT blocks its inbound connections. The check runs periodically
+and whenever the peer's addresses change. While it fails, the peer uses a relay.
 
 The result for each address is "reached", "unreached", or "untried" if the tracker did not dial it. The
 response also carries the tracker's time, so the report includes a warning about a wrong clock.

@@ -5,8 +5,6 @@ each inbound connection, the tracker sends a ticket on the stream. The peer then
 presents the ticket, and serves the socket as if it had accepted it. If the tracker fails, the peer moves to
 another one.
 
-`Reachability` turns the relay on and off.
-
 The relay only forwards bytes. TLS runs end to end between the two peers, so a relayed connection is
 authenticated like a direct one.
 """
@@ -69,7 +67,6 @@ class RelayClient:
         return next(iter(self._announcer.relayed_addresses), None)
 
     def set_enabled(self, is_wanted: bool) -> None:
-        """Start or stop using a relay."""
         if is_wanted and self._relay_task is None:
             self._relay_task = asyncio.create_task(self._maintain_relay())
         elif not is_wanted and self._relay_task is not None:

@@ -1,9 +1,6 @@
 """Subscriptions to swarm changes, so that code waiting for a file's peers need not poll the trackers.
 
-`GroupWatch` publishes the changes, and the fetcher subscribes.
-
-A version of a file is identified by its group, its name and its manifest id (the hash of its file list). The
-trackers' events report only some new peers individually. For other changes, listeners are marked as outdated.
+The trackers' events report only some new peers individually. For other changes, listeners are marked as outdated.
 """
 
 from __future__ import annotations

@@ -5,12 +5,7 @@ request, so during an outage it also asks other peers. In both cases the address
 requests the status there, accepts it only from a node whose key it already knows, and adopts the addresses in
 that status.
 
-`LocalSession` runs the search next to the engine, and mounts its two routes on the piece server.
-
-An *embedded tracker* runs on a member's device, such as a laptop, instead of on a server (`is_in_a_home`).
-`HomeCluster` is this device's saved record of the cluster, and its `node_keys` are the fingerprints of the
-trackers' keys. The piece server requires a certificate from the cluster's CA, but no group token, for these
-routes.
+The piece server requires a certificate from the cluster's CA, but no group token, for the two routes.
 """
 
 from __future__ import annotations
@@ -43,10 +38,7 @@ STATUS_SECONDS_MAX: Final = 2.0
 
 @dataclass(eq=False)
 class TrackerSearch:
-    """Asks peers for tracker addresses, and serves the same requests from others.
-
-    Use only from the event loop.
-    """
+    """Asks peers for tracker addresses, and answers their requests. Use only from the event loop."""
 
     _client: TrackerClient
     _agent: TrackerAgent
@@ -58,10 +50,7 @@ class TrackerSearch:
         return await asyncio.to_thread(load_cluster, self._home) or HomeCluster(user="", trackers=())
 
     async def _verify_and_adopt(self, urls: list[str]) -> bool:
-        """Adopt the addresses reported by a known node at one of `urls`.
-
-        Return whether such a node responded.
-        """
+        """Adopt the addresses that a known node at one of `urls` reports. Return whether one responded."""
         status = await fetch_node_status(urls, self._ca, (await self._cluster()).node_keys)
         if status is not None:
             log.info("the tracker %s has moved to %s", status.node, ", ".join(status.addresses))
