@@ -4,8 +4,6 @@ The clone's data folder is renamed ("set aside"), never deleted, so that the hom
 happens only when a tracker confirms that the node runs elsewhere, because the home may hold the cluster's only node.
 If both copies start at the same time, the check before the start misses the duplicate. The Raft layer then detects
 it, and keeps both from participating until one is set aside.
-
-Copying a home (a cloned disk or virtual machine) also copies the identity and log of its embedded tracker.
 """
 
 from __future__ import annotations
@@ -61,9 +59,7 @@ async def disable_if_running_elsewhere(home: Path) -> None:
 
 
 async def disable_if_duplicate(home: Path) -> None:
-    """Kill the running tracker and set it aside if it reports a duplicate. Call this once the home is known to be a
-    clone.
-    """
+    """Kill the tracker and set it aside if it reports a duplicate. Call this only in a home that is a clone."""
     if (process := await asyncio.to_thread(lock_holder, tracker_folder(home))) is None:
         return
     config = await asyncio.to_thread(load_config, tracker_folder(home))

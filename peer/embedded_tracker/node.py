@@ -202,8 +202,7 @@ def tracker_report(home: Path, nodes: Mapping[str, bool]) -> str:
 
 
 def _write_claim(home: Path, config: NodeConfig, *, is_founder: bool) -> None:
-    """Write the file from which the node reports its owner to the cluster. The first such claim makes
-    registration invite-only.
+    """Write the file from which the node reports its owner. The first claim makes registration invite-only.
 
     At a founder's first start, the owner's account does not exist yet, and registration will need an invite.
     The claim therefore creates one, which only the home's login key can redeem. An existing file is never replaced.

@@ -1,9 +1,8 @@
 """The HTML pages of public links: a download page for a file, a folder index, and a "not found" page.
 
-`PublicLinkServer` sends them with `HEADERS`. Group members choose the names on these pages, so every name
-is escaped, and the Content-Security-Policy forbids scripts and external resources.
-
-`HEADERS` allows the inline stylesheet by its hash, so `_STYLE` must be the only style on a page.
+Group members choose the names on these pages, so every name is escaped, and the Content-Security-Policy forbids
+scripts and external resources. It allows the inline stylesheet by its hash, so `_STYLE` must be the only style on a
+page.
 """
 
 from __future__ import annotations
@@ -39,7 +38,6 @@ HEADERS: Final = {
 
 
 def file_page(link: PublicLink) -> str:
-    """Return the landing page of a link to a single file."""
     button = f'<a class="get" href="{escape(link_path(link))}?download=1">Download</a>'
     return _page(link.name, _summary(link) + button)
 

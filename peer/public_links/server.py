@@ -9,9 +9,8 @@ The server has its own port, separate from the peer protocol. It starts when the
 with the daemon if there are saved links. `PublicLinks` authorizes every request, and a running transfer is
 aborted as soon as its link may no longer be served.
 
-`PublicLinks.find` returns None for a link that is permanently invalid (404), and `group_if_servable` returns
-None for one that may only be suspended (503). The data comes from the user's own files, which can change at
-any time, so it must be read through the store, which verifies hashes.
+The data comes from the user's own files, which can change at any time, so it must be read through the store, which
+verifies hashes.
 """
 
 from __future__ import annotations
@@ -157,7 +156,6 @@ class PublicLinkServer:
         await self._links.stop()
 
     def _abort_invalid_transfers(self) -> None:
-        """Reset the connections whose link may no longer be served."""
         for transport, link in list(self._transfers.items()):
             if self._links.group_if_servable(link) is None:
                 reset(transport)

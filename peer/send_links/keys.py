@@ -34,8 +34,7 @@ class SendLinkKeys:
         self.token_key = Ed25519PrivateKey.from_private_bytes(self._derive("tokens", 32))
 
     def rendezvous_keys(self, now: datetime | None = None) -> list[bytes]:
-        """Return today's 20-byte rendezvous key. Within an hour of midnight UTC, return both days' keys, as clocks
-        differ.
+        """Return today's 20-byte key. Within an hour of midnight UTC, return both days' keys, as clocks differ.
 
         Without the secret, the keys of different days cannot be linked.
         """

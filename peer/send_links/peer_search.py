@@ -50,7 +50,6 @@ class PeerSearch:
         await cancel_and_wait(*self._probes.values(), *self._visits)
 
     def start_discovery(self) -> None:
-        """Start the discovery methods, unless they are running."""
         if not self._visits:
             self._visits = [
                 asyncio.create_task(

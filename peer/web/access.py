@@ -81,11 +81,9 @@ class WebUiAuth:
         return time.time() < self._tokens.get(hash_secret(token), _Validity()).expiry
 
     def operator_until(self, token: str) -> float:
-        """Return the Unix time until which a token may act as an operator."""
         return self._tokens.get(hash_secret(token), _Validity()).operator_until
 
     def revoke_credentials(self) -> None:
-        """Revoke all codes and tokens."""
         self._codes.clear()
         self._tokens.clear()
 
@@ -112,9 +110,7 @@ def _socket_owner(client: tuple[str, int], server: tuple[str, int]) -> int | Non
 
 
 def _proc_address(prefix: bytes, host: str, port: int) -> str:
-    """Format an endpoint as the socket tables do: hexadecimal 32-bit words in host byte order, then the
-    port.
-    """
+    """Format an endpoint as the socket tables do: hexadecimal words in host byte order, then the port."""
     address = socket.inet_pton(socket.AF_INET6, host) if ":" in host else prefix + socket.inet_aton(host)
     words = struct.iter_unpack("=I", address)
     return "".join(f"{word:08X}" for (word,) in words) + f":{port:04X}"

@@ -2,7 +2,7 @@
 
 Listing a shared folder needs its manifest, which may have to be fetched from another peer. These handlers
 wait only briefly, and then raise the error `still-fetching` so that the browser can retry. The local
-listing serves the file picker, and reveals only names. `Actions` calls all of them.
+listing serves the file picker, and reveals only names.
 
 `shared` is `GROUP/NAME[@VERSION][/PATH]`. The local listing is not confined to any folder: it shows whatever the
 daemon's OS user can read.
@@ -74,7 +74,7 @@ async def diff(host: Host, arguments: DiffArguments) -> list[Difference]:
 async def list_shared(host: Host, arguments: BrowseArguments) -> object:
     """Return one page of a shared folder as `{entries, total, marks}`. Raises TrimaranError.
 
-    `local_states` is parallel to `entries`, and gives the local state of each entry.
+    `marks` is parallel to `entries`, and gives the local state of each entry.
     """
     options = asdict(arguments)
     with translated_errors():

@@ -37,13 +37,11 @@ class ClusterDocuments:
         return [home for home in (first, *nested_homes(first)) if home != self._home]
 
     async def run_updates(self) -> None:
-        """Refresh the documents every `READ_SECONDS` until cancelled."""
         while True:
             await self.read()
             await asyncio.sleep(READ_SECONDS)
 
     async def read(self) -> None:
-        """Refresh the documents of all other clusters once."""
         await asyncio.gather(*map(self._read_groups, self._other_homes()))
 
     async def _read_groups(self, home: Path) -> None:

@@ -46,7 +46,6 @@ def reveal(folder: Path, path: str) -> Shown:
 
 
 def not_on_device_error() -> NotFoundError:
-    """Return the error for a path that is missing or is a symbolic link."""
     return NotFoundError("This file is not on this device, or is a symbolic link.", code="not-here")
 
 

@@ -11,8 +11,8 @@ This is the list-and-watch pattern: an event from `groups.watch` names a group o
 again. `WebUiServer` runs it while a tab is open. Invites, keys, replicas and redundancy are not documents.
 The browser polls them while they are visible, and whenever `changes` increases.
 
-The roles are owner, admin, member and reader, and a `role` of None means that a join request is pending. A `Change`
-without a name concerns a whole group, and one without a group concerns everything.
+A `role` of None means that a join request is pending. A `Change` without a name concerns a whole group, and one
+without a group concerns everything.
 """
 
 from __future__ import annotations
@@ -158,9 +158,7 @@ class GroupDocuments:
         await asyncio.sleep(THROTTLE_SECONDS)
 
     async def _read_groups(self, names: Container[str | None] | None) -> None:
-        """Read the named groups (all if None) with their files, and drop the groups that the user has
-        left.
-        """
+        """Read the named groups (all if None) with their files, and drop those that the user has left."""
         own = {
             group.name: msgspec.to_builtins(group) for group in await groups.list_groups(self._host, own=True)
         }

@@ -2,11 +2,8 @@
 
 The browser identifies a share, a conflict or a trash entry, and any other path is rejected. A stolen
 token therefore cannot use these actions to move a file to an arbitrary location or to probe the disk.
-`Actions` dispatches to the handlers in `LocalFiles`.
 
-The *token* is the browser tab's bearer token. In a sync conflict, the local file and the group's file both exist
-until the user keeps one. Every action that writes must first pass `check_share_path`, which rejects locations from
-which programs load code.
+Every action that writes must first pass `check_share_path`, which rejects locations from which programs load code.
 """
 
 from __future__ import annotations
@@ -134,10 +131,7 @@ class LocalFiles:
         return await self._show(trash, Path(row.stored_at).relative_to(trash).parts[0])
 
     async def _find_working_copy(self, arguments: PathArguments) -> tuple[Path, str] | None:
-        """Find the newest working copy that has the path.
-
-        Return its parent folder and the path from there.
-        """
+        """Return the parent folder of the newest working copy that has the path, and the path from there."""
         own = working_copies.without_replica_rows(self._host, await files.list_transfers(self._host))
         rows = [row for row in own if (row.group, row.name) == (arguments.group, arguments.name)]
         for row in sorted(rows, key=lambda row: (row.is_removed, -row.version)):

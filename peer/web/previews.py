@@ -8,9 +8,6 @@ these URLs too.
 The content comes from a group member but is served from the web UI's origin, so the browser must never
 treat it as a document, script or stylesheet. The media type comes from an allowlist of image, audio and
 video types, and MIME sniffing is disabled.
-
-A `_Grant` is the state of one such URL. An `Entry` names one file in one version of a share, and reading it
-fetches verified chunks from other peers on demand.
 """
 
 from __future__ import annotations
@@ -97,8 +94,7 @@ class Previews:
         self._active_responses = 0
 
     async def grant(self, shared: str, token: str) -> Preview:
-        """Create a preview URL for `GROUP/NAME[@N][/PATH]` that expires with `token`. Raises
-        TrimaranError.
+        """Create a URL for `GROUP/NAME[@N][/PATH]` that expires with `token`. Raises TrimaranError.
 
         Beyond `GRANTS_MAX` URLs, the least recently used one is revoked.
         """
@@ -172,10 +168,7 @@ class Previews:
     async def _send(
         self, request: web.Request, response: web.StreamResponse, grant: _Grant, part: range
     ) -> bool:
-        """Stream a byte range with backpressure, and return whether all of it was sent.
-
-        Raises TrimaranError.
-        """
+        """Stream a byte range with backpressure, and return whether all was sent. Raises TrimaranError."""
         try:
             async with aclosing(
                 range_reads.read_range(self._host, grant.entry, part.start, part.stop)

@@ -10,10 +10,8 @@
 
 An error response is {"error": ErrorDocument}, as the command line prints it with `--json`.
 
-A *document* is a JSON value under a key, such as the state of one file, and the *readers* are the background
-tasks that keep the documents current. The handlers here do not authenticate: the middleware of `create_app`
-checks the OS user, the origin and the bearer token, the last only for routes below `/api/`. `Actions` limits
-what a token may do.
+The handlers here do not authenticate: the middleware of `create_app` checks the OS user, the origin and the bearer
+token. `Actions` limits what a token may do.
 """
 
 from __future__ import annotations
@@ -90,7 +88,6 @@ class WebUiServer:
 
     @property
     def has_tabs(self) -> bool:
-        """Whether any browser tab is connected to the event stream."""
         return self._store.has_tabs
 
     # --- start and stop -------------------------------------------------------------------------

@@ -146,7 +146,6 @@ def _check_request(
 
 
 def bearer_token(request: web.Request) -> str:
-    """Return the request's bearer token, or an empty string."""
     scheme, _, token = request.headers.get("Authorization", "").partition(" ")
     return token if scheme == "Bearer" else ""
 

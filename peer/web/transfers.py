@@ -7,10 +7,7 @@
     synced                            The list of synced folders.
     user_home                         The directory that their paths abbreviate as `~`.
 
-`WebUiServer` runs both polling loops on the event loop while a tab is open.
-
-The JavaScript looks documents up by these keys and field names, so change both together. `replace_all(prefix, ...)`
-also deletes the other documents under the prefix.
+The JavaScript looks documents up by these keys and field names, so change both together.
 """
 
 from __future__ import annotations

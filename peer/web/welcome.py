@@ -1,5 +1,4 @@
-"""The first-run page of the web UI. It asks for a user name and an invite, and then redirects to the web
-UI.
+"""The first-run page, which asks for a user name and an invite, and then redirects to the web UI.
 
 The daemon serves this page while the home knows no tracker, because the web UI needs an account.
 

@@ -4,9 +4,8 @@ The holder of a web UI token can also publish files to a group. If the token cou
 `~/bin` or an autostart directory, it would give code execution. So every action that writes to the disk checks its
 destination here. The command line and the library are not restricted.
 
-The *token* is the browser tab's bearer token. Here, "home" is the OS user's home directory. The policy is a
-denylist, so it cannot cover every program. Names are compared in their `canonical_name` form, which is
-lowercase.
+Here, "home" is the OS user's home directory. The policy is a denylist, so it cannot cover every program. Names are
+compared in their `canonical_name` form, which is lowercase.
 """
 
 from __future__ import annotations
