@@ -103,7 +103,7 @@ class LocalSession(AccountSession):
             await stopped.stop()
 
     async def _set_sign_in(self, sign_in: SignIn | None) -> None:
-        """Save the login (None for a logout), and reset the engine and the web UI's tokens, which belong to it."""
+        """Save the login, or None for a logout. The engine and the web UI's tokens last for only one login."""
         was_running = self.engine is not None or self.is_serving
         self.events.access_ended()
         if self.engine is not None and sign_in is None:

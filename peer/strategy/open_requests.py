@@ -1,6 +1,6 @@
 """The table of a download's outstanding piece requests, indexed by request number and by piece.
 
-It maintains two invariants:
+The table maintains two invariants:
 
 - A piece is in `PiecePicker.free` exactly while it is missing and has no open request.
 - `SourcePeer.in_flight` equals the number of that peer's open requests whose piece has not fully arrived.

@@ -1,6 +1,6 @@
 """Rarest-first piece selection for one download, as in BitTorrent.
 
-The rules are, in order:
+The picker applies these rules, in order:
 
 1. Consider only *free* pieces (missing, and not requested from any peer) that the peer has. If there are
    `priorities`, consider only the first set that has such a piece.

@@ -1,6 +1,6 @@
 """The download scheduler: a sans-I/O state machine that turns events into the actions a download needs next.
 
-It does no I/O and reads no clock, so the tests can simulate swarms of hundreds of schedulers.
+The scheduler does no I/O and reads no clock, so the tests can simulate swarms of hundreds of schedulers.
 
 This module dispatches events and handles failures:
 
