@@ -64,10 +64,9 @@ class Binder:
     async def record(self, live: LiveCopy, situation: Situation, step: Record) -> None:
         """Copy the share's name, era and deletion flag from the group view into the working copy's record."""
         copy, head, folder = live.copy, situation.head, situation.folder
-        if not live.is_saved and copy.request is None and not (folder is not None and folder.name):
-            await self._copies.forget(
-                live
-            )  # If the share still exists, its folder creates a new working copy.
+        if not live.is_saved and copy.request is None and live.own_folder is None:
+            # If the share still exists, its folder creates a new working copy.
+            await self._copies.forget(live)
             return
         if step.name != copy.name:
             renamed = replace(copy, name=step.name)
@@ -236,7 +235,7 @@ class Binder:
             with self._copies.changing_base(live):
                 copy.share_id, copy.name, copy.is_removed = head.file_id, head.name, False
                 copy.bound_to = head
-                copy.era = self._agent.views.get(copy.group).era
+                copy.era = live.view.era
                 copy.is_pinned = copy.is_dismissed = live.has_tried_adoption = False
                 copy.base = head if manifest is not None else None
                 if manifest is None:

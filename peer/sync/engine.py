@@ -98,7 +98,7 @@ class SyncEngine:
             copies,
             scanner,
             quota,
-            Merger(store, trash, copies, guards),
+            Merger(store, trash, guards),
             MovedFiles(agent, store, trash, copies),
             FileFetcher(store, offers, copies),
             Checker(space, hooks),

@@ -115,9 +115,7 @@ class Reconciler:
         As a side effect, this records in `live.busy_head` when a busy head was first seen.
         """
         copy, folder = live.copy, self._copies.effective_folder(live)
-        view = self._agent.views.get(copy.group)
-        head = view.shares.get(copy.share_id)
-        exclusion, is_elsewhere = "", False
+        head, exclusion, is_elsewhere = live.head, "", False
         if folder is not None and not folder.name and head is not None:
             exclusion = _exclusion(folder, head)
             is_elsewhere = self._is_elsewhere(live, folder, head)
@@ -129,7 +127,7 @@ class Reconciler:
         return s.Situation(
             copy=copy,
             folder=folder,
-            view=view,
+            view=live.view,
             disk=live.local.disk,
             user=self._agent.user,
             held=set(map(position_of, self._offers.offered_versions(copy.group, copy.share_id))),
@@ -172,7 +170,7 @@ class Reconciler:
             if other is live or copy.group != live.copy.group:
                 continue
             if folder.publishes:
-                if (other_folder := self._copies.synced_folder(copy)) is not None and other_folder.name:
+                if other.own_folder is not None:
                     return True
             elif copy.is_source:
                 published = (
@@ -306,10 +304,9 @@ class Reconciler:
 
     def _track_history(self, live: LiveCopy) -> None:
         """Load the history that the planner may be waiting for."""
-        copy, views = live.copy, self._agent.views
-        head = self._copies.current_version(live) or views.get(copy.group).by_name(copy.name)
+        head = live.head or live.view.by_name(live.copy.name)
         if head is not None and live.is_saved:
-            views.track(copy.group, head.file_id)
+            self._agent.views.track(live.copy.group, head.file_id)
 
     def _wake_after(self, live: LiveCopy, seconds: float) -> None:
         """Plan a working copy again after a delay, plus a millisecond so that its backoff has expired."""

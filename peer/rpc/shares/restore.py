@@ -182,7 +182,7 @@ async def _update_send_only_folders(host: Host, head: t.FileView) -> r.RestoredF
         return convert_struct(head, r.RestoredFile)
     warnings = []
     for live in engine.sync.copies.by_name(head.group, head.name):
-        copy, folder = live.copy, engine.sync.copies.synced_folder(live.copy)
+        copy, folder = live.copy, live.synced_folder
         if folder is None or folder.receives or copy.share_id != head.file_id:
             continue
         await engine.sync.scanner.scan(live)

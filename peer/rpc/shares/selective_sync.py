@@ -85,7 +85,7 @@ async def _free_space(host: Host, live: LiveCopy, folder: FolderConfig, patterns
 async def _require_other_copy(host: Host, live: LiveCopy, outcome: str) -> None:
     """Raise `ConflictError` unless another device has all of a version that includes the working copy's base."""
     engine = await host.engine()
-    head, base = engine.sync.copies.current_version(live), live.copy.base
+    head, base = live.head, live.copy.base
     if head and base and head.includes(base):
         copies = await host.read(t.ListCopies(head.group, head.name))
         if any(holder.counts and holder.peer_id != engine.peer_id for holder in copies.holders):

@@ -76,7 +76,7 @@ async def publishing_copy(host: Host, group: str, name: str) -> LiveCopy:
     """Return the working copy whose synced folder publishes a shared folder. Raises `ConflictError` if there is none."""
     copies = (await host.engine()).sync.copies
     for live in copies.by_name(group, name):
-        folder, base = copies.synced_folder(live.copy), live.copy.base
+        folder, base = live.synced_folder, live.copy.base
         if folder is not None and folder.publishes and base is not None and base.kind == "folder":
             return live
     raise ConflictError(
@@ -98,7 +98,7 @@ async def save_into(
         require_valid_name(part, check_name)
     await asyncio.to_thread(reject_homes, host.home.folder, Path(copy.path, path))
     # The spool is in the metadata directory, so that a partial upload is never published.
-    folder = (await host.engine()).sync.copies.synced_folder(copy)
+    folder = live.synced_folder
     async with live.lock:
         await asyncio.to_thread(metadata.prepare, copy, folder)
     await asyncio.to_thread(make_trash, copy.storage_root)

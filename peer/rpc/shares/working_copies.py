@@ -93,14 +93,14 @@ async def existing_copy_path(host: Host, group: str, name: str) -> Path | None:
     """
     registry = (await host.engine()).sync.copies
     copies = [
-        live.copy
+        live
         for live in registry.by_name(group, name)
         if _is_current_share(live)
         if live.copy.top == name or live.copy.is_source or first_unsafe_path(name) is None
     ]
     # Prefer a working copy in a folder that publishes, because it cannot publish until it is up to date.
-    copies.sort(key=lambda copy: (folder := registry.synced_folder(copy)) is not None and folder.publishes)
-    return copies[-1].output if copies else None
+    copies.sort(key=lambda live: (folder := live.synced_folder) is not None and folder.publishes)
+    return copies[-1].copy.output if copies else None
 
 
 async def selects_other_files(host: Host, group: str, name: str, only: tuple[str, ...]) -> bool:

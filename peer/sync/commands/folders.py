@@ -83,7 +83,7 @@ class Folders:
         def has_name(folder: FolderConfig) -> bool:
             if not (folder.name and name):
                 return folder.name == name
-            return name in (folder.name, *map(self._copies.current_name, self._copies.in_folder(folder)))
+            return name in (folder.name, *(live.name for live in self._copies.in_folder(folder)))
 
         return [
             folder for folder in self._copies.all_folders() if folder.group.name == group and has_name(folder)
@@ -130,24 +130,18 @@ class Folders:
             # A share must not be synced two-way at two paths of one device.
             is_both_ways = folder.mode == other.mode == "two-way" and other.group.name == folder.group.name
             if is_both_ways and folder.name and not _replaces(folder, other):
-                members = [
-                    live
-                    for live in self._copies.in_folder(other)
-                    if live.is_saved and not live.copy.is_removed
-                ]
-                if folder.name in map(self._copies.current_name, members):
+                members = (live for live in self._copies.in_folder(other) if live.is_saved)
+                if any(live.name == folder.name and not live.copy.is_removed for live in members):
                     raise errors.synced_elsewhere(folder, other)
 
     def _would_mix_shares(self, folder: FolderConfig, previous: FolderConfig) -> bool:
         """Whether a two-way folder would publish the files of another share that is synced at its path."""
         if folder.mode != "two-way" or folder.name == previous.name:
             return False
-        heads = map(self._copies.current_version, self._copies.in_folder(previous))
-        return any(head is not None and head.name != folder.name for head in heads)
+        return any(live.head and live.name != folder.name for live in self._copies.in_folder(previous))
 
     def _as_stopped(self, folder: FolderConfig) -> FolderConfig:
-        members = self._copies.in_folder(folder)
-        names = {*map(self._copies.current_name, members), *(live.copy.top for live in members)}
+        names = (name for live in self._copies.in_folder(folder) for name in (live.name, live.copy.top))
         return replace(folder, state="stopped", is_paused=False, share_names=frozenset(names))
 
     def _save(self, folder: FolderConfig, previous: FolderConfig | None) -> FolderConfig:
@@ -226,7 +220,7 @@ class Folders:
 
         def is_wanted(live: LiveCopy) -> bool:
             # Adding a folder again is how the user accepts the share that took a renamed share's name.
-            return folder.name in (copies.current_name(live), live.copy.synced_as)
+            return folder.name in (live.name, live.copy.synced_as)
 
         if folder.name:
             own = [live.copy for live in copies.at(folder.path) if is_wanted(live)]
@@ -246,7 +240,7 @@ class Folders:
             copy = live.copy
             if copy.group != folder.group or not (folder.name or str(copy.folder) == folder.path):
                 continue
-            is_wanted = not folder.name or copies.current_name(live) == folder.name
+            is_wanted = not folder.name or live.name == folder.name
             # A folder that only receives keeps its renamed share, whose owner decides which share may follow.
             is_wanted |= not is_new and not folder.publishes and copy.synced_as == folder.name
             copy.synced_as = folder.name if is_wanted else ""

@@ -198,7 +198,7 @@ class Gets:
         copy = live.copy
         if isinstance(copy.request, GetRequest):
             copy.request = None
-        if self._copies.synced_folder(copy) is not None:
+        if live.synced_folder is not None:
             copy.is_dismissed = copy.base is None
             # A synced folder must not start the same download again at once.
             if isinstance(step, Update):
@@ -255,8 +255,7 @@ class Gets:
         # A rename would give the files an unsafe name without the confirmation that a download asks for.
         if is_renamed and first_unsafe_path(target.name) is None:
             for live in siblings:
-                folder = copies.synced_folder(live.copy)
-                if live.is_saved and not live.copy.is_source and not (folder is not None and folder.name):
+                if live.is_saved and not live.copy.is_source and live.own_folder is None:
                     async with copies.suspended(live):
                         try:
                             await self._renames.follow_rename(live, target.name)
@@ -270,11 +269,7 @@ class Gets:
                 return live
         for live in at_target:
             # Reuse a working copy whose share no longer exists, if the new share has the same name.
-            if (
-                copies.current_version(live) is None
-                and live.copy.name == version.name
-                and live.copy.pending is None
-            ):
+            if live.head is None and live.copy.name == version.name and live.copy.pending is None:
                 async with copies.suspended(live):
                     live.copy.request = None
                     await self._binder.bind_to_share(live, version)

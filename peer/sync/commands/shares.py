@@ -63,7 +63,7 @@ class Shares:
         if name is None:
             key = GroupKey(group, self._agent.credentials.group_id(group) or 0)
             known = [live for live in self._copies.at(str(real)) if live.copy.group == key and live.copy.base]
-            names = [self._copies.current_name(live) for live in known if not live.copy.is_removed]
+            names = [live.name for live in known if not live.copy.is_removed]
             name = own_name if own_name in names or not names else names[-1]
         name = unicodedata.normalize("NFC", name)
         require_valid_name(name, hint="Choose another name with --name.")
@@ -143,7 +143,7 @@ class Shares:
                 raise errors.not_shared(group, name)
 
             for live in found:
-                if (folder := copies.synced_folder(live.copy)) is not None and folder.name:
+                if (folder := live.own_folder) is not None:
                     await self._folders.remove(folder)
                 async with copies.suspended(live):
                     await copies.forget(live)
@@ -161,11 +161,7 @@ class Shares:
         """
         copies = self._copies
         self._copies.reject_replica(path)
-        found = [
-            live
-            for live in copies.at(str(path))
-            if live.copy.group == group and copies.current_name(live) == name
-        ]
+        found = [live for live in copies.at(str(path)) if live.copy.group == group and live.name == name]
         if not found:
             live = copies.create(group, name, path)
             live.copy.has_own_name = path.name != name
@@ -183,12 +179,12 @@ class Shares:
 
         Otherwise check the files, and save the request as queued.
         """
-        head = self._agent.views.get(live.copy.group).by_name(live.copy.name)
+        head = live.view.by_name(live.copy.name)
         if not is_offline:
             with suppress(UnavailableError):
                 return await self._publish(live, request, on_progress)
         # The scan lets the user learn of secrets and invalid names now.
-        _, _, result = await self._share_publisher.scan_source(live.copy, request)
+        _, _, result = await self._share_publisher.scan_source(live, request)
         queued = replace(
             request, seen_version_id=head.version_id if head else 0, size_bytes=result.size_bytes
         )
@@ -244,11 +240,7 @@ class Shares:
 
     async def _forget_if_unused(self, live: LiveCopy) -> None:
         """Drop the working copy of a failed first `share`, unless something else still needs it."""
-        if (
-            live.copy.request is None
-            and live.copy.pending is None
-            and self._copies.synced_folder(live.copy) is None
-        ):
+        if live.copy.request is None and live.copy.pending is None and live.synced_folder is None:
             await self._copies.save_or_forget(live)
 
     async def _drop_queued(self, group: str, name: str, keep: LiveCopy | None) -> list[str]:

@@ -77,7 +77,7 @@ class ReplaceGuard:
             # For a user who may not replace the share at all, the trackers' rejection is the better explanation.
             if is_stale and await self.may_replace(head):
                 raise errors.stale_copy(copy, head, is_own_work=not unseen)
-            if left_out := await asyncio.to_thread(self._excluded_group_files, copy, manifest):
+            if left_out := await asyncio.to_thread(self._excluded_group_files, live, manifest):
                 raise errors.would_delete_excluded(copy, left_out)
         if checks_loss and theirs is not None:
             before, after = len(theirs.files), len(manifest.files)
@@ -141,27 +141,27 @@ class ReplaceGuard:
     def _would_undo(self, live: LiveCopy, head: t.FileView) -> bool:
         """Whether a working copy lacks a part of the head that the user did not share from this device."""
         copy, base = live.copy, live.copy.base
-        siblings = [other.copy for other in self._copies.for_share(copy.group, head.file_id)]
+        siblings = self._copies.for_share(copy.group, head.file_id)
         if base is None or copy.share_id != head.file_id:
             # The files have no known base. They are stale if the share has changed since this device last had it.
             has_head = any(
-                other.base is not None and other.base.manifest_id == head.manifest_id for other in siblings
+                other.copy.base and other.copy.base.manifest_id == head.manifest_id for other in siblings
             )
-            return any(other.is_source for other in siblings) and not has_head
+            return any(other.copy.is_source for other in siblings) and not has_head
         if not copy.is_whole:
             return True
         if base.manifest_id == head.manifest_id:
             return False
         # The head has moved on. Replacing it is safe only if the user shared it by hand from another path here.
-        return not any(
-            other.is_source and other.base is not None and other.base.version_id == head.version_id
+        return head.shared_by != self._agent.user or not any(
+            other.copy.is_source and other.copy.base and other.copy.base.version_id == head.version_id
             for other in siblings
-            if head.shared_by == self._agent.user and self._copies.synced_folder(other) is None
+            if other.synced_folder is None
         )
 
-    def _excluded_group_files(self, copy: WorkingCopy, manifest: Manifest) -> list[str]:
+    def _excluded_group_files(self, live: LiveCopy, manifest: Manifest) -> list[str]:
         """Return the files of the base that `share` would drop because they are ignored or not synced. Blocks."""
-        folder = self._copies.synced_folder(copy)
+        copy, folder = live.copy, live.synced_folder
         ignores = ignores_of(copy, folder)
         if folder is None or not folder.publishes:
             folder = folder_settings.for_copy(self._store.database, copy, folder)

@@ -18,7 +18,7 @@ from cluster.api import types as t
 from cluster.api.tasks import finish_even_if_cancelled
 from cluster.client.errors import TrackerError
 from peer.errors import is_transient
-from peer.home.records import PendingPublish, Selection, WorkingCopy
+from peer.home.records import PendingPublish, Selection
 from peer.manifest import Manifest
 from peer.sharing.offers import Offers
 from peer.sharing.publish import publish_manifest
@@ -61,7 +61,7 @@ class VersionSender:
         """
         copy = live.copy
         await asyncio.to_thread(self._store.save_manifest, manifest)
-        history = self._agent.views.get(copy.group).history(copy.share_id) or ()
+        history = live.view.history(copy.share_id) or ()
         if pending.is_automatic and len(history) > limits.AUTOMATIC_VERSIONS_RETAINED:
             redundant = await asyncio.to_thread(self._retention.redundant_stamps, history)
             pending = replace(pending, redundant_stamps=redundant)
@@ -72,7 +72,7 @@ class VersionSender:
             copy.pending = None
             raise
         try:
-            return await self._send(copy, manifest, pending)
+            return await self._send(live, manifest, pending)
         except TrimaranError as error:
             if error.outcome == "definite":
                 copy.pending = None
@@ -88,7 +88,7 @@ class VersionSender:
         except TrimaranError as error:
             if error.code in ("conflict", "not-found") and await self._has_head_moved(live, pending):
                 return None
-            head = self._copies.current_version(live)
+            head = live.head
             expected = live.copy.name, pending.withdrawn_revision
             if head and (head.name, head.withdrawn_revision) != expected and error.code == "conflict":
                 return None
@@ -155,7 +155,7 @@ class VersionSender:
         manifest = await asyncio.to_thread(self._store.manifest, pending.manifest_id)
         try:
             if manifest is not None:
-                await self._send(copy, manifest, pending)
+                await self._send(live, manifest, pending)
                 return
         except TrimaranError as error:
             # A rejection of this request says nothing about the first one, which may have moved the head.
@@ -175,7 +175,7 @@ class VersionSender:
         if step.version is None and manifest and head and head.withdrawn_revision > pending.parent_id:
             # The version may have been accepted and then withdrawn. Only a retry with its idempotency key shows that.
             try:
-                step = Confirm(await self._send(copy, manifest, pending))
+                step = Confirm(await self._send(live, manifest, pending))
             except TrimaranError as error:
                 if not _is_rejection(error):
                     raise
@@ -208,10 +208,9 @@ class VersionSender:
         await self.record_version(live, step.version, manifest, updates, is_whole=parent is None)
         await self._scanner.scan(live)
 
-    async def _send(self, copy: WorkingCopy, manifest: Manifest, pending: PendingPublish) -> t.FileView:
+    async def _send(self, live: LiveCopy, manifest: Manifest, pending: PendingPublish) -> t.FileView:
         """Send a pending version to the trackers, as a compare-and-set on its parent. This saves nothing."""
-        head = self._agent.views.get(copy.group).shares.get(copy.share_id)
-        folder = self._copies.synced_folder(copy)
+        copy, folder = live.copy, live.synced_folder
         is_two_way = pending.is_automatic and folder is not None and folder.mode == "two-way"
         editors: Literal["owner", "all"] = "all" if is_two_way and not copy.is_restricted else "owner"
         return await publish_manifest(
@@ -219,7 +218,7 @@ class VersionSender:
             self._store,
             self._offers,
             copy.group,
-            (head or copy).name,  # The share may have been renamed since `pending` was saved.
+            live.name,  # The share may have been renamed since `pending` was saved.
             manifest,
             parent_id=pending.parent_id,
             message=pending.message,
@@ -236,8 +235,8 @@ class VersionSender:
         Return False only if its head is known to be the pending version's parent.
         """
         with suppress(TrackerError):
-            head = await self._agent.views.refresh(live.copy.group, self._copies.current_name(live))
-            if head is None and self._copies.current_version(live) is not None:
+            head = await self._agent.views.refresh(live.copy.group, live.name)
+            if head is None and live.head is not None:
                 return True  # It was renamed, and the next attempt uses the new name.
             return (head.version_id if head is not None else 0) != pending.parent_id
         return True

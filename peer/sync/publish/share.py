@@ -64,7 +64,7 @@ class SharePublisher:
         copy, request = live.copy, step.request
         try:
             result = await self._share(live, request)
-            if self._copies.synced_folder(copy) is not None or live.local.observation.modified:
+            if live.synced_folder is not None or live.local.observation.modified:
                 await self._scanner.scan(live)
             await self._forget_moved_sources(live)
             await self._offers.flush()
@@ -79,14 +79,14 @@ class SharePublisher:
         live.finish_request(result)
 
     async def scan_source(
-        self, copy: WorkingCopy, request: ShareRequest
+        self, live: LiveCopy, request: ShareRequest
     ) -> tuple[Scan, FolderConfig, ShareResult]:
         """Scan what a request would publish. Raises `TrimaranError` if any of it cannot be shared.
 
         Also returns the settings to save, and the part of the result that is known before the files are hashed.
         """
-        folder = self._copies.synced_folder(copy)
-        group_folder = folder if folder is not None and folder.publishes and not folder.name else None
+        copy, folder, in_group_folder = live.copy, live.synced_folder, live.group_folder is not None
+        group_folder = folder if folder and in_group_folder and folder.publishes else None
         given = {option: getattr(request, option) for option in folder_settings.SHARE_OPTIONS}
 
         def run() -> tuple[Scan, FolderConfig, ShareResult]:
@@ -94,7 +94,7 @@ class SharePublisher:
             settings = folder_settings.with_options(saved, given, request.reset)
             repeated = folder_settings.with_options(saved, given, folder_settings.SHARE_SETTINGS).flags()
             options = scan_options(self._store, settings, group_folder)
-            found = scan(Path(copy.path), replace(options, in_group_folder=bool(folder and not folder.name)))
+            found = scan(Path(copy.path), replace(options, in_group_folder=in_group_folder))
             raise_for_issues(found)
             selection = group_folder.selection if group_folder else Selection(settings.include)
             if selection.has_patterns and found.kind == "folder":
@@ -132,7 +132,7 @@ class SharePublisher:
         if request.is_queued and head is not None and head.version_id != request.seen_version_id:
             request = replace(request, replace=False, force=False)  # The user has not seen this version.
 
-        found, settings, result = await self.scan_source(copy, request)
+        found, settings, result = await self.scan_source(live, request)
         tree, updates = await self._hashing.hash_whole_copy(live, found)
         manifest = await asyncio.to_thread(build_manifest, copy, tree)
         lineage = None
@@ -141,7 +141,7 @@ class SharePublisher:
             sources = [head.lineage]
             if request.replace and copy.base is not None and copy.share_id == head.file_id:
                 sources.append(copy.base.lineage)
-            lineage = next_lineage(self._agent.views.get(copy.group).era, head.lineage, sources)
+            lineage = next_lineage(live.view.era, head.lineage, sources)
             unseen = await self._replace_guard.unseen_versions(copy, head) if request.replace else []
             manifest = await self._replace_guard.check_against_head(live, request, head, unseen, manifest)
             if manifest.id != head.manifest_id:
@@ -179,7 +179,7 @@ class SharePublisher:
 
         async def record() -> ShareResult:
             if not request.is_spooled:  # The path of a spooled file does not last.
-                await self._save_settings(copy, settings)
+                await self._save_settings(live, settings)
             changed = await asyncio.to_thread(self._changed_rows, copy, updates)
             copy.has_own_name = copy.top != version.name
             # A queued request stays until its file is in place, so that a restart repeats what is left.
@@ -225,15 +225,15 @@ class SharePublisher:
         """Forget the paths from which the share was published before the user moved it."""
         for other in self._copies.by_name(live.copy.group.name, live.copy.name):
             copy = other.copy
-            is_idle = not (other.task or copy.request or copy.pending or self._copies.synced_folder(copy))
+            is_idle = not (other.task or copy.request or copy.pending or other.synced_folder)
             is_source = copy.group == live.copy.group and copy.is_source
             if is_source and is_idle and not await asyncio.to_thread(os.path.lexists, copy.path):
                 await self._copies.forget(other)
 
-    async def _save_settings(self, copy: WorkingCopy, settings: FolderConfig) -> None:
+    async def _save_settings(self, live: LiveCopy, settings: FolderConfig) -> None:
         """Save the settings with which `share` has published a working copy. They may be those of its folder."""
-        folder = self._copies.synced_folder(copy)
-        if folder is None or not folder.name:
+        copy, folder = live.copy, live.own_folder
+        if folder is None:
             # The folder may have been removed while the files were hashed.
             settings = replace(settings, state="stopped") if settings.state == "synced" else settings
             await asyncio.to_thread(folder_settings.save_for_copy, self._store.database, copy, settings)

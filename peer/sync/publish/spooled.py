@@ -69,7 +69,7 @@ class SpooledFiles:
             copy.is_pinned = True  # Otherwise a synced folder would replace it.
             await copies.save(earlier)
             return [f"{copy.path} stays at its version, because it is also shared as {others[0].label}."]
-        if (folder := copies.synced_folder(copy)) is not None and folder.name and copy.top != live.copy.name:
+        if earlier.own_folder and copy.top != live.copy.name:
             return []
         trashed = await self._renames.move_to_trash(copy)
         # If the trashed file has the content that was just published, the trash does not need to keep it.

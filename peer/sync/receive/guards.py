@@ -86,7 +86,7 @@ class Guards:
 
         The check also applies to `get`, so that the web UI cannot bypass it.
         """
-        folder = job.folder or self._copies.synced_folder(job.copy)
+        folder = job.folder or job.live.synced_folder
         if folder is None or not folder.publishes:
             return {}
         private_paths = private_paths_of(self._store, job.copy, folder)

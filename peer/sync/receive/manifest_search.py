@@ -98,6 +98,6 @@ class ManifestSearch:
     async def _fetch(self, live: LiveCopy, version: t.FileView, request: FetchRequest) -> None:
         """Ask each known peer once. Raises `TrimaranError` and `OSError`."""
         async with self._lock((version.shared_by, version.version_id % REQUESTS_PER_AUTHOR_MAX)):
-            folder = self._copies.synced_folder(live.copy)
-            request.name = self._copies.current_name(live)
+            folder = live.synced_folder
+            request.name = live.name
             await self._downloads.hold_manifest(request, version, folder.quota_bytes if folder else 0)

@@ -60,7 +60,6 @@ from peer.sync.private_paths import private_paths_of
 from peer.sync.receive.consent import check_permission
 from peer.sync.receive.guards import Guards, skipped_paths, unwritable_paths
 from peer.sync.receive.job import UpdateJob, Work, unchanged_files
-from peer.sync.state.copies import WorkingCopies
 
 
 @dataclass(eq=False)
@@ -69,7 +68,6 @@ class Merger:
 
     _store: Store
     _trash: Trash
-    _copies: WorkingCopies
     _guards: Guards
 
     def plan(self, job: UpdateJob, manifest: Manifest, on_read: OnRead) -> Work:
@@ -81,7 +79,7 @@ class Merger:
         """
         copy, selector = job.copy, Selector(job.selection)
         subtrees = self._subtrees_to_plan(job, manifest)
-        follows_links = job.is_partial_get and self._copies.synced_folder(copy) is None
+        follows_links = job.is_partial_get and job.live.synced_folder is None
         wanted = target_entries(manifest, copy.top, selector, subtrees, follows_links=follows_links)
         if not wanted and job.request is not None and not job.is_partial_get:
             raise errors.nothing_included(copy)
@@ -257,7 +255,7 @@ class Merger:
 
         The check also applies to `get`, so that the web UI cannot bypass it.
         """
-        folder = self._copies.synced_folder(job.copy)
+        folder = job.live.synced_folder
         if folder is None or not folder.check:
             return None
         if job.is_partial_get:

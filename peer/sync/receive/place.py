@@ -123,9 +123,7 @@ class Placer:
             # A mirror keeps no local files, so it has none to protect.
             is_mirror = job.policy is Policy.MIRROR or work.checked_by is not None
             changed = (step.path for step in (*batch.drops, *batch.puts) if not is_mirror)
-            settings = self._copies.synced_folder(copy) or folder_settings.for_copy(
-                self._store.database, copy, None
-            )
+            settings = live.synced_folder or folder_settings.for_copy(self._store.database, copy, None)
             with ignores_of(copy, settings).protecting(changed):
                 outcome = updater.apply_plan(
                     batch, is_trusted, is_atomic=work.checked_by is not None, before_switch=record_switch
@@ -180,9 +178,9 @@ class Placer:
         has_failed = any(issue.code not in _PERSISTENT_ISSUES for issue in copy.issues.values())
         is_whole = work.takes_all or job.was_whole
         # In a synced folder, a partial `get` leaves the rest to the next automatic update.
-        is_partial = job.is_partial_get and not is_whole and self._copies.synced_folder(copy) is not None
+        is_partial = job.is_partial_get and not is_whole and live.synced_folder is not None
         await self._quota.claim(job, Plan())
-        if live.local.observation.modified or self._copies.synced_folder(copy) is not None:
+        if live.local.observation.modified or live.synced_folder is not None:
             await self._scanner.scan(live, changed_paths, may_hash=False)
         copy.selection = Selection() if is_whole else job.selection
         if not has_failed:

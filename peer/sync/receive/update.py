@@ -83,7 +83,7 @@ class Receiver:
         policy = Policy.REPLACE if request.replace else Policy.ADD
         # A synced folder's patterns protect its own files, unless the user asks for paths or a share that they leave out.
         # A send-only folder needs the whole version, or it could not publish the next one.
-        folder, selection = self._copies.synced_folder(live.copy), request.selection
+        folder, selection = live.synced_folder, request.selection
         if folder is not None and folder.receives and not selection.has_patterns and not situation.exclusion:
             selection = folder.selection
         job = UpdateJob(live, version, policy, selection, request=request)
@@ -105,7 +105,7 @@ class Receiver:
         """Wait for a download slot, and perform the update. Disk errors are translated to `TrimaranError`."""
         live, copy = job.live, job.copy
         try:
-            if (folder := self._copies.synced_folder(copy)) is None or not folder.check:
+            if (folder := live.synced_folder) is None or not folder.check:
                 self._copies.reject_checked_mirror(copy.path)
             await self._require_folder(job)
             async with live.lock:
@@ -176,7 +176,7 @@ class Receiver:
         For a `get`, the sign is that its staging folder is gone and the parent is on another file system.
         """
         copy = job.copy
-        folder = job.folder or self._copies.synced_folder(copy)
+        folder = job.folder or job.live.synced_folder
         # A `get` may fill the empty directory of a single share, because that affects no other share.
         if folder is not None and not (job.request and folder.name):
             return is_disk_unavailable(copy, folder)

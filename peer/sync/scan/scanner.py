@@ -135,7 +135,7 @@ class Scanner:
         async with live.lock:
             if live not in self._copies:
                 return
-            if local.disk.presence is Presence.UNKNOWN and self._copies.synced_folder(copy) is not None:
+            if local.disk.presence is Presence.UNKNOWN and live.synced_folder is not None:
                 await wait_for_event(self._copies.watcher_ready, WATCHER_WAIT_SECONDS)
             comparison, started_at = self._comparison(live), time.monotonic()
             comparison.only, comparison.suspect = self._subtrees(live, paths), suspect
@@ -184,7 +184,7 @@ class Scanner:
         With the old rows, it would replace the share. A build that recreates its output does so within the
         timeout.
         """
-        copy, folder = live.copy, self._copies.synced_folder(live.copy)
+        copy, folder = live.copy, live.synced_folder
         # A running step (`live.task`) may itself be recreating the path.
         if folder is None or folder.mode != "two-way" or live.task is not None:
             return False
@@ -200,7 +200,7 @@ class Scanner:
 
     def _subtrees(self, live: LiveCopy, paths: Collection[str] | None) -> set[str] | None:
         """Return the disjoint subtrees to scan, or None for a full scan."""
-        folder = self._copies.synced_folder(live.copy)
+        folder = live.synced_folder
         can_scan_part = (
             folder is not None and folder.mode != "mirror" and live.local.disk.presence is Presence.PRESENT
         )
@@ -215,7 +215,7 @@ class Scanner:
         return None if live.copy.top in subtrees or len(subtrees) > PATHS_MAX else subtrees
 
     def _is_watched(self, live: LiveCopy) -> bool:
-        folder = self._copies.synced_folder(live.copy)
+        folder = live.synced_folder
         # A disk that is mounted in a group folder may be a network disk.
         if folder is None or (live.copy.is_mount_point and not folder.name):
             return False
@@ -227,7 +227,7 @@ class Scanner:
         Changes are published only after they have been stable for `settle_seconds`. Until then their paths
         are *busy*, and another scan is scheduled to check them. A folder that does not publish need not wait.
         """
-        folder, now, local = self._copies.synced_folder(live.copy), time.monotonic(), live.local
+        folder, now, local = live.synced_folder, time.monotonic(), live.local
         local.note_scan(found, started_at)
         if folder is not None and folder.publishes:
             settle_seconds = self._timings.settle_seconds

@@ -139,9 +139,7 @@ class Watcher:
             for top, changed in by_top.items():
                 if not top:
                     continue
-                members = [
-                    live for live in copies.at(parent + top) if copies.synced_folder(live.copy) is not None
-                ]
+                members = [live for live in copies.at(parent + top) if live.synced_folder is not None]
                 # An entry without a working copy may be a new or renamed share. Any other may have been deleted.
                 needs_top_level |= not members or top in changed
                 for live in members:

@@ -1,6 +1,6 @@
 """The registry of this device's synced folders and working copies, with the run-time state of each.
 
-A working copy belongs to a synced folder by its path alone (see `synced_folder`). It is *dirty* if the reconciler must
+A working copy belongs to a synced folder by its path alone (see `LiveCopy`). It is *dirty* if the reconciler must
 ask the planner about it again.
 """
 
@@ -36,7 +36,7 @@ from peer.sync import errors
 from peer.sync.planning.situation import Failure, Status, Step
 from peer.sync.state.local_state import LocalState
 from peer.tracker.agent import TrackerAgent
-from peer.tracker.group_view import Position
+from peer.tracker.group_view import GroupView, GroupViews, Position
 from trimaran.errors import TrimaranError
 from trimaran.reports import OnProgress
 
@@ -62,6 +62,8 @@ class LiveCopy:
     """A working copy in the running daemon. Nothing here outlasts a restart, except `copy`."""
 
     copy: WorkingCopy
+    _views: GroupViews
+    _folders: Mapping[tuple[GroupKey, str], FolderConfig]
     # Whether `copy` is in the database. A synced folder creates a working copy in memory for each share, and
     # saves it only when there is something to remember, such as a download that has begun.
     is_saved: bool = False
@@ -91,6 +93,39 @@ class LiveCopy:
     # The result of `copy.request`, or its `TrimaranError`. It is cancelled if the request is withdrawn.
     outcome: asyncio.Future[Any] | None = None
     listeners: list[OnProgress] = field(default_factory=list)  # One for each command that waits.
+
+    @property
+    def view(self) -> GroupView:
+        return self._views.get(self.copy.group)
+
+    @property
+    def head(self) -> t.FileView | None:
+        """The current version of the share, or None if the group view does not list the share."""
+        return self.view.shares.get(self.copy.share_id)
+
+    @property
+    def name(self) -> str:
+        """The share's name in the group view, or else its saved name, which lags behind a rename."""
+        return (self.head or self.copy).name
+
+    @property
+    def own_folder(self) -> FolderConfig | None:
+        """The synced folder that consists of this working copy alone, if there is one."""
+        folder = self._folders.get((self.copy.group, self.copy.path))
+        return folder if folder and folder.name and folder.name == self.copy.synced_as else None
+
+    @property
+    def group_folder(self) -> FolderConfig | None:
+        """The group folder that has this working copy as an entry, if there is one."""
+        folder = self._folders.get((self.copy.group, parent_of(self.copy.path) or "/"))
+        if folder is None or folder.name or self.copy.has_own_name or self.own_folder:
+            return None
+        return folder
+
+    @property
+    def synced_folder(self) -> FolderConfig | None:
+        """The folder as the user configured it. `WorkingCopies.effective_folder` has the mode that applies."""
+        return self.own_folder or self.group_folder
 
     @property
     def has_unfinished_download(self) -> bool:
@@ -177,7 +212,7 @@ class WorkingCopies:
         view = self._agent.views.by_name(group)
         if view is not None and (head := view.by_name(name)) is not None:
             found += self.for_share(view.key, head.file_id)
-        return [live for live in dict.fromkeys(found) if self.current_name(live) == name]
+        return [live for live in dict.fromkeys(found) if live.name == name]
 
     def affected_by_name(self, group: GroupKey, name: str) -> list[LiveCopy]:
         """Return the working copies whose next step may depend on which share has this name."""
@@ -205,34 +240,13 @@ class WorkingCopies:
             other for other in self.within(path or live.copy.path) if other is not live and other.is_saved
         ]
 
-    def current_version(self, live: LiveCopy) -> t.FileView | None:
-        """Return the head of a working copy's share, or None if the group view does not list the share."""
-        return self._agent.views.get(live.copy.group).shares.get(live.copy.share_id)
-
-    def current_name(self, live: LiveCopy) -> str:
-        """Return the share's name in the group view, or else its saved name, which lags behind a rename."""
-        head = self.current_version(live)
-        return head.name if head is not None else live.copy.name
-
-    def synced_folder(self, copy: WorkingCopy) -> FolderConfig | None:
-        """Return the synced folder that a working copy belongs to, as the user configured it, or None.
-
-        That is a single-share folder at the same path, or else a group folder that is its parent. Use
-        `effective_folder` to decide how local changes are treated.
-        """
-        own = self.folders.get((copy.group, copy.path))
-        if own is not None and own.name and own.name == copy.synced_as:
-            return own
-        parent = self.folders.get((copy.group, parent_of(copy.path) or "/"))
-        return parent if parent is not None and not parent.name and not copy.has_own_name else None
-
     def effective_folder(self, live: LiveCopy) -> FolderConfig | None:
         """Return the synced folder, with the mode that actually applies to this working copy.
 
         A mirror acts as receive-only for a path that the user shared, or that contains another working copy,
         so that it never reverts the user's own files.
         """
-        folder = self.synced_folder(live.copy)
+        folder = live.synced_folder
         if (
             folder is not None
             and folder.mode == "mirror"
@@ -243,8 +257,8 @@ class WorkingCopies:
 
     def is_plain_entry(self, live: LiveCopy) -> bool:
         """Whether a working copy is an entry of a two-way group folder that the user can delete for everyone."""
-        copy, folder = live.copy, self.synced_folder(live.copy)
-        if folder is None or folder.name or folder.mode != "two-way":
+        copy, folder = live.copy, live.group_folder
+        if folder is None or folder.mode != "two-way":
             return False
         if copy.is_pinned or copy.is_removed or copy.is_mount_point or copy.metadata_place == "inside":
             return False
@@ -270,7 +284,7 @@ class WorkingCopies:
                 raise errors.already_synced(Path(path), folder)
 
     def in_folder(self, folder: FolderConfig) -> list[LiveCopy]:
-        return [live for live in self.within(folder.path) if self.synced_folder(live.copy) == folder]
+        return [live for live in self.within(folder.path) if live.synced_folder == folder]
 
     def held_paths(self, folder: FolderConfig) -> HeldPaths:
         """Return the paths of a folder that cannot be published now. Later scans do not modify the result."""
@@ -285,7 +299,7 @@ class WorkingCopies:
                 continue
             if isinstance(copy.request, ShareRequest) and not copy.request.is_queued:
                 copy.request = None  # Its command has ended with the previous daemon.
-            self.add(LiveCopy(copy, is_saved=True))
+            self.add(LiveCopy(copy, self._agent.views, self.folders, is_saved=True))
             if copy.staging and not copy.is_removed:
                 self._store.add_staging(copy.staging_path, copy.group)
 
@@ -299,9 +313,9 @@ class WorkingCopies:
         """Add a working copy that has no files yet. It is not saved."""
         user = self._agent.records_owner
         copy = WorkingCopy(id=secrets.randbits(62), user=user, group=group, name=name, path=str(path))
+        live = LiveCopy(copy, self._agent.views, self.folders, local=LocalState.for_new_copy())
         if head is not None:
-            copy.share_id, copy.era = head.file_id, self._agent.views.get(group).era
-        live = LiveCopy(copy, local=LocalState.for_new_copy())
+            copy.share_id, copy.era = head.file_id, live.view.era
         self.add(live)
         return live
 
@@ -421,9 +435,9 @@ class WorkingCopies:
         copy = live.copy
         has_rows = await asyncio.to_thread(self._store.index.has_rows, copy)
         is_in_use = has_rows or copy.request or copy.pending or copy.staging
-        if is_in_use or (self.synced_folder(copy) and (copy.is_dismissed or copy.is_paused or live.is_saved)):
+        if is_in_use or (live.synced_folder and (copy.is_dismissed or copy.is_paused or live.is_saved)):
             await self.save(live)
-        elif self.synced_folder(copy) is None:
+        elif live.synced_folder is None:
             await self.forget(live)
 
     async def vacate(self, occupants: list[LiveCopy]) -> LiveCopy | None:

@@ -74,7 +74,7 @@ class FolderReports:
         """Yield the status of each share in a folder. `sync list` and `rollout` both render this."""
         view, members = self._agent.views.get(folder.group), self._copies.in_folder(folder)
         for live in members:
-            head, status = self._copies.current_version(live), self._reconciler.status(live)
+            head, status = live.head, self._reconciler.status(live)
             if folder.name and not (folder.publishes and live.copy.share_id):
                 # The working copy is about to be bound to the share with this name, which must not count as
                 # unwanted.
@@ -84,7 +84,7 @@ class FolderReports:
                 live.local.disk.presence is Presence.PRESENT and status.state is not SyncState.SKIPPED
             )
             has_arrived = has_head and is_present and live.download is None
-            yield FolderShare(self._copies.current_name(live), head, live, status, has_arrived)
+            yield FolderShare(live.name, head, live, status, has_arrived)
         if view.is_listed and not folder.name:
             for share_id in view.shares.keys() - {live.copy.share_id for live in members}:
                 head = view.shares[share_id]

@@ -67,7 +67,7 @@ class TransferReports:
     def transfer_row(self, live: LiveCopy) -> Transfer:
         """Describe one working copy, whether its download is running, stopped or finished."""
         copy, status = live.copy, self._reconciler.status(live)
-        folder, head = self._copies.synced_folder(copy), self._copies.current_version(live)
+        folder, head = live.synced_folder, live.head
         is_auto_published, is_behind = folder is not None and folder.publishes, False
         if live.download is not None:
             row = _download_row(live.download, copy.path)
@@ -85,7 +85,7 @@ class TransferReports:
                 row = replace(row, state=State.WAITING, reason_code=problem[0], reason=problem[1])
             if head is not None and copy.base is not None and not (copy.is_pinned or copy.pending):
                 is_behind = head.manifest_id != copy.base.manifest_id or not copy.is_complete
-                is_restored = self._agent.views.get(copy.group).era != copy.base.era
+                is_restored = live.view.era != copy.base.era
                 is_head_older = position_of(head) < position_of(copy.base)
                 if is_behind and is_restored and is_head_older and folder is None:
                     share = command_line(
@@ -101,26 +101,25 @@ class TransferReports:
                     is_behind = False
         return replace(
             row,
-            name=self._copies.current_name(live),
+            name=live.name,
             has_new_version=is_behind,
             is_source=copy.is_source,
             is_removed=copy.is_removed,
             sync_state=known_state(self._agent, status.state) if folder is not None else None,
             is_auto_published=is_auto_published,
-            is_group_lost=bool(self._agent.views.get(copy.group).lost_reason),
+            is_group_lost=bool(live.view.lost_reason),
         )
 
     def _why_not_seeding(self, live: LiveCopy, row: Transfer) -> tuple[str, str] | None:
         """Return a code (possibly "") and a message if other peers cannot download from a working copy."""
-        copy, group = live.copy, live.copy.group.name
-        view = self._agent.views.get(copy.group)
+        copy, view = live.copy, live.view
         if view.lost_reason:
             return "", view.lost_reason
         if copy.is_removed:
             return None
         if view.is_listed and copy.share_id not in view.shares:
             return "ahead", "not seeding: the trackers have lost this share; share it again"
-        if rejection := self._offers.rejection_reason(ShareKey(group, copy.name, row.manifest_id)):
+        if rejection := self._offers.rejection_reason(ShareKey(copy.group.name, copy.name, row.manifest_id)):
             return "", f"not seeding: {rejection}"
         if row.state is not State.COMPLETE:
             return None

@@ -84,7 +84,7 @@ class TopLevel:
         copies = self._copies
 
         def has_member(candidates: Iterable[LiveCopy]) -> bool:
-            return any(copies.synced_folder(live.copy) == folder for live in candidates)
+            return any(live.synced_folder == folder for live in candidates)
 
         if folder.name:
             if not has_member(copies.at(folder.path)):
@@ -237,7 +237,7 @@ class TopLevel:
             self.scan_soon(folder)
             return
         async with copies.suspended(renamed):
-            renamed.copy.is_renamed_locally = name != copies.current_name(renamed)
+            renamed.copy.is_renamed_locally = name != renamed.name
             await self._renames.rename_on_disk(renamed, name)
 
     def scan_soon(self, folder: FolderConfig) -> None:

@@ -114,7 +114,7 @@ class Renames:
         publish a private entry, and also other `OSError` and `TrimaranError`.
         """
         copy, copies = live.copy, self._copies
-        if (folder := copies.synced_folder(copy)) is not None:
+        if (folder := live.synced_folder) is not None:
             # The files would keep their old name, and look like a new share once the disk is back.
             if await asyncio.to_thread(is_disk_unavailable, copy, folder):
                 raise errors.folder_missing(copy)
@@ -123,7 +123,7 @@ class Renames:
         if copies.others_within(live):
             raise FileExistsError
         if (other := await copies.vacate(copies.within(str(copy.folder / name)))) is not None:
-            is_leaving = other.copy.is_removed or other.copy.top != copies.current_name(other)
+            is_leaving = other.copy.is_removed or other.copy.top != other.name
             raise errors.name_in_use(copy) if is_leaving else FileExistsError
 
         def is_lost() -> bool:
@@ -165,7 +165,7 @@ class Renames:
         Only the record changes if its path no longer exists, or if it has no rows and `moves_untracked` is not set.
         """
         copy, old_top = live.copy, live.copy.top
-        folder = self._copies.synced_folder(copy)
+        folder = live.synced_folder
 
         def rename() -> None:
             reject_homes(self._store.home.folder, copy.folder / name)

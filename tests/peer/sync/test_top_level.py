@@ -193,7 +193,7 @@ async def test_a_move_waits_for_the_deletion_of_its_source_to_begin(
     async with copies.suspended(source):
         async with copies.suspended(destination):
             (team.bens / "film").rename(team.bens / "trip/film")
-            await until(lambda: copies.current_version(source) is None)
+            await until(lambda: source.head is None)
         # This round trip gives the destination time to download the film, if it does not wait.
         write(team.bens, {"offer": "new"})
         await until(lambda: (team.anas / "offer").read_text() == "new")
