@@ -20,7 +20,6 @@ from peer.storage.index import ContentScope
 from peer.storage.plan import FOLDER_ROW, Selector
 from peer.storage.scanner import scan
 from peer.storage.store import Store
-from peer.sync import errors
 from peer.sync.planning import next_version
 from peer.sync.planning.planner import has_version
 from peer.sync.planning.situation import (
@@ -42,7 +41,7 @@ from peer.sync.state import folder_settings
 from peer.sync.state.copies import LiveCopy, WorkingCopies
 from peer.tracker.agent import TrackerAgent
 from peer.tracker.group_view import position_of
-from trimaran.errors import TrimaranError, UnavailableError
+from trimaran.errors import ConflictError, TrimaranError, UnavailableError
 
 # How often adoption is retried after a transient error, before the files are merged without a base.
 ADOPTION_RETRIES: Final = 4
@@ -184,7 +183,8 @@ class Binder:
             # Whoever creates the share owns it, and servers may deploy it.
             copy.is_restricted = base.editors != "all"
             if copy.is_restricted and base.owner != self._agent.user:
-                raise errors.lost_share(copy)
+                message = f"the trackers have lost {copy.label}; its owner must publish it again"
+                raise ConflictError(message, code="ahead")
             await self._divergent.merge(live, situation, Merge(0, position_of(base), position_of(base)))
         elif base is not None and other is not None and _continues(other, base):
             await self._copies.recover_rows(live)

@@ -1,4 +1,4 @@
-"""The errors of `get`, `share` and synced folders. The sync status shows only their `message`."""
+"""The errors of `get`, `share` and synced folders that have several sources, or take some logic to word."""
 
 from __future__ import annotations
 
@@ -11,18 +11,15 @@ from cluster.api import types as t
 from peer.download.errors import no_space
 from peer.errors import is_disk_full
 from peer.home.records import FolderConfig, GetRequest, ShareRequest, WorkingCopy
-from peer.manifest import ManifestError
 from peer.paths import PathError, check_name, path_in_share
 from peer.sharing.fetcher import NO_PEER_ONLINE
 from trimaran.errors import (
     ConflictError,
     DeniedError,
     IntegrityError,
-    NoSpaceError,
     NotFoundError,
     TrimaranError,
     UnfinishedError,
-    UsageError,
 )
 from trimaran.formatting import format_count, format_names
 from trimaran.hints import command_line
@@ -50,15 +47,6 @@ def nothing_selected(shared: str) -> TrimaranError:
     return NotFoundError(f"{shared} has no such file.", code="not-selected", hint=hint)
 
 
-def nothing_included(copy: WorkingCopy) -> TrimaranError:
-    """Return the error for a `get` into a synced folder whose patterns match no file of the share."""
-    return NotFoundError(
-        f"The patterns of the synced folder leave out every file of {copy.label}. Nothing was written.",
-        code="not-selected",
-        hint="Download it to another directory with --output.",
-    )
-
-
 def target_exists(copy: WorkingCopy, paths: list[str]) -> TrimaranError:
     """Return the error for a download that would overwrite local files, naming the index `paths` if any."""
     inner = sorted(filter(None, map(path_in_share, paths)))
@@ -70,21 +58,9 @@ def target_exists(copy: WorkingCopy, paths: list[str]) -> TrimaranError:
     )
 
 
-def in_replica(path: Path) -> TrimaranError:
-    return ConflictError(
-        f"{path} belongs to a replica. Nothing was changed.", code="in-replica", hint="Use another folder."
-    )
-
-
 def folder_missing(copy: WorkingCopy) -> TrimaranError:
     return UnfinishedError(
         f"{copy.storage_root} is missing, or its disk is unmounted.", code="directory-missing"
-    )
-
-
-def share_is_file(copy: WorkingCopy) -> TrimaranError:
-    return ConflictError(
-        f"the share is a single file, but {copy.path} is a directory; move it away", code="name-clash"
     )
 
 
@@ -96,14 +72,6 @@ def not_all_written(copy: WorkingCopy, count: int) -> TrimaranError:
         details=tuple(
             f"{copy.folder / path}: {issue.message}" for path, issue in sorted(copy.issues.items())[:50]
         ),
-    )
-
-
-def too_many_skipped_paths(count: int) -> TrimaranError:
-    return NoSpaceError(
-        f"{format_count(count, 'path')} would be skipped, which exceeds the limit for this group's shares together; "
-        "leave them out with --exclude",
-        code="over-quota",
     )
 
 
@@ -184,24 +152,9 @@ def cancelled(copy: WorkingCopy) -> TrimaranError:
     )
 
 
-def withdrawn(copy: WorkingCopy, reason: str) -> TrimaranError:
-    return DeniedError(
-        f"{copy.label} is no longer available: {reason}.",
-        code="withdrawn",
-        hint="Downloaded data is kept until you cancel the download.",
-    )
-
-
-def unexpected(copy: WorkingCopy, error: Exception, log_file: Path) -> TrimaranError:
-    return TrimaranError(
-        f"{copy.label}: unexpected error ({type(error).__name__}).",
-        code="unexpected",
-        hint=f"The details are in {log_file}. Downloaded data is kept.",
-    )
-
-
-def _with_exclusions(copy: WorkingCopy, command: str) -> str:
-    """Add the exclusions of a rejected request, which are not saved, to a suggested `share` command."""
+def _forced_share(copy: WorkingCopy) -> str:
+    """Return the `share --force` command, with the exclusions of the rejected request, which are not saved."""
+    command = command_line("share", copy.path, group=copy.group.name, name=copy.name, force=True)
     exclude = copy.request.exclude if isinstance(copy.request, ShareRequest) else ()
     return " ".join([command, *FolderOptions(exclude=exclude).flags()])
 
@@ -218,13 +171,7 @@ def stale_copy(copy: WorkingCopy, head: t.FileView, *, is_own_work: bool) -> Tri
         merge = f"To keep both, run `{download}`, repeat your changes there, and share that."
     else:
         merge = f"To download it and move your changes to the trash, run `{copy.update_command}`."
-    force = _with_exclusions(
-        copy, command_line("share", copy.path, group=copy.group.name, name=copy.name, force=True)
-    )
-    remedies = [
-        merge,
-        f"To overwrite the group's version with yours, run `{force}`.",
-    ]
+    remedies = [merge, f"To overwrite the group's version with yours, run `{_forced_share(copy)}`."]
     if is_own_work and not is_part:
         remedies.reverse()
     return ConflictError(
@@ -252,33 +199,6 @@ def mass_deletion(copy: WorkingCopy, files_before: int, files_after: int) -> Tri
     )
 
 
-def not_shareable(copy: WorkingCopy, error: ManifestError) -> TrimaranError:
-    return UsageError(
-        f"{str(Path(copy.path, error.path or ''))!r} cannot be shared: {error.reason}.",
-        code="not-shareable",
-        hint="Share it in parts, or skip some files with --exclude. Nothing was shared.",
-    )
-
-
-def source_changed(path: Path) -> TrimaranError:
-    return ConflictError(
-        f"{path} changed while it was being read; nothing was shared.",
-        code="source-changed",
-        hint="Share it again while nothing writes to it, or skip it with --exclude.",
-    )
-
-
-def cannot_compare(copy: WorkingCopy, *, may_replace: bool) -> TrimaranError:
-    way_out = (
-        "publish yours as a new version with --replace" if may_replace else "choose another name with --name"
-    )
-    return ConflictError(
-        f"{copy.label} has the same size as yours, but cannot be compared because no peer that has it is reachable. Nothing was shared.",
-        code="conflict",
-        hint=f"Try again when such a peer is online, or {way_out}.",
-    )
-
-
 def own_name_taken(copy: WorkingCopy) -> TrimaranError:
     return ConflictError(
         f"You already share different content as {copy.label}. Nothing was changed.",
@@ -287,39 +207,10 @@ def own_name_taken(copy: WorkingCopy) -> TrimaranError:
     )
 
 
-def unresolved_conflict(path: Path) -> TrimaranError:
-    hint = "Merge what you need from it, delete it, and share again."
-    return ConflictError(f"{path} is a conflict copy. Nothing was shared.", code="conflict", hint=hint)
-
-
-def being_downloaded(copy: WorkingCopy) -> TrimaranError:
-    return ConflictError(
-        f"A download into {copy.path} is unfinished. Nothing was shared.",
-        code="downloading",
-        hint=f"Wait for it, or cancel it: {command_line('transfer cancel', copy.label)}",
-    )
-
-
-def not_shared(group: str, name: str) -> TrimaranError:
-    hint = f"To list what it shares: {command_line('transfer list')}"
-    return NotFoundError(f"This device does not share {group}/{name}.", code="not-shared", hint=hint)
-
-
-def group_replaced(copy: WorkingCopy) -> TrimaranError:
-    return ConflictError(
-        f"{copy.group.name} was deleted, and another group has its name.", code="group-replaced"
-    )
-
-
 def withdrawn_before_restore(copy: WorkingCopy) -> TrimaranError:
     """Return the error for a lost version that is not republished because it has withdrawn files."""
-    again = _with_exclusions(
-        copy, command_line("share", copy.path, group=copy.group.name, name=copy.name, force=True)
-    )
-    message = (
-        f"the trackers have lost this version, and it has withdrawn files; to publish it anyway: {again}"
-    )
-    return ConflictError(message, code="ahead")
+    message = "the trackers have lost this version, and it has withdrawn files"
+    return ConflictError(f"{message}; to publish it anyway: {_forced_share(copy)}", code="ahead")
 
 
 def name_in_use(copy: WorkingCopy) -> TrimaranError:
@@ -331,16 +222,14 @@ def name_in_use(copy: WorkingCopy) -> TrimaranError:
 
 def not_renamed(copy: WorkingCopy, error: OSError | TrimaranError) -> TrimaranError:
     """Wrap the error that kept a working copy from taking its share's new name."""
-    if isinstance(error, TrimaranError):
-        if error.code == "name-in-use":
-            return error
-        why = f"{copy.name!r} is an unsafe path" if error.code == "unsafe-path" else error.message
+    if isinstance(error, FileExistsError):
+        why = "another file has the old or the new name"
+    elif isinstance(error, OSError):
+        why = str(error.strerror)
+    elif error.code == "name-in-use":
+        return error
     else:
-        why = (
-            "another file has the old or the new name"
-            if isinstance(error, FileExistsError)
-            else str(error.strerror)
-        )
+        why = f"{copy.name!r} is an unsafe path" if error.code == "unsafe-path" else error.message
     return ConflictError(f"not renamed from {copy.top}: {why}", code="rename-blocked")
 
 
@@ -349,14 +238,6 @@ def already_synced(path: Path, other: FolderConfig) -> TrimaranError:
         f"{path} overlaps {other.path}, which is synced with {other.target}. Nothing was changed.",
         code="already-synced",
         hint=f"Choose another folder, or first stop syncing that one: {command_line('sync remove', other.target, other.path)}",
-    )
-
-
-def synced_elsewhere(folder: FolderConfig, other: FolderConfig) -> TrimaranError:
-    return ConflictError(
-        f"{folder.target} is already synced in {other.path}. Nothing was changed.",
-        code="already-synced",
-        hint=f"Work there, or move that folder: {command_line('sync move', other.target, 'DIR')}",
     )
 
 
@@ -373,35 +254,4 @@ def cannot_move(folder: FolderConfig, path: str, reason: str | None) -> Trimaran
         f"{folder.path} cannot be moved to {path}: {reason}. Nothing was changed.",
         code="cannot-move",
         hint="For another disk, copy the folder there with `cp -a`, and repeat this command.",
-    )
-
-
-def move_not_saved(moved: FolderConfig, error: OSError) -> TrimaranError:
-    return UnfinishedError(
-        f"The files are in {moved.path}, but the move could not be saved: {error.strerror}.",
-        code="disk-trouble",
-        hint="Repeat the command when the disk works.",
-    )
-
-
-def link_inside_share(folder: FolderConfig) -> TrimaranError:
-    return DeniedError(
-        f"{folder.link} leads into another share, which its editors can change. Nothing was published.",
-        code="unsafe-link",
-        hint="Check where it leads, and sync that path instead.",
-    )
-
-
-def lost_share(copy: WorkingCopy) -> TrimaranError:
-    """Return the error for a share that the trackers have lost, and that this device may not recreate."""
-    message = f"the trackers have lost {copy.label}; its owner must publish it again"
-    return ConflictError(message, code="ahead")
-
-
-def mirror_not_empty(folder: FolderConfig, names: list[str]) -> TrimaranError:
-    named = format_names(sorted(ascii(name)[1:-1] for name in names))
-    return ConflictError(
-        f"{folder.path} contains files that are not a working copy of {folder.target} ({named}). Nothing was changed.",
-        code="target-exists",
-        hint="A mirror needs its own folder. Choose a new or empty one. If you have moved the mirror here, use `sync move`.",
     )

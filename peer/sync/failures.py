@@ -7,7 +7,6 @@ import logging
 from peer.errors import is_transient, translate_system_error
 from peer.home.home import Home
 from peer.home.records import WorkingCopy
-from peer.sync import errors
 from peer.sync.planning.planner import REMOVED
 from peer.sync.planning.situation import Status
 from trimaran.errors import TrimaranError, UnfinishedError
@@ -25,7 +24,11 @@ def as_trimaran_error(copy: WorkingCopy, cause: Exception, home: Home) -> Trimar
             f"disk error: {cause.strerror}", code="disk-trouble"
         )
     log.error("a step of %s failed unexpectedly", copy.path, exc_info=cause)
-    return errors.unexpected(copy, cause, home.folder / "peer.log")
+    return TrimaranError(
+        f"{copy.label}: unexpected error ({type(cause).__name__}).",
+        code="unexpected",
+        hint=f"The details are in {home.folder / 'peer.log'}. Downloaded data is kept.",
+    )
 
 
 def status_after(error: TrimaranError) -> Status:

@@ -34,7 +34,9 @@ from peer.sync.state.local_state import LocalState
 from peer.sync.state.metadata import is_disk_unavailable
 from peer.sync.top_level.discovery import TopLevel
 from peer.tracker.agent import TrackerAgent
-from trimaran.errors import ConflictError
+from trimaran.errors import ConflictError, UnfinishedError
+from trimaran.formatting import format_names
+from trimaran.hints import command_line
 from trimaran.reports import SyncMode
 
 
@@ -132,7 +134,11 @@ class Folders:
             if is_both_ways and folder.name and not _replaces(folder, other):
                 members = (live for live in self._copies.in_folder(other) if live.is_saved)
                 if any(live.name == folder.name and not live.copy.is_removed for live in members):
-                    raise errors.synced_elsewhere(folder, other)
+                    raise ConflictError(
+                        f"{folder.target} is already synced in {other.path}. Nothing was changed.",
+                        code="already-synced",
+                        hint=f"Work there, or move that folder: {command_line('sync move', other.target, 'DIR')}",
+                    )
 
     def _would_mix_shares(self, folder: FolderConfig, previous: FolderConfig) -> bool:
         """Whether a two-way folder would publish the files of another share that is synced at its path."""
@@ -401,7 +407,11 @@ class Folders:
         try:
             saved = await asyncio.to_thread(save)
         except OSError as error:
-            raise errors.move_not_saved(moved, error) from error
+            raise UnfinishedError(
+                f"The files are in {moved.path}, but the move could not be saved: {error.strerror}.",
+                code="disk-trouble",
+                hint="Repeat the command when the disk works.",
+            ) from error
         for live, copy in records.items():
             live.copy = copy
             live.failures.clear()
@@ -454,8 +464,12 @@ def _prepare_directory(folder: FolderConfig, copy_paths: Collection[str]) -> Non
     elif not os.path.lexists(marker) and folder.path not in copy_paths and os.path.lexists(path):
         entries = list(path.iterdir()) if path.is_dir() else [path]
         others = [entry for entry in entries if str(entry) not in copy_paths]
-        if foreign := [entry.name for entry in others if _may_hold_user_data(entry)]:
-            raise errors.mirror_not_empty(folder, foreign)
+        if foreign := sorted(ascii(entry.name)[1:-1] for entry in others if _may_hold_user_data(entry)):
+            raise ConflictError(
+                f"{folder.path} contains files that are not a working copy of {folder.target} ({format_names(foreign)}). Nothing was changed.",
+                code="target-exists",
+                hint="A mirror needs its own folder. Choose a new or empty one. If you have moved the mirror here, use `sync move`.",
+            )
     marker.parent.parent.mkdir(parents=True, exist_ok=True)
     if not folder.name or folder.mode == "mirror":
         metadata.create(marker.parent.parent)

@@ -11,10 +11,9 @@ from msgspec.structs import replace
 
 from peer.errors import path_as_utf8
 from peer.home.records import FolderConfig
-from peer.sync import errors
 from peer.sync.commands.folders import Folders
 from peer.sync.state.copies import WorkingCopies
-from trimaran.errors import TrimaranError
+from trimaran.errors import DeniedError, TrimaranError
 from trimaran.ownership import resolve_trusted_links
 
 POLL_SECONDS: Final = 2.0
@@ -27,7 +26,11 @@ async def follow_link(folders: Folders, copies: WorkingCopies, folder: FolderCon
     if str(target) == folder.path or not await asyncio.to_thread(target.exists):
         return
     if any(copies.at(str(parent)) for path in (*links, target) for parent in path.parents):
-        raise errors.link_inside_share(folder)
+        raise DeniedError(
+            f"{folder.link} leads into another share, which its editors can change. Nothing was published.",
+            code="unsafe-link",
+            hint="Check where it leads, and sync that path instead.",
+        )
     await folders.move(folder, replace(folder, path=path_as_utf8(target)))
 
 

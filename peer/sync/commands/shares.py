@@ -22,15 +22,14 @@ from peer.errors import path_as_utf8, require_valid_name, translated_errors
 from peer.home.records import GetRequest, GroupKey, ShareRequest
 from peer.sharing.offers import Offers
 from peer.storage.trash import location
-from peer.sync import errors
 from peer.sync.commands.folders import Folders
 from peer.sync.planning.situation import Publish, Resend, Share
 from peer.sync.publish.share import SharePublisher
 from peer.sync.state.copies import LiveCopy, WorkingCopies, result_of_request
 from peer.sync.top_level.renames import Renames
 from peer.tracker.agent import TrackerAgent
-from trimaran.errors import TrimaranError, UnavailableError
-from trimaran.hints import shell_line
+from trimaran.errors import ConflictError, NotFoundError, TrimaranError, UnavailableError
+from trimaran.hints import command_line, shell_line
 from trimaran.ownership import resolve_trusted_links
 from trimaran.reports import OnProgress, ShareResult
 
@@ -140,7 +139,10 @@ class Shares:
                     return None
                 with translated_errors():
                     await self._agent.ensure_token(group)  # A non-member gets this error instead.
-                raise errors.not_shared(group, name)
+                hint = f"To list what it shares: {command_line('transfer list')}"
+                raise NotFoundError(
+                    f"This device does not share {group}/{name}.", code="not-shared", hint=hint
+                )
 
             for live in found:
                 if (folder := live.own_folder) is not None:
@@ -169,7 +171,11 @@ class Shares:
         # Prefer a working copy whose share has not been deleted.
         live = min(found, key=lambda live: live.copy.is_removed)
         if live.copy.staging or isinstance(live.copy.request, GetRequest):
-            raise errors.being_downloaded(live.copy)
+            raise ConflictError(
+                f"A download into {live.copy.path} is unfinished. Nothing was shared.",
+                code="downloading",
+                hint=f"Wait for it, or cancel it: {command_line('transfer cancel', live.copy.label)}",
+            )
         return live
 
     async def _publish_or_queue(

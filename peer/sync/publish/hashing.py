@@ -22,12 +22,11 @@ from peer.storage.plan import FOLDER_ROW
 from peer.storage.scanner import Scan, ScannedFile, raise_for_issues
 from peer.storage.store import Store
 from peer.storage.threads import FileThreads
-from peer.sync import errors
 from peer.sync.planning import next_version
 from peer.sync.planning.next_version import RowUpdates, Tree
 from peer.sync.publish.capture import Capturer
 from peer.sync.state.copies import LiveCopy
-from trimaran.errors import DeniedError
+from trimaran.errors import ConflictError, DeniedError, UsageError
 from trimaran.reports import Progress, State
 
 _CORES: Final = os.cpu_count() or 1
@@ -72,7 +71,11 @@ class Hashing:
         found.issues = hasher.issues
         raise_for_issues(found)
         if hasher.changed:
-            raise errors.source_changed(copy.folder / hasher.changed[0])
+            raise ConflictError(
+                f"{copy.folder / hasher.changed[0]} changed while it was being read; nothing was shared.",
+                code="source-changed",
+                hint="Share it again while nothing writes to it, or skip it with --exclude.",
+            )
         found.files.clear()  # A large share needs this memory for its manifest.
         hasher.rows |= dict.fromkeys(found.folders, FOLDER_ROW)
         return await asyncio.to_thread(next_version.apply_changes, {}, {}, hasher.rows)
@@ -162,5 +165,9 @@ def shareable(copy: WorkingCopy, build: Callable[[], Manifest]) -> Manifest:
         manifest = build()
         manifest.expanded_bytes(copy.name)
     except ManifestError as error:
-        raise errors.not_shareable(copy, error) from error
+        raise UsageError(
+            f"{str(Path(copy.path, error.path or ''))!r} cannot be shared: {error.reason}.",
+            code="not-shareable",
+            hint="Share it in parts, or skip some files with --exclude. Nothing was shared.",
+        ) from error
     return manifest

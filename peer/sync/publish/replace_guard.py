@@ -25,7 +25,7 @@ from peer.sync.state.copies import LiveCopy, WorkingCopies
 from peer.tracker.agent import TrackerAgent
 from peer.tracker.group_view import position_of
 from state_machine.schema.names import is_key_user
-from trimaran.errors import TrimaranError
+from trimaran.errors import ConflictError, TrimaranError
 from trimaran.formatting import format_names
 from trimaran.hints import command_line
 
@@ -126,7 +126,14 @@ class ReplaceGuard:
         except (TrimaranError, TimeoutError) as error:
             if not is_required:
                 return None
-            raise errors.cannot_compare(copy, may_replace=await self.may_replace(head)) from error
+            remedy = "choose another name with --name"
+            if await self.may_replace(head):
+                remedy = "publish yours as a new version with --replace"
+            raise ConflictError(
+                f"{copy.label} has the same size as yours, but cannot be compared because no peer that has it is reachable. Nothing was shared.",
+                code="conflict",
+                hint=f"Try again when such a peer is online, or {remedy}.",
+            ) from error
 
     def _is_build_job(self, copy: WorkingCopy, head: t.FileView, unseen: list[t.FileView]) -> bool:
         """Whether files are a fresh build that is meant to replace the head, as opposed to an outdated copy.

@@ -37,7 +37,7 @@ from peer.sync.state import folder_settings
 from peer.sync.state.copies import LiveCopy, WorkingCopies
 from peer.tracker.agent import TrackerAgent
 from state_machine.schema.lineage import next_lineage
-from trimaran.errors import ErrorDocument, TrimaranError, UnavailableError
+from trimaran.errors import ConflictError, ErrorDocument, TrimaranError, UnavailableError
 from trimaran.reports import ShareResult
 
 IGNORED_NAMED_MAX: Final = 100
@@ -127,7 +127,8 @@ class SharePublisher:
         with translated_errors():
             await self._agent.ensure_token(copy.group.name)
             if self._agent.credentials.is_former_group(*copy.group):
-                raise errors.group_replaced(copy)
+                message = f"{copy.group.name} was deleted, and another group has its name."
+                raise ConflictError(message, code="group-replaced")
             head = await self._agent.views.refresh(copy.group, copy.name)
         if request.is_queued and head is not None and head.version_id != request.seen_version_id:
             request = replace(request, replace=False, force=False)  # The user has not seen this version.
@@ -208,7 +209,11 @@ class SharePublisher:
             return
         for path in [path for path in tree if path != copy.top and conflict_original_path(path) in tree]:
             if await asyncio.to_thread(self._store.index.content_at, copy, path) is None:
-                raise errors.unresolved_conflict(copy.folder / path)
+                raise ConflictError(
+                    f"{copy.folder / path} is a conflict copy. Nothing was shared.",
+                    code="conflict",
+                    hint="Merge what you need from it, delete it, and share again.",
+                )
 
     def _changed_rows(self, copy: WorkingCopy, rows: RowUpdates) -> RowUpdates:
         """Reduce `rows`, in place, to the updates that turn the saved rows into it, and return it. Blocks."""

@@ -60,6 +60,8 @@ from peer.sync.private_paths import private_paths_of
 from peer.sync.receive.consent import check_permission
 from peer.sync.receive.guards import Guards, skipped_paths, unwritable_paths
 from peer.sync.receive.job import UpdateJob, Work, unchanged_files
+from trimaran.errors import NoSpaceError, NotFoundError
+from trimaran.formatting import format_count
 
 
 @dataclass(eq=False)
@@ -82,7 +84,11 @@ class Merger:
         follows_links = job.is_partial_get and job.live.synced_folder is None
         wanted = target_entries(manifest, copy.top, selector, subtrees, follows_links=follows_links)
         if not wanted and job.request is not None and not job.is_partial_get:
-            raise errors.nothing_included(copy)
+            raise NotFoundError(
+                f"The patterns of the synced folder leave out every file of {copy.label}. Nothing was written.",
+                code="not-selected",
+                hint="Download it to another directory with --output.",
+            )
         if not wanted:
             raise errors.nothing_selected(copy.label)
         if subtrees is None:
@@ -100,7 +106,11 @@ class Merger:
         plan = self._guarded_plan(job, wanted, rows, on_read)
         check_permission(job, manifest, plan, wanted, rows)
         if not self._guards.fits_issue_limit(job, plan.issues):
-            raise errors.too_many_skipped_paths(len(plan.issues))
+            raise NoSpaceError(
+                f"{format_count(len(plan.issues), 'path')} would be skipped, which exceeds the limit for this group's shares together; "
+                "leave them out with --exclude",
+                code="over-quota",
+            )
 
         outside = [path for path in rows.keys() - wanted.keys() if not selector.selects(path)]
         if job.is_partial_get:

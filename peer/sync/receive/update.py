@@ -39,7 +39,7 @@ from peer.sync.scan.scanner import Scanner
 from peer.sync.state import metadata
 from peer.sync.state.copies import LiveCopy, WorkingCopies
 from peer.sync.state.metadata import is_disk_unavailable
-from trimaran.errors import TrimaranError
+from trimaran.errors import ConflictError, TrimaranError
 
 # The errors which suggest that a disk was unmounted or disconnected.
 _DISK_AWAY: Final = (errno.ENOENT, errno.ENOTDIR, errno.EIO, errno.ESTALE, errno.ENOTCONN, errno.ENODEV)
@@ -147,7 +147,8 @@ class Receiver:
                 Path(copy.path).mkdir()
         metadata.prepare(copy, folder)
         if not is_directory and copy.metadata_place == "inside":
-            raise errors.share_is_file(copy)
+            message = f"the share is a single file, but {copy.path} is a directory; move it away"
+            raise ConflictError(message, code="name-clash")
 
     def _recover_switch(self, job: UpdateJob, switch: PendingSwitch) -> None:
         """Make the version of an interrupted switch the base, if it is in place. Blocks.

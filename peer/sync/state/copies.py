@@ -37,7 +37,7 @@ from peer.sync.planning.situation import Failure, Status, Step
 from peer.sync.state.local_state import LocalState
 from peer.tracker.agent import TrackerAgent
 from peer.tracker.group_view import GroupView, GroupViews, Position
-from trimaran.errors import TrimaranError
+from trimaran.errors import ConflictError, TrimaranError
 from trimaran.reports import OnProgress
 
 log = logging.getLogger("trimaran.peer.sync")
@@ -275,7 +275,8 @@ class WorkingCopies:
     def reject_replica(self, path: Path) -> None:
         """Raise `TrimaranError` if a path is in the directory of a replica."""
         if self.is_in_replica(path):
-            raise errors.in_replica(path)
+            message = f"{path} belongs to a replica. Nothing was changed."
+            raise ConflictError(message, code="in-replica", hint="Use another folder.")
 
     def reject_checked_mirror(self, path: str) -> None:
         """Raise `TrimaranError` if a path overlaps a mirror with a check, whose files must all have passed it."""
