@@ -35,7 +35,6 @@ from peer.sync.publish.share import SharePublisher
 from peer.sync.publish.spooled import SpooledFiles
 from peer.sync.receive.check import Checker
 from peer.sync.receive.fetch import FileFetcher
-from peer.sync.receive.guards import Guards
 from peer.sync.receive.hook import HookRunner
 from peer.sync.receive.manifest_search import ManifestSearch
 from peer.sync.receive.merge import Merger
@@ -91,18 +90,18 @@ class SyncEngine:
         self._top_level = top_level = TopLevel(agent, store, copies, scanner, renames, tasks)
         self.deletions = deletions = Deletions(agent, store, trash, offers, copies, scanner)
 
-        guards, quota = Guards(store, copies), FolderQuota(space, copies)
+        quota = FolderQuota(space, copies)
         receiver = Receiver(
             store,
             downloads,
             copies,
             scanner,
             quota,
-            Merger(store, trash, guards),
+            Merger(store, trash, copies),
             MovedFiles(agent, store, trash, copies),
             FileFetcher(store, offers, copies),
             Checker(space, hooks),
-            Placer(agent, store, trash, space, offers, copies, scanner, guards, quota, file_threads),
+            Placer(agent, store, trash, space, offers, copies, scanner, quota, file_threads),
         )
 
         capturer = Capturer(store, history, file_threads, tasks)

@@ -13,7 +13,6 @@ import os
 import posixpath
 import sys
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
 from functools import cache
 from itertools import chain
 from pathlib import Path
@@ -57,57 +56,48 @@ _CAPTURING_LINK: Final = PathIssue(
 )
 
 
-@dataclass(eq=False)
-class Guards:
-    """The guards that depend on saved settings or on other working copies."""
+def blocked_private_paths(store: Store, job: UpdateJob, plan: Plan) -> dict[str, PathIssue]:
+    """Return the paths at which a merge would make a secret, ignored or excluded entry publishable."""
+    if job.folder is None or job.policy is not Policy.MERGE:
+        return {}
+    blocked = private_paths_of(store, job.copy, job.folder).blocked_paths(plan)
+    # A password database that the scan has accepted is the group's, so it may have conflicts like any file.
+    changes = job.live.local.observation.changes
+    return {
+        path: issue
+        for path, issue in blocked.items()
+        if not (path.endswith(ENCRYPTED_SUFFIX) and changes.get(path))
+    }
 
-    _store: Store
-    _copies: WorkingCopies
 
-    def exposing_paths(self, job: UpdateJob, plan: Plan) -> dict[str, PathIssue]:
-        """Return the paths at which a plan could cause private files to be published."""
-        return self.blocked_private_paths(job, plan) | self._capturing_links(job, plan)
+def capturing_links(store: Store, job: UpdateJob, plan: Plan) -> dict[str, PathIssue]:
+    """Return the links that a plan creates, and through which the folder could publish private paths.
 
-    def blocked_private_paths(self, job: UpdateJob, plan: Plan) -> dict[str, PathIssue]:
-        """Return the paths at which a merge would make a secret, ignored or excluded entry publishable."""
-        if job.folder is None or job.policy is not Policy.MERGE:
-            return {}
-        blocked = private_paths_of(self._store, job.copy, job.folder).blocked_paths(plan)
-        # A password database that the scan has accepted is the group's, so it may have conflicts like any file.
-        changes = job.live.local.observation.changes
-        return {
-            path: issue
-            for path, issue in blocked.items()
-            if not (path.endswith(ENCRYPTED_SUFFIX) and changes.get(path))
-        }
+    The check also applies to `get`, so that the web UI cannot bypass it.
+    """
+    folder = job.folder or job.live.synced_folder
+    if folder is None or not folder.publishes:
+        return {}
+    private_paths = private_paths_of(store, job.copy, folder)
+    allowed = Patterns(folder.allow_unsafe)
+    links = {step.path: step.new.link_target for step in plan.puts if step.new and step.new.link_target}
+    return {
+        path: _CAPTURING_LINK
+        for path, target in links.items()
+        if private_paths.may_capture(path, target) and not allowed.match(path_in_share(path))
+    }
 
-    def _capturing_links(self, job: UpdateJob, plan: Plan) -> dict[str, PathIssue]:
-        """Return the links that a plan creates, and through which the folder could publish private paths.
 
-        The check also applies to `get`, so that the web UI cannot bypass it.
-        """
-        folder = job.folder or job.live.synced_folder
-        if folder is None or not folder.publishes:
-            return {}
-        private_paths = private_paths_of(self._store, job.copy, folder)
-        allowed = Patterns(folder.allow_unsafe)
-        links = {step.path: step.new.link_target for step in plan.puts if step.new and step.new.link_target}
-        return {
-            path: _CAPTURING_LINK
-            for path, target in links.items()
-            if private_paths.may_capture(path, target) and not allowed.match(path_in_share(path))
-        }
-
-    def fits_issue_limit(self, job: UpdateJob, issues: Mapping[str, PathIssue]) -> bool:
-        """Return whether these skipped paths fit into the group's limit, which applies to automatic updates."""
-        if job.folder is None or (needed_bytes := _issues_bytes(issues)) <= SHARE_ISSUES_BYTES_MIN:
-            return True
-        used_bytes = sum(
-            _issues_bytes(other.issues)
-            for other in list(self._copies.records.values())
-            if other.issues and other.group == job.copy.group and other is not job.copy
-        )
-        return used_bytes + needed_bytes <= GROUP_ISSUES_BYTES_MAX
+def fits_issue_limit(copies: WorkingCopies, job: UpdateJob, issues: Mapping[str, PathIssue]) -> bool:
+    """Return whether these skipped paths fit into the group's limit, which applies to automatic updates."""
+    if job.folder is None or (needed_bytes := _issues_bytes(issues)) <= SHARE_ISSUES_BYTES_MIN:
+        return True
+    used_bytes = sum(
+        _issues_bytes(other.issues)
+        for other in list(copies.records.values())
+        if other.issues and other.group == job.copy.group and other is not job.copy
+    )
+    return used_bytes + needed_bytes <= GROUP_ISSUES_BYTES_MAX
 
 
 def skipped_paths(job: UpdateJob, wanted: Tree, rows: Mapping[str, Row]) -> dict[str, PathIssue]:

@@ -57,9 +57,10 @@ from peer.sync.follow_moves import (
 )
 from peer.sync.planning.next_version import Tree
 from peer.sync.private_paths import private_paths_of
+from peer.sync.receive import guards
 from peer.sync.receive.consent import check_permission
-from peer.sync.receive.guards import Guards, skipped_paths, unwritable_paths
 from peer.sync.receive.job import UpdateJob, Work, unchanged_files
+from peer.sync.state.copies import WorkingCopies
 from trimaran.errors import NoSpaceError, NotFoundError
 from trimaran.formatting import format_count
 
@@ -70,7 +71,7 @@ class Merger:
 
     _store: Store
     _trash: Trash
-    _guards: Guards
+    _copies: WorkingCopies
 
     def plan(self, job: UpdateJob, manifest: Manifest, on_read: OnRead) -> Work:
         """Compare the version, the rows and the disk, and decide what to download and change. Blocks.
@@ -105,7 +106,7 @@ class Merger:
             raise bad_manifest(job.version, ManifestError("it lists a known file with the wrong size"))
         plan = self._guarded_plan(job, wanted, rows, on_read)
         check_permission(job, manifest, plan, wanted, rows)
-        if not self._guards.fits_issue_limit(job, plan.issues):
+        if not guards.fits_issue_limit(self._copies, job, plan.issues):
             raise NoSpaceError(
                 f"{format_count(len(plan.issues), 'path')} would be skipped, which exceeds the limit for this group's shares together; "
                 "leave them out with --exclude",
@@ -154,14 +155,17 @@ class Merger:
                 local=self._changes_to_revert(job, tree, wanted),
                 conflict_label=conflict_label(copy.user, time.time()),
             )
-            blocked = skipped_paths(job, wanted, rows)
+            blocked = guards.skipped_paths(job, wanted, rows)
             blocked |= self._follow_moves(job, rows, wanted, blocked)
             if job.is_two_way:
                 unmoved = job.live.local.observation.changes.keys() - blocked
                 job.followed += drop_superseded_files(store.index, copy, rows, wanted, look, unmoved)
             plan = plan_with(blocked=blocked)
-            obstacles = unwritable_paths(job, plan)
-            if protected := self._guards.exposing_paths(job, plan) | obstacles:
+            obstacles = guards.unwritable_paths(job, plan)
+            exposing = guards.blocked_private_paths(store, job, plan) | guards.capturing_links(
+                store, job, plan
+            )
+            if protected := exposing | obstacles:
                 plan = plan_with(blocked=blocked | protected)
                 # The plan does not report a local change that it cannot revert.
                 plan.issues |= obstacles

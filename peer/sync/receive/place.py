@@ -26,7 +26,7 @@ from peer.storage.trash import Trash
 from peer.storage.update import Outcome, Updater
 from peer.sync import errors
 from peer.sync.private_paths import ignores_of
-from peer.sync.receive.guards import Guards
+from peer.sync.receive.guards import blocked_private_paths, fits_issue_limit
 from peer.sync.receive.job import OutdatedPlanError, UpdateJob, Work, unchanged_files, unplaced_content
 from peer.sync.receive.quota import FolderQuota
 from peer.sync.scan.scanner import Scanner
@@ -56,7 +56,6 @@ class Placer:
     _offers: Offers
     _copies: WorkingCopies
     _scanner: Scanner
-    _guards: Guards
     _quota: FolderQuota
     _file_threads: FileThreads
 
@@ -87,7 +86,7 @@ class Placer:
         )
         # A member decides how long the download takes, and the user may have added files meanwhile.
         if any(step.is_conflict for step in batch.puts):
-            private_paths = await asyncio.to_thread(self._guards.blocked_private_paths, job, batch)
+            private_paths = await asyncio.to_thread(blocked_private_paths, self._store, job, batch)
             if private_paths:
                 raise OutdatedPlanError
         work.plan = rest
@@ -129,7 +128,7 @@ class Placer:
                     batch, is_trusted, is_atomic=work.checked_by is not None, before_switch=record_switch
                 )
             issues = work.issues | outcome.issues
-            if not self._guards.fits_issue_limit(job, issues):
+            if not fits_issue_limit(self._copies, job, issues):
                 # One path that the disk has rejected is enough to keep the update incomplete, so that it is retried.
                 rejected = (item for item in outcome.issues.items() if item[0] not in work.issues)
                 issues = work.issues | dict(islice(rejected, 1))
