@@ -60,6 +60,7 @@ from peer.sync.private_paths import private_paths_of
 from peer.sync.receive import guards
 from peer.sync.receive.consent import check_permission
 from peer.sync.receive.job import UpdateJob, Work, unchanged_files
+from peer.sync.scan.comparison import PathsWhere
 from peer.sync.state.copies import WorkingCopies
 from trimaran.errors import NoSpaceError, NotFoundError
 from trimaran.formatting import format_count
@@ -244,7 +245,7 @@ class Merger:
         if job.policy is not Policy.MIRROR:
             return LocalChanges()
         copy = job.copy
-        spared = _Subtrees(copy.hook_output)
+        spared = PathsWhere(lambda path: copy.hook_output and covering_path(path, copy.hook_output))
         added = [
             path
             for path in untracked(tree, Path(copy.path), wanted, Selector(job.selection))
@@ -303,16 +304,6 @@ class Merger:
                 and not covering_path(step.path, private)
             }
         return trusted | self._store.index.statuses(job.copy.group, unchanged - trusted).keys()
-
-
-@dataclass(frozen=True)
-class _Subtrees:
-    """Contains some paths and everything below them."""
-
-    roots: frozenset[str]
-
-    def __contains__(self, path: object) -> bool:
-        return bool(self.roots) and covering_path(str(path), self.roots) is not None
 
 
 def _has_false_size(item: TargetEntry, row: Row | None) -> bool:

@@ -49,24 +49,17 @@ _MASS_DELETION: Final = PathIssue("mass-deletion", "its deletion waits for an an
 _UNCHANGED_ROW: Final = Row(bytes(HASH_BYTES), UNCHANGED_FILE.signature)
 
 
-class _AllPaths:
-    def __contains__(self, path: object) -> bool:
-        return True
-
-
-ALL_PATHS: Final = _AllPaths()
-
-
 @dataclass(frozen=True)
-class _PathsWhere:
-    """A view of the paths whose rows satisfy a condition. Unlike a set, it takes no memory for each path."""
+class PathsWhere:
+    """The paths that satisfy a condition. Unlike a set, this takes no memory for each path."""
 
-    rows: Mapping[str, Row]
-    condition: Callable[[Row], bool]
+    condition: Callable[[str], object]
 
     def __contains__(self, path: object) -> bool:
-        row = self.rows.get(str(path))
-        return row is not None and self.condition(row)
+        return bool(self.condition(str(path)))
+
+
+ALL_PATHS: Final = PathsWhere(lambda path: True)
 
 
 @dataclass
@@ -187,9 +180,11 @@ class Comparison:
         options = scan_options(self.store, folder_settings.for_copy(self.database, copy, folder), folder)
         # Known files skip the ignore patterns and most checks for secrets. Every edit is checked, because a member
         # could send a harmless file with a secret's name, and could even make this device publish it once.
-        known = _PathsWhere(rows, _is_intact_group_file)
-        unchanged = _PathsWhere(rows, lambda row: row is _UNCHANGED_ROW)
-        shared = _PathsWhere(rows, lambda row: row.is_file and row.scope is ContentScope.GROUP)
+        shared = PathsWhere(
+            lambda path: path in rows and rows[path].is_file and rows[path].scope is ContentScope.GROUP
+        )
+        known = PathsWhere(lambda path: path in shared and rows[path].status is FileStatus.UNCHANGED)
+        unchanged = PathsWhere(lambda path: rows.get(path) is _UNCHANGED_ROW)
         try:
             scanned = scan(
                 Path(copy.path),
@@ -261,10 +256,6 @@ def is_behind_link(copy: WorkingCopy, path: str) -> bool:
     """Whether a path, or a directory between it and the working copy's root, is a symlink."""
     parent = parent_of(copy.path)
     return any(os.path.islink(f"{parent}/{part}") for part in with_ancestors([path]) if "/" in part)  # noqa: PTH114 - faster
-
-
-def _is_intact_group_file(row: Row) -> bool:
-    return row.is_file and row.status is FileStatus.UNCHANGED and row.scope is ContentScope.GROUP
 
 
 def _check_single_file(scanned: Scan, options: ScanOptions) -> None:
