@@ -33,7 +33,7 @@ from peer.sync.planning.situation import (
     Situation,
     Update,
 )
-from peer.sync.private_paths import require_safe_name, scan_options
+from peer.sync.private_paths import require_safe_name, saved_scan_options
 from peer.sync.publish.divergent import DivergentVersions, reject_withdrawn_files
 from peer.sync.publish.hashing import Hashing, build_manifest
 from peer.sync.scan.scanner import Scanner
@@ -127,10 +127,8 @@ class Binder:
         assert folder is not None
         if situation.history is None:
             raise UnavailableError("waiting for the share's history", code="cluster-unavailable")
-        settings = await asyncio.to_thread(folder_settings.for_copy, self._store.database, copy, folder)
-        found = await asyncio.to_thread(
-            lambda: scan(Path(copy.path), scan_options(self._store, settings, folder))
-        )
+        options = await asyncio.to_thread(saved_scan_options, self._store, copy, folder)
+        found = await asyncio.to_thread(scan, Path(copy.path), options)
         size_bytes = sum(seen.signature.size_bytes for seen in found.files.values() if seen.target is None)
         # A folder that only receives needs no base for files that equal the head, because the merge keeps them.
         versions = list(situation.history or ())[: None if folder.publishes else -1]

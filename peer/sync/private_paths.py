@@ -337,6 +337,11 @@ def scan_options(store: Store, own: FolderConfig, folder: FolderConfig | None) -
     )
 
 
+def saved_scan_options(store: Store, copy: WorkingCopy, folder: FolderConfig) -> ScanOptions:
+    """Return the options with which a synced working copy is scanned. Blocks."""
+    return scan_options(store, folder_settings.for_copy(store.database, copy, folder), folder)
+
+
 def _exclusions_in_share(folder: FolderConfig) -> tuple[str, ...]:
     # A group folder's patterns with a slash do not start at the share. The selector applies them.
     return tuple(pattern for pattern in folder.exclude if folder.name or "/" not in pattern.rstrip("/"))
@@ -349,9 +354,7 @@ def ignores_of(copy: WorkingCopy, folder: FolderConfig | None) -> Ignores:
 
 def private_paths_of(store: Store, copy: WorkingCopy, folder: FolderConfig) -> PrivatePaths:
     """Return the checks for the entries that a synced working copy does not publish. Blocks."""
-    return PrivatePaths(
-        copy, folder, scan_options(store, folder_settings.for_copy(store.database, copy, folder), folder)
-    )
+    return PrivatePaths(copy, folder, saved_scan_options(store, copy, folder))
 
 
 def require_safe_name(copy: WorkingCopy, folder: FolderConfig) -> None:

@@ -19,7 +19,6 @@ from msgspec.structs import replace
 
 from peer.chunks import HASH_BYTES
 from peer.home.records import FolderConfig, PathIssue, WorkingCopy
-from peer.home.state_db import StateDatabase
 from peer.paths import conflict_original_path, covering_path, parent_of, with_ancestors
 from peer.patterns import Patterns
 from peer.storage import sqlite_files
@@ -34,8 +33,7 @@ from peer.storage.store import NO_RESOURCES, Store, open_in_copy
 from peer.storage.threads import OnRead
 from peer.storage.untracked import untracked
 from peer.sync.planning.situation import Presence
-from peer.sync.private_paths import PrivatePaths, ignores_of, scan_options
-from peer.sync.state import folder_settings
+from peer.sync.private_paths import PrivatePaths, ignores_of, saved_scan_options
 from peer.sync.state.local_state import Change, Observation
 from peer.sync.state.metadata import is_disk_unavailable
 from trimaran.errors import TrimaranError
@@ -72,7 +70,6 @@ class Comparison:
     copy: WorkingCopy
     folder: FolderConfig | None
     store: Store
-    database: StateDatabase
     hashed: Mapping[str, tuple[Signature, int]]  # From the previous observation.
     only: Collection[str] | None = None  # The subtrees to scan, or None for everything.
     suspect: Container[str] = ()  # Files to hash even if they look unchanged.
@@ -177,7 +174,7 @@ class Comparison:
     def _find_publishable(self, folder: FolderConfig, rows: Mapping[str, Row], found: Observation) -> None:
         """Record in `found` the changes to publish, and the paths that cannot be published."""
         copy, selector = self.copy, Selector(folder.selection)
-        options = scan_options(self.store, folder_settings.for_copy(self.database, copy, folder), folder)
+        options = saved_scan_options(self.store, copy, folder)
         # Known files skip the ignore patterns and most checks for secrets. Every edit is checked, because a member
         # could send a harmless file with a secret's name, and could even make this device publish it once.
         shared = PathsWhere(

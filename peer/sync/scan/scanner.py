@@ -196,7 +196,7 @@ class Scanner:
 
     def _comparison(self, live: LiveCopy) -> Comparison:
         folder = self._copies.effective_folder(live)
-        return Comparison(live.copy, folder, self._store, self._store.database, live.local.observation.hashed)
+        return Comparison(live.copy, folder, self._store, live.local.observation.hashed)
 
     def _subtrees(self, live: LiveCopy, paths: Collection[str] | None) -> set[str] | None:
         """Return the disjoint subtrees to scan, or None for a full scan."""
