@@ -112,43 +112,37 @@ class Folders:
         for command in (folder.command, folder.check):
             await asyncio.to_thread(check_command, command, path)
         for other in self._copies.all_folders():
-            if other == moved_from:
-                continue
-            is_same = (other.group.name, other.path) == (folder.group.name, folder.path)
-            has_two_way = "two-way" in (folder.mode, other.mode)
-            if is_same and self._would_mix_shares(folder, other):
+            if other != moved_from:
+                self._check_against(folder, other)
+
+    def _check_against(self, folder: FolderConfig, other: FolderConfig) -> None:
+        """Reject a folder that can neither replace an existing one nor be synced alongside it."""
+        path, has_two_way = Path(folder.path), "two-way" in (folder.mode, other.mode)
+        if _replaces(folder, other):
+            if other.path == folder.path and self._would_mix_shares(folder, other):
                 raise errors.already_synced(path, other)
-            overlaps = path.is_relative_to(other.path) or Path(other.path).is_relative_to(path)
-            # A two-way folder would publish the files of the other one, perhaps to another group.
-            if overlaps and has_two_way and not _replaces(folder, other):
-                raise errors.already_synced(path, other)
-            # The other folder would put unchecked files into a mirror with a check.
-            if (
-                (folder.check or other.check)
-                and may_overlap(folder.path, other.path)
-                and not _replaces(folder, other)
-            ):
-                raise errors.already_synced(path, other)
-            # A share must not be synced two-way at two paths of one device.
-            is_both_ways = folder.mode == other.mode == "two-way" and other.group.name == folder.group.name
-            if is_both_ways and folder.name and not _replaces(folder, other):
-                members = (live for live in self._copies.in_folder(other) if live.is_saved)
-                if any(live.name == folder.name and not live.copy.is_removed for live in members):
-                    raise ConflictError(
-                        f"{folder.target} is already synced in {other.path}. Nothing was changed.",
-                        code="already-synced",
-                        hint=f"Work there, or move that folder: {command_line('sync move', other.target, 'DIR')}",
-                    )
+            return
+        # A two-way folder would publish the files of the other one, perhaps to another group.
+        if has_two_way and (path.is_relative_to(other.path) or Path(other.path).is_relative_to(path)):
+            raise errors.already_synced(path, other)
+        # The other folder would put unchecked files into a mirror with a check.
+        if (folder.check or other.check) and may_overlap(folder.path, other.path):
+            raise errors.already_synced(path, other)
+        # A share must not be synced two-way at two paths of one device.
+        if folder.name and folder.mode == other.mode == "two-way" and other.group.name == folder.group.name:
+            members = (live for live in self._copies.in_folder(other) if live.is_saved)
+            if any(live.name == folder.name and not live.copy.is_removed for live in members):
+                raise ConflictError(
+                    f"{folder.target} is already synced in {other.path}. Nothing was changed.",
+                    code="already-synced",
+                    hint=f"Work there, or move that folder: {command_line('sync move', other.target, 'DIR')}",
+                )
 
     def _would_mix_shares(self, folder: FolderConfig, previous: FolderConfig) -> bool:
         """Whether a two-way folder would publish the files of another share that is synced at its path."""
         if folder.mode != "two-way" or folder.name == previous.name:
             return False
         return any(live.head and live.name != folder.name for live in self._copies.in_folder(previous))
-
-    def _as_stopped(self, folder: FolderConfig) -> FolderConfig:
-        names = (name for live in self._copies.in_folder(folder) for name in (live.name, live.copy.top))
-        return replace(folder, state="stopped", is_paused=False, share_names=frozenset(names))
 
     def _save(self, folder: FolderConfig, previous: FolderConfig | None) -> FolderConfig:
         """Save a synced folder in place of `previous`, and return it as saved. Blocks."""
@@ -181,12 +175,13 @@ class Folders:
             previous = copies.folders.get((folder.group, folder.path))
             if previous is not None and bool(previous.name) != bool(folder.name):
                 previous = None
-            for other in self._copies.all_folders():
+            for other in copies.all_folders():
                 if other is not previous and _replaces(folder, other):
                     await self._remove(other)
             folder = await self._replace(previous, folder)
             self._top_level.unavailable.pop(previous or folder, None)
-            await self._review_records(folder, is_new=previous is None)
+            if folder.name or previous is None:
+                await self._review_records(folder, is_new=previous is None)
             self._activate(folder)
             if previous is not None and previous.command not in ("", folder.command):
                 await self._hooks.end(previous)
@@ -220,19 +215,21 @@ class Folders:
         await self._top_level.scan(folder)
         await self._scanner.scan_all(self._copies.in_folder(folder))
 
+    def _occupants(self, folder: FolderConfig) -> list[LiveCopy]:
+        """Return the working copies, of any group, at the path of a single share or directly in a group folder."""
+        if folder.name:
+            return self._copies.at(folder.path)
+        return [live for live in self._copies.within(folder.path) if str(live.copy.folder) == folder.path]
+
     def _own_copy_paths(self, folder: FolderConfig) -> set[str]:
         """Return the paths of the existing working copies that a new folder may take over."""
-        copies = self._copies
-
-        def is_wanted(live: LiveCopy) -> bool:
+        return {
+            live.copy.path
+            for live in self._occupants(folder)
+            if live.copy.base and live.copy.group.name == folder.group.name
             # Adding a folder again is how the user accepts the share that took a renamed share's name.
-            return folder.name in (live.name, live.copy.synced_as)
-
-        if folder.name:
-            own = [live.copy for live in copies.at(folder.path) if is_wanted(live)]
-        else:
-            own = [live.copy for live in copies.within(folder.path) if str(live.copy.folder) == folder.path]
-        return {copy.path for copy in own if copy.base and copy.group.name == folder.group.name}
+            if not folder.name or folder.name in (live.name, live.copy.synced_as)
+        }
 
     async def _review_records(self, folder: FolderConfig, *, is_new: bool) -> None:
         """Decide which existing working copies a folder takes over.
@@ -240,11 +237,9 @@ class Folders:
         It must not inherit an unrelated merge base.
         """
         copies = self._copies
-        # A single-share folder reviews the working copies at its path. A group folder reviews its direct
-        # children, but only when it is new.
-        for live in copies.at(folder.path) if folder.name else copies.within(folder.path) if is_new else ():
+        for live in self._occupants(folder):
             copy = live.copy
-            if copy.group != folder.group or not (folder.name or str(copy.folder) == folder.path):
+            if copy.group != folder.group:
                 continue
             is_wanted = not folder.name or live.name == folder.name
             # A folder that only receives keeps its renamed share, whose owner decides which share may follow.
@@ -303,9 +298,9 @@ class Folders:
         for live in self._copies.in_folder(folder):
             with suppress(FileNotFoundError):  # A folder whose disk is gone can still be removed.
                 await self._copies.forget_excluded_deletions(live, folder)
-        await asyncio.to_thread(
-            self._store.database.put_folder, self._agent.records_owner, self._as_stopped(folder)
-        )
+        names = (name for live in self._copies.in_folder(folder) for name in (live.name, live.copy.top))
+        stopped = replace(folder, state="stopped", is_paused=False, share_names=frozenset(names))
+        await asyncio.to_thread(self._store.database.put_folder, self._agent.records_owner, stopped)
         await self._deactivate(folder)
 
     async def _deactivate(self, folder: FolderConfig) -> None:
@@ -322,7 +317,7 @@ class Folders:
                 live.failures.clear()
                 if live.copy.staging:
                     with suppress(OSError):
-                        await self._copies.discard_download(live)
+                        await copies.discard_download(live)
                 elif not live.is_saved or live.copy.base is None:
                     await copies.save_or_forget(live)
                 elif (
@@ -358,12 +353,8 @@ class Folders:
         The directory is renamed, unless the user has already moved or copied it, or its link leads elsewhere now.
         """
         copies = self._copies
-        async with (
-            self._lock,
-            self._top_level.lock(folder.path),
-            AsyncExitStack() as stack,
-        ):
-            if folder not in self._copies.all_folders():
+        async with self._lock, self._top_level.lock(folder.path), AsyncExitStack() as stack:
+            if folder not in copies.all_folders():
                 raise errors.cannot_move(folder, moved.path, "another command has changed the folder")
             await self.check(moved, moved_from=folder)
             if (folder.group, moved.path) in copies.folders or await copies.vacate(copies.within(moved.path)):
@@ -376,7 +367,7 @@ class Folders:
             moved = await finish_even_if_cancelled(self._relocate(folder, moved, members))
         if moved.selection != folder.selection:
             for live in members:
-                await self._copies.forget_excluded_deletions(live, folder)
+                await copies.forget_excluded_deletions(live, folder)
         await self.scan(moved)
         return moved
 
@@ -384,7 +375,6 @@ class Folders:
         self, folder: FolderConfig, moved: FolderConfig, members: list[LiveCopy]
     ) -> FolderConfig:
         """Move a folder whose working copies are suspended and locked."""
-        copies = self._copies
         if not moved.link:
             await self._move_directory(folder, moved.path)
         records = {live: relocation.at_new_path(live.copy, folder, moved.path) for live in members}
@@ -417,7 +407,7 @@ class Folders:
             live.failures.clear()
             if live.is_saved or not copy.share_id:
                 live.local = LocalState()
-            copies.add(live)
+            self._copies.add(live)
         self._activate(saved)
         await self._deactivate(folder)
         return saved
@@ -471,12 +461,11 @@ def _prepare_directory(folder: FolderConfig, copy_paths: Collection[str]) -> Non
                 hint="A mirror needs its own folder. Choose a new or empty one. If you have moved the mirror here, use `sync move`.",
             )
     marker.parent.parent.mkdir(parents=True, exist_ok=True)
-    if not folder.name or folder.mode == "mirror":
-        metadata.create(marker.parent.parent)
-    elif folder.receives and path.is_dir():
-        metadata.create(path)
     if folder.mode == "mirror":
+        metadata.create(marker.parent.parent)
         marker.touch()
+    elif not folder.name or (folder.receives and path.is_dir()):
+        metadata.create(path)
 
 
 def _rename_directory(folder: FolderConfig, path: str) -> None:
