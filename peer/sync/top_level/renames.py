@@ -127,10 +127,13 @@ class Renames:
             raise errors.name_in_use(copy) if is_leaving else FileExistsError
 
         def is_lost() -> bool:
-            """Whether the path is no longer this working copy: no file matches its row under either name.
-
-            Blocks.
-            """
+            """Whether the files under both names, if any, have nothing to do with this working copy. Blocks."""
+            if folder is not None and folder.publishes and os.path.lexists(copy.path):
+                return False  # Whatever differs from the rows is a local change.
+            # A deletion that would spread loses to the rename. Any other one continues under the new name.
+            is_deleted = not os.path.lexists(copy.path) and not os.path.lexists(copy.folder / name)
+            if folder is not None and is_deleted and not (copy.deletion and copy.deletion.spreads):
+                return False
             recover(copy, self._store)
             has_file = any(any(unchanged_entries(copy, self._store, top)) for top in (copy.top, name))
             return not has_file and (self._store.index.has_rows(copy) or os.path.lexists(copy.folder / name))
@@ -143,21 +146,11 @@ class Renames:
                 "it has local changes that look secret, and the new name could publish them",
                 code="rename-blocked",
             )
-        is_edited = (
-            folder is not None and folder.publishes and await asyncio.to_thread(os.path.lexists, copy.path)
-        )
-        paths = Path(copy.path), copy.folder / name
-        # A deletion that would spread loses to the rename. Any other one continues under the new name.
-        stays_deleted = (
-            folder is not None
-            and not (copy.deletion and copy.deletion.spreads)
-            and not await asyncio.to_thread(lambda: any(map(os.path.lexists, paths)))
-        )
-        if is_edited or stays_deleted or not await asyncio.to_thread(is_lost):
-            await self.rename_on_disk(live, name)
-        else:
-            await self._copies.discard_download(live)
+        if await asyncio.to_thread(is_lost):
+            await copies.discard_download(live)
             await copies.forget(live)
+        else:
+            await self.rename_on_disk(live, name)
 
     async def rename_on_disk(self, live: LiveCopy, name: str, *, moves_untracked: bool = False) -> None:
         """Rename a working copy within its folder.
@@ -165,23 +158,17 @@ class Renames:
         Only the record changes if its path no longer exists, or if it has no rows and `moves_untracked` is not set.
         """
         copy, old_top = live.copy, live.copy.top
-        folder = live.synced_folder
+        folder, new_path = live.synced_folder, str(copy.folder / name)
 
         def rename() -> None:
-            reject_homes(self._store.home.folder, copy.folder / name)
+            reject_homes(self._store.home.folder, Path(new_path))
             sqlite_files.require_closed(copy.path)
-            if any(map(sqlite_files.is_side_file, (copy.path, str(copy.folder / name)))):
-                raise ConflictError(
-                    "SQLite would take it for a part of a local database", code="rename-blocked"
-                )
-            folder_settings.carry_over(
-                self._store.database, copy, replace(copy, path=str(copy.folder / name)), folder
-            )
-            if (
-                os.path.lexists(copy.path)
-                and copy.top != name
-                and (moves_untracked or self._store.index.has_rows(copy))
-            ):
+            if sqlite_files.is_side_file(copy.path) or sqlite_files.is_side_file(new_path):
+                message = "SQLite would take it for a part of a local database"
+                raise ConflictError(message, code="rename-blocked")
+            folder_settings.carry_over(self._store.database, copy, replace(copy, path=new_path), folder)
+            must_move = os.path.lexists(copy.path) and copy.top != name
+            if must_move and (moves_untracked or self._store.index.has_rows(copy)):
                 names = old_top, name
                 with ignores_of(copy, folder).protecting(names, renamed=names), Tree(copy.folder) as tree:
                     rename_new(tree.at(old_top), tree.at(name))
@@ -191,10 +178,9 @@ class Renames:
         async def rename_and_record() -> None:
             async with live.lock:
                 await asyncio.to_thread(rename)
-                copy.is_complete &= not copy.issues  # The next update finds them again, under the new name.
-                copy.path, copy.issues, copy.hook_output = str(copy.folder / name), {}, frozenset()
-                if copy.selection.has_name:  # The patterns may select other files under the new name.
-                    copy.is_complete = False
+                # The next update finds the issues again, and the patterns may select other files under the new name.
+                copy.is_complete &= not (copy.issues or copy.selection.has_name)
+                copy.path, copy.issues, copy.hook_output = new_path, {}, frozenset()
                 self._copies.reindex(live)
                 if live.is_saved:
                     await asyncio.to_thread(self._store.index.move, copy, old_top)
