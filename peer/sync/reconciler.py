@@ -144,18 +144,14 @@ class Reconciler:
 
     def status(self, live: LiveCopy) -> s.Status:
         """Return the current sync status of a working copy."""
-        transfer = None
         if (download := live.download) is not None:
             progress = download.progress()
             if download.is_stalled:
-                transfer = s.Status(
-                    SyncState.WAITING,
-                    progress.reason_code or "stalled",
-                    progress.message or "no peer is sending",
-                )
-            elif progress.state is State.DOWNLOADING:
-                transfer = SYNCING
-        return compute_sync_status(self.situation(live), live.step, transfer)
+                code, message = progress.reason_code or "stalled", progress.message or "no peer is sending"
+                return s.Status(SyncState.WAITING, code, message)
+            if progress.state is State.DOWNLOADING:
+                return SYNCING
+        return compute_sync_status(self.situation(live), live.step)
 
     def _is_elsewhere(self, live: LiveCopy, folder: FolderConfig, head: t.FileView) -> bool:
         """Return whether a group folder should skip a share because this device has it at another path.

@@ -91,21 +91,16 @@ def next_step(situation: Situation) -> Step | Status:
     return failed or SYNCING
 
 
-def compute_sync_status(
-    situation: Situation, running: Step | None = None, transfer: Status | None = None
-) -> Status:
-    """Return the sync status of a working copy.
-
-    `transfer` is that of the `running` step's download, if known.
-    """
+def compute_sync_status(situation: Situation, running: Step | None) -> Status:
+    """Return the sync status of a working copy, given the step that it is running."""
     step = running or next_step(situation)
     if isinstance(step, Status):
         return step
     failure = situation.failures.get(type(step))
     # A retry has fixed nothing yet, but its earlier failure says nothing about a newer version.
-    if transfer is None and failure and failure.step == step and not _is_superseded(situation, step):
+    if failure and failure.step == step and not _is_superseded(situation, step):
         return failure.status or SYNCING
-    return transfer or SYNCING
+    return SYNCING
 
 
 def _is_superseded(situation: Situation, step: Step) -> bool:
@@ -526,7 +521,7 @@ def _why_skipped(situation: Situation, folder: FolderConfig, head: t.FileView) -
         return Status(SyncState.SKIPPED, situation.exclusion, "the patterns leave it out")
     if has_version(copy, head):
         return None
-    if copy.base is None and situation.is_elsewhere:
+    if situation.is_elsewhere:
         return Status(SyncState.SKIPPED, "synced-elsewhere", "this device has it in another folder")
     if 0 < folder.max_size_bytes < head.size_bytes:
         has_edits = folder.publishes and copy.base is not None and bool(situation.disk.changes)
