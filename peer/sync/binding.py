@@ -80,12 +80,10 @@ class Binder:
         if step.is_removed and copy.issues:
             # They must not use up the group's limit. If the share is restored, the next update finds them again.
             copy.is_complete, copy.issues = False, {}
-        if head is not None and copy.base is not None and head.editors != copy.base.editors:
-            self._copies.retry_soon(live, Publish)
-        if head is not None and has_version(copy, head):
-            copy.base = head
-        elif head is not None and copy.base is not None:
-            copy.base = replace(copy.base, editors=head.editors)
+        if head is not None and copy.base is not None:
+            if head.editors != copy.base.editors:
+                self._copies.retry_soon(live, Publish)
+            copy.base = head if has_version(copy, head) else replace(copy.base, editors=head.editors)
         elif head is not None:
             copy.bound_to = head
         copy.name, copy.era, copy.is_removed = step.name, step.era, step.is_removed
@@ -235,16 +233,12 @@ class Binder:
                 copy.bound_to = head
                 copy.era = live.view.era
                 copy.is_pinned = copy.is_dismissed = live.has_tried_adoption = False
-                copy.base = head if manifest is not None else None
+                copy.base, scope = head, ContentScope.GROUP
                 if manifest is None:
-                    copy.is_complete, copy.is_source, copy.selection, copy.issues = (
-                        False,
-                        False,
-                        Selection(),
-                        {},
-                    )
+                    copy.base, scope = None, ContentScope.LOCAL
+                    copy.is_complete = copy.is_source = False
+                    copy.selection, copy.issues = Selection(), {}
                 if live.is_saved:
-                    scope = ContentScope.GROUP if manifest is not None else ContentScope.LOCAL
                     await finish_in_thread(self._store.index.reassign, copy, scope)
         await self._copies.release(copy.group, previous_share_id)
         await self._offers.refresh(copy.group, head.file_id)

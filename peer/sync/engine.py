@@ -9,7 +9,7 @@ from pathlib import Path
 from cluster.api.tasks import KeyedLocks, TaskSet, wait_for_event
 from peer.download.downloads import Downloads
 from peer.download.space import DiskSpace
-from peer.home.records import WorkingCopy
+from peer.home.records import GroupKey, WorkingCopy
 from peer.sharing.fetcher import Fetcher
 from peer.sharing.offers import Offers
 from peer.storage.history import History
@@ -172,16 +172,14 @@ class SyncEngine:
         This covers shares, downloads and synced folders. Complete files and replicas stay on disk. Raises `OSError`
         or `TrimaranError` if the disk is full.
         """
+
+        def is_affected(key: GroupKey) -> bool:
+            return key.name == group and is_lost(key.id)
+
         # The command that deletes a group and the resulting event both call this.
         async with self._forgetting(group):
-            folders = [
-                folder
-                for folder in self.copies.all_folders()
-                if folder.group.name == group and is_lost(folder.group.id)
-            ]
-            copies = [
-                live for live in self.copies if live.copy.group.name == group and is_lost(live.copy.group.id)
-            ]
+            folders = [folder for folder in self.copies.all_folders() if is_affected(folder.group)]
+            copies = [live for live in self.copies if is_affected(live.copy.group)]
             count = len(folders) + sum(live.is_saved for live in copies)
             for folder in folders:
                 await self.folders.remove(folder)
@@ -189,5 +187,5 @@ class SyncEngine:
                 await self.gets.stop_download(live, discards=True)
                 async with self.copies.suspended(live):
                     await self.copies.forget(live)
-            await asyncio.to_thread(self._history.forget, lambda key: key.name == group and is_lost(key.id))
+            await asyncio.to_thread(self._history.forget, is_affected)
         return count

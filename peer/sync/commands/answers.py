@@ -60,15 +60,12 @@ class Answers:
 
     async def _restore(self, live: LiveCopy, paths: list[str]) -> None:
         """Delete the rows of deleted paths, so that the next update takes them for new in the group."""
+        rows = dict.fromkeys(paths)
         async with self._copies.suspended(live):
             await self._copies.recover_rows(live)
             async with live.lock:
                 live.copy.is_complete = False
-                await finish_in_thread(
-                    lambda: self._store.index.apply_row_changes(
-                        live.copy, dict.fromkeys(paths), saves_copy=True
-                    )
-                )
+                await finish_in_thread(self._store.index.apply_row_changes, live.copy, rows, saves_copy=True)
 
 
 def _with_paths(settings: FolderConfig, option: str, paths: list[str]) -> FolderConfig:

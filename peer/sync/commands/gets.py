@@ -246,7 +246,7 @@ class Gets:
         `TrimaranError` if the rename could publish a private entry.
         """
         copies = self._copies
-        self._copies.reject_replica(target)
+        copies.reject_replica(target)
 
         siblings = [
             live for live in copies.for_share(group, version.file_id) if live.copy.folder == target.parent
@@ -258,9 +258,10 @@ class Gets:
                 if live.is_saved and not live.copy.is_source and live.own_folder is None:
                     async with copies.suspended(live):
                         try:
-                            await self._renames.follow_rename(live, target.name)
-                        except (FileExistsError, TrimaranError) as error:
-                            if isinstance(error, TrimaranError) and error.code == "rename-blocked":
+                            with suppress(FileExistsError):
+                                await self._renames.follow_rename(live, target.name)
+                        except TrimaranError as error:
+                            if error.code == "rename-blocked":
                                 raise errors.not_renamed(live.copy, error) from error
                     break
         at_target = [live for live in copies.at(str(target)) if live.copy.group == group]
@@ -302,14 +303,9 @@ class Gets:
             if outcome.done() or (progress := self._progress(live)) is None:
                 continue
             on_progress(progress)
-            is_behind_other = live.download is not None and live.download.is_behind_other
-            is_waiting = progress.state not in (State.VERIFYING, State.QUEUED) and not progress.peers
-            if (
-                progress.done_bytes != done_bytes
-                or not is_waiting
-                or is_behind_other
-                or self._agent.trackers_unreachable
-            ):
+            is_active = progress.peers or progress.state in (State.VERIFYING, State.QUEUED)
+            is_held_up = self._agent.trackers_unreachable or (live.download and live.download.is_behind_other)
+            if progress.done_bytes != done_bytes or is_active or is_held_up:
                 last_progress_at, done_bytes = time.monotonic(), progress.done_bytes
             elif gives_up and time.monotonic() - last_progress_at > self._agent.timings.give_up_seconds:
                 await self._give_up(live, progress)

@@ -101,9 +101,11 @@ class Shares:
             try:
                 result = await self._publish_or_queue(live, request, on_progress, is_offline=is_offline)
             finally:
-                if live.copy.base is None and live.task is None:
+                # Drop the working copy of a failed first `share`, unless something else still needs it.
+                copy = live.copy
+                if not (copy.base or copy.request or copy.pending or live.task or live.synced_folder):
                     with suppress(OSError):
-                        await finish_even_if_cancelled(self._forget_if_unused(live))
+                        await finish_even_if_cancelled(self._copies.save_or_forget(live))
             warnings = await self._drop_queued(group, share_name, keep=live)
         inherited = result.inherited_options
         if name is None and share_name != unicodedata.normalize("NFC", path.name):
@@ -124,7 +126,7 @@ class Shares:
         The files stay. Return the trackers' revision, if it changed.
         """
         copies = self._copies
-        async with self._copies.request_lock((group, name)):
+        async with copies.request_lock((group, name)):
             had_request = any(
                 isinstance(live.copy.request, ShareRequest) for live in copies.by_name(group, name)
             )
@@ -162,7 +164,7 @@ class Shares:
         A path that is in a replica, or has an unfinished download, is rejected.
         """
         copies = self._copies
-        self._copies.reject_replica(path)
+        copies.reject_replica(path)
         found = [live for live in copies.at(str(path)) if live.copy.group == group and live.name == name]
         if not found:
             live = copies.create(group, name, path)
@@ -215,11 +217,8 @@ class Shares:
             while not outcome.done():
                 await asyncio.wait({outcome}, timeout=self._agent.timings.tracker_probe_seconds)
                 # The planner settles an earlier pending version first, and that needs a tracker.
-                if (
-                    live.copy.pending
-                    and self._agent.trackers_unreachable
-                    and not isinstance(live.step, Share)
-                ):
+                is_held_up = live.copy.pending and not isinstance(live.step, Share)
+                if is_held_up and self._agent.trackers_unreachable:
                     raise UnavailableError("No tracker is reachable.", code="cluster-unavailable")
         finally:
             live.listeners.remove(on_progress)
@@ -243,11 +242,6 @@ class Shares:
             live.outcome.cancel()
         live.failures.pop(Share, None)
         self._copies.retry_soon(live, Resend)
-
-    async def _forget_if_unused(self, live: LiveCopy) -> None:
-        """Drop the working copy of a failed first `share`, unless something else still needs it."""
-        if live.copy.request is None and live.copy.pending is None and live.synced_folder is None:
-            await self._copies.save_or_forget(live)
 
     async def _drop_queued(self, group: str, name: str, keep: LiveCopy | None) -> list[str]:
         """Drop the queued requests for a name, except that of `keep`. Return what to tell the user."""

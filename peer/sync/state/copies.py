@@ -33,7 +33,7 @@ from peer.storage.plan import Selector
 from peer.storage.store import Store
 from peer.storage.update import recover
 from peer.sync import errors
-from peer.sync.planning.situation import Failure, Status, Step
+from peer.sync.planning.situation import DiskState, Failure, Presence, Status, Step
 from peer.sync.state.local_state import LocalState
 from peer.tracker.agent import TrackerAgent
 from peer.tracker.group_view import GroupView, GroupViews, Position
@@ -247,11 +247,7 @@ class WorkingCopies:
         so that it never reverts the user's own files.
         """
         folder = live.synced_folder
-        if (
-            folder is not None
-            and folder.mode == "mirror"
-            and (live.copy.is_source or self.others_within(live))
-        ):
+        if folder and folder.mode == "mirror" and (live.copy.is_source or self.others_within(live)):
             return replace(folder, mode="receive-only")
         return folder
 
@@ -264,13 +260,12 @@ class WorkingCopies:
             return False
         if copy.base is None:
             return not copy.share_id
+        if copy.base.editors != "all":
+            return False
         selector = Selector(folder.selection)
-        is_synced = (
-            not selector.excludes(copy.top, is_folder=True)
-            if copy.base.kind == "folder"
-            else selector.selects(copy.top)
-        )
-        return is_synced and copy.base.editors == "all"
+        if copy.base.kind == "folder":
+            return not selector.excludes(copy.top, is_folder=True)
+        return selector.selects(copy.top)
 
     def reject_replica(self, path: Path) -> None:
         """Raise `TrimaranError` if a path is in the directory of a replica."""
@@ -314,7 +309,8 @@ class WorkingCopies:
         """Add a working copy that has no files yet. It is not saved."""
         user = self._agent.records_owner
         copy = WorkingCopy(id=secrets.randbits(62), user=user, group=group, name=name, path=str(path))
-        live = LiveCopy(copy, self._agent.views, self.folders, local=LocalState.for_new_copy())
+        live = LiveCopy(copy, self._agent.views, self.folders)
+        live.local.disk = DiskState(presence=Presence.PRESENT)  # Without files, it needs no first scan.
         if head is not None:
             copy.share_id, copy.era = head.file_id, live.view.era
         self.add(live)
@@ -379,11 +375,11 @@ class WorkingCopies:
         """
         live.holds += 1
         try:
-            if cancels and (task := live.task) is not None:
-                if not task.cancelling():  # A second cancellation would cut off the step's cleanup.
-                    task.cancel()
-                await asyncio.wait({task})
             if cancels:
+                if (task := live.task) is not None:
+                    if not task.cancelling():  # A second cancellation would cut off the step's cleanup.
+                        task.cancel()
+                    await asyncio.wait({task})
                 await self.close_staging(live)
             yield
         finally:

@@ -78,11 +78,6 @@ class LocalState:
     is_quiet: bool = False
     _timings: dict[str, _Timing] = field(default_factory=dict)
 
-    @classmethod
-    def for_new_copy(cls) -> LocalState:
-        """Return the state of a working copy that has no files yet, and so needs no first scan."""
-        return cls(disk=DiskState(presence=Presence.PRESENT))
-
     @property
     def changed_files(self) -> dict[str, Signature]:
         """The new and edited regular files that wait to be published, whether or not they have settled."""
