@@ -60,9 +60,8 @@ class Capturer:
                 is_busy = time.monotonic() - self._store.last_read_at < BUSY_PAUSE_SECONDS
                 time.sleep(BUSY_PAUSE_SECONDS if is_busy else PAUSE_SECONDS)
 
-        for batch in batched(
-            _smallest(rows, self._history.file_bytes_max())[: ENTRIES_MAX // 2], BATCH_FILES
-        ):
+        smallest = _smallest(rows, self._history.file_bytes_max())
+        for batch in batched(smallest[: ENTRIES_MAX // 2], BATCH_FILES):
             known = self._store.index.trash_with_content(copy.group, (row.content for _, row in batch))
             taken = {(row.share_id, row.content) for row in known if row.is_snapshot}
             if files := {path: row for path, row in batch if (copy.share_id, row.content) not in taken}:

@@ -138,10 +138,8 @@ class ChangePublisher:
             carried = next_version.displace_files(tree, rows, changes, unavailable, parent, label_of)
         after, updates = next_version.apply_changes(tree, rows, changes)
         if moves and parent is not None:
-            label = conflict_label(copy.user, time.time())
-            carried |= next_version.carry_along(
-                after, updates, rows, moves, Selector(folder.selection), parent, label
-            )
+            label, selector = conflict_label(copy.user, time.time()), Selector(folder.selection)
+            carried |= next_version.carry_along(after, updates, rows, moves, selector, parent, label)
         # The files of a base that has left the history are served again only after an update has checked them.
         is_unlisted = folder.receives and base is not None and position_of(base) not in situation.held
         if carried or is_unlisted or next_version.leaves_gaps(after, updates):
@@ -166,6 +164,5 @@ def _busy_paths(live: LiveCopy, folder: FolderConfig, parent: Manifest | None) -
         if (inner := path_in_share(path))
     }
     timeout_ms = int(folder.busy_timeout_seconds * 1000)
-    return next_version.next_busy(
-        parent.busy if parent is not None else (), own, device_name(), now_ms, timeout_ms
-    )
+    inherited = parent.busy if parent is not None else ()
+    return next_version.next_busy(inherited, own, device_name(), now_ms, timeout_ms)

@@ -95,12 +95,8 @@ class Hashing:
         old_rows = await asyncio.to_thread(self._store.index.rows_around, copy, outermost_paths(deleted))
         deleted_rows = [old_rows[path] for path in deleted if path in old_rows]
         hashes |= _moved_files(files, deleted_rows)
-        hasher = Hasher(
-            Scan(Path(copy.path), "folder", files),
-            files.keys() - hashes.keys(),
-            copy.group,
-            self._store.index,
-        )
+        found = Scan(Path(copy.path), "folder", files)
+        hasher = Hasher(found, files.keys() - hashes.keys(), copy.group, self._store.index)
         await hasher.run(self._file_threads, _CORES)
 
         # A file that never settles is overwritten before any peer can fetch it, so it is published only from a

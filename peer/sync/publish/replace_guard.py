@@ -105,9 +105,8 @@ class ReplaceGuard:
 
     async def may_replace(self, head: t.FileView) -> bool:
         """Ask the trackers whether the user may publish a new version of this share."""
-        return (await FilePermissions.fetch(self._agent.client, head.group, self._agent.user)).may_replace(
-            head
-        )
+        permissions = await FilePermissions.fetch(self._agent.client, head.group, self._agent.user)
+        return permissions.may_replace(head)
 
     async def _fetch_manifest(
         self, copy: WorkingCopy, head: t.FileView, *, is_required: bool

@@ -10,7 +10,7 @@ import asyncio
 import time
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Final, Literal
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -212,7 +212,6 @@ class VersionSender:
         """Send a pending version to the trackers, as a compare-and-set on its parent. This saves nothing."""
         copy, folder = live.copy, live.synced_folder
         is_two_way = pending.is_automatic and folder is not None and folder.mode == "two-way"
-        editors: Literal["owner", "all"] = "all" if is_two_way and not copy.is_restricted else "owner"
         return await publish_manifest(
             self._agent,
             self._store,
@@ -223,7 +222,7 @@ class VersionSender:
             parent_id=pending.parent_id,
             message=pending.message,
             is_automatic=pending.is_automatic,
-            editors=editors,
+            editors="all" if is_two_way and not copy.is_restricted else "owner",
             lineage=pending.lineage,
             withdrawn_revision=pending.withdrawn_revision,
             redundant_stamps=pending.redundant_stamps,

@@ -23,7 +23,7 @@ from peer.sharing.offers import Offers
 from peer.storage.plan import Selector
 from peer.storage.scanner import Scan, raise_for_issues, scan
 from peer.storage.store import Store
-from peer.storage.threads import FileThreads
+from peer.storage.threads import FileThreads, OnRead
 from peer.sync import errors
 from peer.sync.planning.next_version import RowUpdates, Tree
 from peer.sync.planning.situation import Share, Situation
@@ -89,7 +89,7 @@ class SharePublisher:
         group_folder = folder if folder and in_group_folder and folder.publishes else None
         given = {option: getattr(request, option) for option in folder_settings.SHARE_OPTIONS}
 
-        def run() -> tuple[Scan, FolderConfig, ShareResult]:
+        def run(_: OnRead) -> tuple[Scan, FolderConfig, ShareResult]:
             saved = folder_settings.for_copy(self._store.database, copy, folder)
             settings = folder_settings.with_options(saved, given, request.reset)
             repeated = folder_settings.with_options(saved, given, folder_settings.SHARE_SETTINGS).flags()
@@ -119,7 +119,7 @@ class SharePublisher:
             )
             return found, settings, result
 
-        return await self._file_threads.run(lambda _: run(), author=None)
+        return await self._file_threads.run(run, author=None)
 
     async def _share(self, live: LiveCopy, request: ShareRequest) -> ShareResult:
         """Scan, hash and publish a working copy, and record the new version as its base."""
@@ -136,7 +136,8 @@ class SharePublisher:
         found, settings, result = await self.scan_source(live, request)
         tree, updates = await self._hashing.hash_whole_copy(live, found)
         manifest = await asyncio.to_thread(build_manifest, copy, tree)
-        lineage = None
+        # Parent 0 asks to create the share, so the trackers report a conflict if the name has other content.
+        parent_id, lineage = 0, None
         if head is not None:
             await self._offers.wait_for_withdrawals(copy.group)  # This loads the era.
             sources = [head.lineage]
@@ -150,13 +151,12 @@ class SharePublisher:
                 manifest = await asyncio.to_thread(manifest.stamped, parent, lineage.stamp)
             if unseen and manifest.id != head.manifest_id:
                 result = replace(result, warnings=(overwrite_warning(head, unseen),))
+            if request.replace or manifest.id == head.manifest_id:
+                parent_id = head.version_id
         await self._reject_conflict_copies(copy, tree)
 
-        # Parent 0 asks to create the share, so the trackers report a conflict if the name has other content.
         pending = PendingPublish(
-            parent_id=head.version_id
-            if head is not None and (request.replace or head.manifest_id == manifest.id)
-            else 0,
+            parent_id=parent_id,
             manifest_id=manifest.id,
             message=request.message,
             lineage=lineage,
@@ -168,7 +168,7 @@ class SharePublisher:
             version = await self._sender.send_version(live, manifest, pending)
         except TrimaranError as error:
             copy.is_source = was_source or copy.pending is not None
-            is_name_taken = error.code == "conflict" and not pending.parent_id
+            is_name_taken = error.code == "conflict" and not parent_id
             if (
                 is_name_taken
                 and head is not None
@@ -184,7 +184,8 @@ class SharePublisher:
             changed = await asyncio.to_thread(self._changed_rows, copy, updates)
             copy.has_own_name = copy.top != version.name
             # A queued request stays until its file is in place, so that a restart repeats what is left.
-            copy.request = copy.request if request.is_queued else None
+            if not request.is_queued:
+                copy.request = None
             await self._sender.record_version(live, version, manifest, changed, is_whole=True)
             saved_at, warnings = await self._spool.move_into_place(live) if request.is_spooled else ("", [])
             if request.is_queued:

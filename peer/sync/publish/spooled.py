@@ -38,11 +38,8 @@ class SpooledFiles:
         copies, copy, warnings = self._copies, live.copy, []
         try:
             for other in copies.for_share(copy.group, copy.share_id):
-                if (
-                    other is not live
-                    and other.copy.folder == copy.folder
-                    and is_saved_as(other.copy.top, copy.name)
-                ):
+                is_next_to_it = other is not live and other.copy.folder == copy.folder
+                if is_next_to_it and is_saved_as(other.copy.top, copy.name):
                     async with copies.suspended(other):
                         warnings += await self._retire(live, other)
             target = await asyncio.to_thread(self._first_free_path, live)
@@ -74,11 +71,7 @@ class SpooledFiles:
         trashed = await self._renames.move_to_trash(copy)
         # If the trashed file has the content that was just published, the trash does not need to keep it.
         row = await asyncio.to_thread(self._store.index.content_at, live.copy, live.copy.top)
-        if (
-            trashed is not None
-            and row is not None
-            and (trashed.content, trashed.scope) == (row[0], ContentScope.GROUP)
-        ):
+        if trashed and row and (trashed.content, trashed.scope) == (row[0], ContentScope.GROUP):
             await asyncio.to_thread(self._trash.delete, [trashed])
         await copies.forget(earlier)
         return []
