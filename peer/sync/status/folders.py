@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from cluster.api import types as t
-from peer.home.records import FolderConfig
+from peer.home.records import FolderConfig, PathIssue
 from peer.home.state_db import StateDatabase
 from peer.paths import METADATA_FOLDER, base_name, conflict_original_path
 from peer.sync.exec_hooks.hooks import Hooks
@@ -39,6 +39,7 @@ NOT_MIRRORED: Final = "local changes are kept, because this device shares it or 
 # Shares with these status codes are left out of `SyncFolder.skipped`. They count as up to date, or their
 # paths are listed as unpublished.
 _LISTED_ELSEWHERE: Final = ("", "synced-elsewhere", "unpublished", "local-changes", FOLDER_PAUSED.code)
+_PENDING_CODES: Final = ("scanning", "starting", "no-share")  # Such shares count as being on their way.
 # A folder has the first of these states that any of its shares has.
 _WORST_FIRST: Final = (
     SyncState.BLOCKED,
@@ -123,9 +124,7 @@ class FolderReports:
 
         present, pending, states = 0, 0, set()
         for name, issue in self._top_level.rejected.get(folder, {}).items():
-            report.conflicts.append(
-                Conflict(path=str(Path(folder.path, name)), reason=issue.message, code=issue.code)
-            )
+            report.conflicts.append(_skipped_path(Path(folder.path, name), issue))
             states.add(SyncState.PARTIAL)
         for name, head, live, status, has_arrived in self.folder_shares(folder):
             if live is not None:
@@ -155,11 +154,7 @@ class FolderReports:
                 name=name, code=status.code, reason=status.message, is_intentional=is_intentional
             )
             is_here = has_arrived or status.code == "synced-elsewhere"
-            is_pending = status.state is SyncState.SYNCING or status.code in (
-                "scanning",
-                "starting",
-                "no-share",
-            )
+            is_pending = status.state is SyncState.SYNCING or status.code in _PENDING_CODES
             present += is_here
             pending += is_pending and not is_here
             if status.code == "hook-failed":
@@ -189,11 +184,8 @@ class FolderReports:
         view = self._agent.views.get(folder.group)
         if self._agent.credentials.is_former_group(*folder.group):
             again = command_line("sync add", folder.group.name)
-            return Status(
-                SyncState.BLOCKED,
-                "group-replaced",
-                f"another group now has this name; to sync that group: {again}",
-            )
+            message = f"another group now has this name; to sync that group: {again}"
+            return Status(SyncState.BLOCKED, "group-replaced", message)
         if view.lost_reason:
             return Status(SyncState.BLOCKED, "access-lost", view.lost_reason)
         if self._agent.credentials.login_error is not None:
@@ -215,7 +207,7 @@ class FolderReports:
         for live in self._copies.in_folder(folder):
             for path, issue in (live.copy.issues | live.local.observation.ignored).items():
                 if folder.skips_on_purpose(issue):
-                    yield Conflict(path=str(live.copy.folder / path), reason=issue.message, code=issue.code)
+                    yield _skipped_path(live.copy.folder / path, issue)
 
     def _conflicts(self, live: LiveCopy, folder: FolderConfig) -> Iterator[Conflict]:
         """Yield the paths of a working copy that need the user's attention: conflict copies and skipped paths."""
@@ -226,7 +218,7 @@ class FolderReports:
                 yield _conflict_copy(copy.folder / path, conflict_original_path(path) or path)
         for path, issue in (*copy.issues.items(), *live.local.disk.issues.items()):
             if issue.code not in QUESTIONS and not folder.skips_on_purpose(issue):
-                yield Conflict(path=str(copy.folder / path), reason=issue.message, code=issue.code)
+                yield _skipped_path(copy.folder / path, issue)
         # A mirror treats some working copies as receive-only, so their local changes are not reverted.
         is_spared = folder.mode == "mirror" and not self._is_mirrored(live)
         if is_spared and (live.local.disk.changes or live.local.disk.added):
@@ -274,11 +266,14 @@ def _top_level_conflicts(folder: FolderConfig) -> list[Conflict]:
     path, conflicts = Path(folder.path), []
     with suppress(OSError):
         for entry in (path.parent if folder.name else path).iterdir():
-            if (original := conflict_original_path(entry.name)) and (
-                not folder.name or original == path.name
-            ):
+            original = conflict_original_path(entry.name)
+            if original and (not folder.name or original == path.name):
                 conflicts.append(_conflict_copy(entry, original))
     return conflicts
+
+
+def _skipped_path(path: Path, issue: PathIssue) -> Conflict:
+    return Conflict(path=str(path), reason=issue.message, code=issue.code)
 
 
 def _conflict_copy(path: Path, original: str) -> Conflict:

@@ -229,6 +229,9 @@ class _Row(Struct):
     not_before: float = 0.0  # The report loop sends nothing before this time. `Reporter.flush` ignores it.
     repeat_at: float = 0.0  # When to send the report again even if nothing has changed.
 
+    def pause(self, seconds: float) -> None:
+        self.not_before = time.monotonic() + seconds
+
 
 class Reporter:
     """Delivers each group's latest status to the trackers, with rate limiting, retries and periodic repeats.
@@ -326,27 +329,19 @@ class Reporter:
                 await self._put(group, row, findings if has_changed or row.has_failed else sent)
             except TrackerError as error:
                 row.failures += 1
-                pause_seconds = backoff_seconds(row.failures, RETRY_SECONDS, self._pause_seconds_max, _random)
                 if not is_rejection(error):
-                    row.not_before = time.monotonic() + pause_seconds
+                    row.pause(backoff_seconds(row.failures, RETRY_SECONDS, self._pause_seconds_max, _random))
                     return
                 # A rejection, such as a limit on syncing devices, is likely to last, so it gets a longer
                 # backoff.
                 log.info("the trackers do not list this device as syncing %s: %s", group, error.message)
                 row.rejection = error.message
-                row.not_before = time.monotonic() + backoff_seconds(
-                    row.failures, 1.0, REPEAT_SECONDS, _random
-                )
+                row.pause(backoff_seconds(row.failures, 1.0, REPEAT_SECONDS, _random))
             else:
                 # Pause longer while many shares are downloading, so that one report covers several of them.
-                fetching_count = (
-                    sum(share.sync_status == "fetching" for share in findings.files.values())
-                    if findings
-                    else 0
-                )
-                row.not_before = time.monotonic() + min(
-                    PAUSE_SECONDS * (1 + fetching_count), self._pause_seconds_max
-                )
+                shares = findings.files.values() if findings else ()
+                fetching_count = sum(share.sync_status == "fetching" for share in shares)
+                row.pause(min(PAUSE_SECONDS * (1 + fetching_count), self._pause_seconds_max))
             # The deletion was accepted or definitively rejected. Forget the group, unless `set_report` has
             # supplied a new status during the request.
             if findings is None and row.wanted is None:

@@ -68,13 +68,11 @@ class Rollout:
     _tasks: TaskSet
 
     def __post_init__(self) -> None:
-
         # The debouncers of the versions that are being fetched, by group name and version id. These groups
         # are also recomputed periodically, because a reason can become reportable without any event.
         self._waits: dict[str, dict[int, DebouncedReason]] = {}
         self._dirty: set[str] = set()  # The names of the groups to recompute.
         self._has_dirty = asyncio.Event()
-
         self._agent.views.subscribe(self._view_changed)
 
     def _view_changed(self, view: GroupView, share_ids: Collection[int] | None) -> None:
@@ -99,17 +97,16 @@ class Rollout:
         groups = {folder.group.name for folder in self._copies.all_folders() if folder.receives}
         self._tasks.start(self._reporter.run_report_loop(groups))
         self._dirty |= groups
+        timings = self._agent.timings
         while True:
             self._has_dirty.clear()
-            started_at, (groups, self._dirty) = time.monotonic(), (self._dirty, set())
+            started_at = time.monotonic()
+            groups, self._dirty = self._dirty, set()
             for group in groups | self._waits.keys():
                 self._update(group)
-            await asyncio.sleep(
-                max(self._agent.timings.debounce_seconds / 4, PAUSE_FACTOR * (time.monotonic() - started_at))
-            )
-            await wait_for_event(
-                self._has_dirty, self._agent.timings.status_report_seconds / 2 if self._waits else None
-            )
+            busy_seconds = time.monotonic() - started_at
+            await asyncio.sleep(max(timings.debounce_seconds / 4, PAUSE_FACTOR * busy_seconds))
+            await wait_for_event(self._has_dirty, timings.status_report_seconds / 2 if self._waits else None)
 
     def _update(self, group: str) -> None:
         """Compute the status of every share of a group, and give it to the reporter."""
@@ -127,10 +124,8 @@ class Rollout:
             self._reporter.set_report(group, None)
             return
         if reason := next(filter(None, map(self._top_level.unavailable.get, folders)), ""):
-            self._reporter.set_report(
-                group,
-                GroupSyncStatus(view.revision, {}, failure=f"the synced folder is unavailable ({reason})"),
-            )
+            failure = f"the synced folder is unavailable ({reason})"
+            self._reporter.set_report(group, GroupSyncStatus(view.revision, {}, failure=failure))
             return
 
         found: dict[int, tuple[t.SYNC_STATUS, str]] = {}
@@ -171,11 +166,9 @@ class Rollout:
         if status.state is SyncState.BLOCKED:
             return "failed", reason
         if live is not None and isinstance(live.step, RunHook):
-            is_running = live.copy in self._hooks.running
-            return (
-                "fetching",
-                "the command is still running" if is_running else "waiting for an earlier command",
-            )
+            if live.copy in self._hooks.running:
+                return "fetching", "the command is still running"
+            return "fetching", "waiting for an earlier command"
         # Unpublished local changes do not delay a rollout, and their file names are not reported.
         is_publishing = live is not None and (isinstance(live.step, Publish) or status.code == "unpublished")
         if status.state is SyncState.UP_TO_DATE or (is_publishing and has_arrived):

@@ -121,9 +121,7 @@ class TransferReports:
             return "ahead", "not seeding: the trackers have lost this share; share it again"
         if rejection := self._offers.rejection_reason(ShareKey(copy.group.name, copy.name, row.manifest_id)):
             return "", f"not seeding: {rejection}"
-        if row.state is not State.COMPLETE:
-            return None
-        if self._agent.credentials.login_error is not None:
+        if row.state is State.COMPLETE and self._agent.credentials.login_error is not None:
             return "login-ended", "not seeding: the login has ended; log in again"
         return None
 
@@ -212,10 +210,9 @@ def _stopped_row(copy: WorkingCopy, head: t.FileView | None, status: Status) -> 
         version = copy.request.version
     if copy.is_paused and status.code in ("paused", ""):
         return _row(copy, version, State.PAUSED, copy.done_bytes, "")
-    is_failed = status.state is SyncState.BLOCKED and status.code != "directory-missing"
-    state = (
-        State.FAILED if is_failed else State.QUEUED if status.state is SyncState.SYNCING else State.WAITING
-    )
+    state = State.QUEUED if status.state is SyncState.SYNCING else State.WAITING
+    if status.state is SyncState.BLOCKED and status.code != "directory-missing":
+        state = State.FAILED
     return replace(_row(copy, version, state, copy.done_bytes, status.message), reason_code=status.code)
 
 
