@@ -136,7 +136,7 @@ class SyncEngine:
             s.DeleteShare: deletions.delete_share,
             s.ApplyDeletion: deletions.apply_deletion,
         }
-        manifests = ManifestSearch(agent, store.home, downloads, copies, tasks)
+        manifests = ManifestSearch(agent, downloads, copies, tasks)
         self.reconciler = Reconciler(agent, store.home, offers, copies, manifests, steps, tasks)
 
         self.folders = Folders(agent, store, trash, copies, scanner, hooks, top_level)

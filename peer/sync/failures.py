@@ -2,32 +2,18 @@
 
 from __future__ import annotations
 
-import logging
-
 from peer.errors import is_transient, translate_system_error
-from peer.home.home import Home
-from peer.home.records import WorkingCopy
 from peer.sync.planning.planner import REMOVED
 from peer.sync.planning.situation import Status
 from trimaran.errors import TrimaranError, UnfinishedError
 from trimaran.reports import SyncState
 
-log = logging.getLogger("trimaran.peer.sync")
 
-
-def as_trimaran_error(copy: WorkingCopy, cause: Exception, home: Home) -> TrimaranError:
-    """Translate any exception for the user, and log it if it is a bug."""
+def as_trimaran_error(cause: TrimaranError | OSError) -> TrimaranError:
     if isinstance(cause, TrimaranError):
         return cause
-    if isinstance(cause, OSError):
-        return translate_system_error(cause) or UnfinishedError(
-            f"disk error: {cause.strerror}", code="disk-trouble"
-        )
-    log.error("a step of %s failed unexpectedly", copy.path, exc_info=cause)
-    return TrimaranError(
-        f"{copy.label}: unexpected error ({type(cause).__name__}).",
-        code="unexpected",
-        hint=f"The details are in {home.folder / 'peer.log'}. Downloaded data is kept.",
+    return translate_system_error(cause) or UnfinishedError(
+        f"disk error: {cause.strerror}", code="disk-trouble"
     )
 
 

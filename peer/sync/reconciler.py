@@ -42,7 +42,7 @@ from peer.sync.receive.manifest_search import ManifestSearch
 from peer.sync.state.copies import LiveCopy, WorkingCopies
 from peer.tracker.agent import TrackerAgent
 from peer.tracker.group_view import GroupView, position_of
-from trimaran.errors import DeniedError
+from trimaran.errors import DeniedError, TrimaranError
 from trimaran.protocol import daemon_stopped_error
 from trimaran.reports import State, SyncState
 
@@ -169,11 +169,9 @@ class Reconciler:
             if folder.publishes:
                 if other.own_folder is not None:
                     return True
-            elif copy.is_source:
-                published = (
-                    version.manifest_id for version in (copy.base, copy.pending) if version is not None
-                )
-                if head.manifest_id in published and not (copy.is_removed and copy.pending is None):
+            elif copy.is_source and (copy.pending or not copy.is_removed):
+                published = (version.manifest_id for version in (copy.base, copy.pending) if version)
+                if head.manifest_id in published:
                     return True
         return False
 
@@ -374,8 +372,13 @@ class Reconciler:
         log.debug("%s: starting %s", copy.label, step)
         try:
             await self._steps[type(step)](live, situation, step)
+        except (TrimaranError, OSError) as error:
+            self._step_failed(live, step, as_trimaran_error(error))
         except Exception as error:
-            await self._step_failed(live, step, error)
+            log.exception("a step of %s failed unexpectedly", copy.path)
+            message = f"{copy.label}: unexpected error ({type(error).__name__})."
+            hint = f"The details are in {self._home.folder / 'peer.log'}. Downloaded data is kept."
+            self._step_failed(live, step, TrimaranError(message, code="unexpected", hint=hint))
         else:
             self._step_succeeded(live, step)
         finally:
@@ -397,10 +400,9 @@ class Reconciler:
         if next_step(self.situation(live)) == step:  # Repeating it at once would be a busy loop.
             self._back_off(live, step, None, previous)
 
-    async def _step_failed(self, live: LiveCopy, step: s.Step, cause: Exception) -> None:
+    def _step_failed(self, live: LiveCopy, step: s.Step, error: TrimaranError) -> None:
         """Record the failure of a step. If the error is final, pass it to the waiting commands."""
         copy = live.copy
-        error = as_trimaran_error(copy, cause, self._home)
         log.debug("%s: the step failed: %s", copy.label, error.message)
         status, previous = status_after(error), live.failures.get(type(step))
         is_new = previous is None or previous.status != status
@@ -429,16 +431,14 @@ class Reconciler:
         timings = self._agent.timings
         count = previous.count + 1 if previous is not None and previous.step == step else 1
         is_waiting = status is None or status.state is SyncState.WAITING
-        seconds = backoff_seconds(
-            count, min(timings.peer_retry_seconds, timings.rescan_seconds), timings.rescan_seconds
-        )
+        first_seconds = min(timings.peer_retry_seconds, timings.rescan_seconds)
+        seconds = backoff_seconds(count, first_seconds, timings.rescan_seconds)
         if isinstance(step, s.RunHook):
             seconds = backoff_seconds(count, timings.hook_retry_seconds, HOOK_RETRY_SECONDS_MAX)
         elif isinstance(step, s.Get):
             # A failed command is not repeated behind the user's back, unless it only lacks its disk.
-            seconds = (
-                timings.peer_retry_seconds if status and status.code == "directory-missing" else math.inf
-            )
+            lacks_disk = status is not None and status.code == "directory-missing"
+            seconds = timings.peer_retry_seconds if lacks_disk else math.inf
         elif isinstance(step, s.Share):
             seconds = timings.peer_retry_seconds if step.request.is_queued and is_waiting else math.inf
         elif status is not None and (

@@ -13,7 +13,6 @@ from cluster.api import types as t
 from cluster.api.network.backoff import backoff_seconds
 from cluster.api.tasks import KeyedLocks, TaskSet, wait_for_event
 from peer.download.downloads import Downloads
-from peer.home.home import Home
 from peer.sharing.fetcher import HEDGE_SECONDS, RETRY_SECONDS_MIN, FetchRequest
 from peer.sync.failures import as_trimaran_error, status_after
 from peer.sync.planning.situation import Status
@@ -32,7 +31,6 @@ class ManifestSearch:
     """Runs the tasks in `LiveCopy.searches`, and maintains `LiveCopy.unavailable`. Use only from the event loop."""
 
     _agent: TrackerAgent
-    _home: Home
     _downloads: Downloads
     _copies: WorkingCopies
     _tasks: TaskSet
@@ -81,7 +79,7 @@ class ManifestSearch:
                 try:
                     await self._fetch(live, version, request)
                 except (TrimaranError, OSError) as error:
-                    status = status_after(as_trimaran_error(live.copy, error, self._home))
+                    status = status_after(as_trimaran_error(error))
                     status = offline if status.code == offline.code else status
                     request.answered.peer_ids.clear()
                     if loop.time() >= timer.when() or status.state is SyncState.BLOCKED:
