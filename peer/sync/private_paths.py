@@ -214,9 +214,8 @@ class PrivatePaths:
             if (rules := self._matching_rules(path, is_folder=is_folder)) is None:
                 continue
             below = path.removeprefix(on_disk)
-            depends_on_name = rules.excludes(path, is_folder=is_folder) and not rules.excludes(
-                unrelated + below, is_folder=is_folder
-            )
+            is_excluded = rules.excludes(path, is_folder=is_folder)
+            depends_on_name = is_excluded and not rules.excludes(unrelated + below, is_folder=is_folder)
             if depends_on_name or not rules.is_private(conflict_copy + below, is_folder=is_folder):
                 return True
         return False

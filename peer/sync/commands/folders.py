@@ -31,7 +31,6 @@ from peer.sync.scan.scanner import Scanner
 from peer.sync.state import folder_settings, metadata, relocation
 from peer.sync.state.copies import LiveCopy, WorkingCopies
 from peer.sync.state.local_state import LocalState
-from peer.sync.state.metadata import is_disk_unavailable
 from peer.sync.top_level.discovery import TopLevel
 from peer.tracker.agent import TrackerAgent
 from trimaran.errors import ConflictError, UnfinishedError
@@ -491,4 +490,4 @@ def _may_hold_user_data(path: Path) -> bool:
 
 def _is_gone(copy: WorkingCopy, folder: FolderConfig) -> bool:
     """Whether a working copy was deleted or moved, as opposed to being on an unmounted disk. Blocks."""
-    return not os.path.lexists(copy.path) and not is_disk_unavailable(copy, folder)
+    return not os.path.lexists(copy.path) and not metadata.is_disk_unavailable(copy, folder)

@@ -61,9 +61,6 @@ class Run(Struct, frozen=True):
         return f"the command {what}: {line}" if line else f"the command {what}"
 
 
-_run_decoder = msgspec.json.Decoder(Run)
-
-
 def check_command(command: str, folder: Path) -> None:
     """Reject a command that cannot run, or whose program the members of the group could replace."""
     if "\0" in command or len(command) > COMMAND_CHARS_MAX:
@@ -135,7 +132,7 @@ def read_state(file: Path) -> tuple[Run, bool]:
             fcntl.flock(opened, fcntl.LOCK_SH | fcntl.LOCK_NB)
         except BlockingIOError:
             is_locked = True
-        run = _run_decoder.decode(opened.read(_RECORD_BYTES_MAX))
+        run = msgspec.json.decode(opened.read(_RECORD_BYTES_MAX), type=Run)
     return run, is_locked or _has_lost_its_supervisor(run)
 
 

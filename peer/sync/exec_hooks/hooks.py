@@ -117,6 +117,5 @@ async def _wait_for_end(file: Path) -> hook_process.Run:
         run, is_running = await asyncio.to_thread(hook_process.read_state, file)
         if not is_running:
             return run
-        await asyncio.sleep(
-            min(max(_POLL_SECONDS_MIN, (time.monotonic() - started_at) / 10), _POLL_SECONDS_MAX)
-        )
+        age_seconds = time.monotonic() - started_at
+        await asyncio.sleep(min(max(_POLL_SECONDS_MIN, age_seconds / 10), _POLL_SECONDS_MAX))

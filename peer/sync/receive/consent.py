@@ -78,15 +78,14 @@ def check_permission(
 ) -> None:
     """Reject a plan that would change files which the user has not handed over to the group."""
     copy, request, folder = job.copy, job.request, job.folder
+    is_group_download = folder is not None and folder.mode == "receive-only" and not folder.name
     if request is not None and request.consent is not None:
         paths = map(path_in_share, chain(wanted, rows))
         is_foreign = _is_foreign(job, manifest, plan, rows)
         _require_consent(copy, job.version, request.consent, plan, paths, is_foreign=is_foreign)
     elif job.policy is Policy.ADD and plan.overwritten_paths:
         raise errors.target_exists(copy, plan.overwritten_paths)
-    elif (
-        job.policy is Policy.ADD or (folder is not None and folder.mode == "receive-only" and not folder.name)
-    ) and _is_foreign(job, manifest, plan, rows):
+    elif (job.policy is Policy.ADD or is_group_download) and _is_foreign(job, manifest, plan, rows):
         raise errors.target_exists(copy, [])
     if request is not None and rows and not job.result.unsafe_paths:
         new_paths = (path_in_share(step.path) for step in plan.puts)

@@ -138,14 +138,8 @@ class Merger:
         """
         copy, store = job.copy, self._store
         with atomic.Tree(copy.folder) as tree:
-            look = DiskInspector(
-                tree,
-                copy,
-                rows,
-                store,
-                on_read,
-                reads_all=bool(job.request) and not job.outdated_plans,
-            )
+            reads_all = job.request is not None and not job.outdated_plans
+            look = DiskInspector(tree, copy, rows, store, on_read, reads_all=reads_all)
             plan_with = partial(
                 make_plan,
                 wanted,

@@ -38,7 +38,6 @@ from peer.sync.receive.quota import FolderQuota
 from peer.sync.scan.scanner import Scanner
 from peer.sync.state import metadata
 from peer.sync.state.copies import LiveCopy, WorkingCopies
-from peer.sync.state.metadata import is_disk_unavailable
 from trimaran.errors import ConflictError, TrimaranError
 
 # The errors which suggest that a disk was unmounted or disconnected.
@@ -180,7 +179,7 @@ class Receiver:
         folder = job.folder or job.live.synced_folder
         # A `get` may fill the empty directory of a single share, because that affects no other share.
         if folder is not None and not (job.request and folder.name):
-            return is_disk_unavailable(copy, folder)
+            return metadata.is_disk_unavailable(copy, folder)
         try:
             if not job.has_begun or copy.staging is None or copy.staging_path.exists():
                 return False
@@ -207,16 +206,15 @@ class Receiver:
 
     async def _execute(self, job: UpdateJob, download: Download, work: Work) -> None:
         """Download the files of a plan, and apply it in batches."""
-        if job.is_two_way and work.rows:
-            job.advance_base(work)  # From here on, local changes to other paths can be published.
         if job.is_two_way:
+            if work.rows:
+                job.advance_base(work)  # From here on, local changes to other paths can be published.
             await self._moved_files.reuse(job, download, work)
         # Making room must not evict the content that is wanted, of which this device may have the last copy.
         download.pin(item.content for item in work.plan.new_files.values())
         await self._quota.claim(job, work.plan)
-        last_batch = await self._file_fetcher.fetch(
-            job, download, work, partial(self._placer.place, job, work)
-        )
+        place = partial(self._placer.place, job, work)
+        last_batch = await self._file_fetcher.fetch(job, download, work, place)
         if work.checked_by is not None:
             await self._checker.check_version(work.checked_by, job.copy, download, work.wanted)
-        await self._placer.place(job, work, last_batch, is_last=True)
+        await place(last_batch, is_last=True)

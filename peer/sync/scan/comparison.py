@@ -94,15 +94,12 @@ class Comparison:
                 self._find_publishable(folder, rows, found)
             else:
                 self._find_deviations(folder, rows, found)
-            paths = (*rows, *found.changes, *found.added)
-            candidates = (
-                path
-                for path in paths
-                if conflict_original_path(path) and not conflict_original_path(parent_of(path))
-            )
-            found.conflicts = dict.fromkeys(
-                path for path in candidates if os.path.lexists(copy.folder / path)
-            )
+            for path in (*rows, *found.changes, *found.added):
+                is_conflict_copy = conflict_original_path(path) and not conflict_original_path(
+                    parent_of(path)
+                )
+                if is_conflict_copy and os.path.lexists(copy.folder / path):
+                    found.conflicts[path] = None
         for path in found.changes.keys() & copy.mass_deletion.keys():
             if found.changes[path] is None and copy.holds_deletion(path):
                 del found.changes[path]
@@ -119,11 +116,8 @@ class Comparison:
         on_disk = None
         with suppress(OSError):
             on_disk = os.stat(location)  # noqa: PTH116 - faster
-            signature, ctime_ns, status = (
-                Signature.from_stat(on_disk),
-                on_disk.st_ctime_ns,
-                FileStatus.CHANGED,
-            )
+            signature, ctime_ns = Signature.from_stat(on_disk), on_disk.st_ctime_ns
+            status = FileStatus.CHANGED
         looks_same = signature == row.signature and row.matches_ctime(ctime_ns) and path not in self.suspect
         is_as_recorded = looks_same and row.status is FileStatus.UNCHANGED
         has_mode = on_disk is not None and bool(on_disk.st_mode & stat.S_IXUSR) == row.executable
@@ -230,23 +224,23 @@ class Comparison:
         for path, issue in scanned.issues.items():
             is_unchanged = path in rows and rows[path].is_file and path not in found.modified
             is_unchanged &= issue != sqlite_files.IN_USE
-            if not is_unchanged and (selector.selects(path) and selector.selects(path, is_folder=True)):
+            if not is_unchanged and selector.selects(path) and selector.selects(path, is_folder=True):
                 found.issues[path] = issue
         found.ignored = scanned.ignored
 
     def _find_deviations(self, folder: FolderConfig, rows: Mapping[str, Row], found: Observation) -> None:
         """Find what differs from the rows in a folder that only receives, except its hook's output."""
-        copy, selector = self.copy, Selector(folder.selection)
+        copy, selector, is_mirror = self.copy, Selector(folder.selection), folder.mode == "mirror"
         with Tree(copy.folder) as tree:
             for path, row in rows.items():
                 is_selected = path == copy.top or selector.selects(path, is_folder=row.is_folder)
-                if is_selected and not _matches_row(tree, path, row, checks_mode=folder.mode == "mirror"):
+                is_changed = is_selected and not _matches_row(tree, path, row, checks_mode=is_mirror)
+                if is_changed and not covering_path(path, copy.hook_output):
                     found.changes[path] = None
             added = untracked(tree, Path(copy.path), rows, selector, self.only) if rows else []
-        (found.changes if folder.mode == "mirror" else found.added).update(dict.fromkeys(added))
-        for paths in (found.changes, found.added):
-            for path in [path for path in paths if covering_path(path, copy.hook_output)]:
-                del paths[path]
+        for path in added:
+            if not covering_path(path, copy.hook_output):
+                (found.changes if is_mirror else found.added)[path] = None
 
 
 def is_behind_link(copy: WorkingCopy, path: str) -> bool:

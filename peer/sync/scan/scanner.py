@@ -200,11 +200,8 @@ class Scanner:
 
     def _subtrees(self, live: LiveCopy, paths: Collection[str] | None) -> set[str] | None:
         """Return the disjoint subtrees to scan, or None for a full scan."""
-        folder = live.synced_folder
-        can_scan_part = (
-            folder is not None and folder.mode != "mirror" and live.local.disk.presence is Presence.PRESENT
-        )
-        if paths is None or not can_scan_part:
+        folder, is_present = live.synced_folder, live.local.disk.presence is Presence.PRESENT
+        if paths is None or folder is None or folder.mode == "mirror" or not is_present:
             return None
         ruled = filter(None, map(parent_of, filter(is_rule_file, paths)))  # Their ignore rules have changed.
         known: Collection[str] = live.local.observation.changes

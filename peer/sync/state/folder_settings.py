@@ -67,11 +67,11 @@ def describe_changes(old: FolderOptions, new: FolderOptions) -> tuple[str, ...]:
 
 def for_group(settings: FolderConfig, group: GroupKey) -> FolderConfig:
     """Return settings without their permissions if those were given to another group of the same name."""
-    return (
-        settings
-        if settings.group == group
-        else with_options(replace(settings, group=group), {}, _PERMISSIONS)
-    )
+    return settings if settings.group == group else _without_permissions(replace(settings, group=group))
+
+
+def _without_permissions(settings: FolderConfig) -> FolderConfig:
+    return with_options(settings, {}, _PERMISSIONS)
 
 
 def for_new_folder(
@@ -90,9 +90,7 @@ def for_new_folder(
         may_be_copy = record.state != "shared" and mode in (None, record.mode) and has_content(path)
         if record.name == name and (is_replaced or may_be_copy):
             exclude = _without_negations(record.exclude)  # A negation is a permission too.
-            settings = with_options(
-                replace(record, group=group, path=path, exclude=exclude), {}, _PERMISSIONS
-            )
+            settings = _without_permissions(replace(record, group=group, path=path, exclude=exclude))
     return _resolve(settings, records)
 
 
@@ -123,7 +121,7 @@ def for_copy(database: StateDatabase, copy: WorkingCopy, folder: FolderConfig | 
     settings = _resolve(FolderConfig(group=copy.group, name=copy.name, path=copy.path), records)
     if folder is not None and settings.copy_id != copy.id:
         # In a group folder, a member decides which share gets the path.
-        return with_options(settings, {}, _PERMISSIONS)
+        return _without_permissions(settings)
     return settings
 
 

@@ -33,7 +33,6 @@ from peer.sync.private_paths import ignores_of
 from peer.sync.scan.scanner import Scanner
 from peer.sync.state import metadata
 from peer.sync.state.copies import LiveCopy, WorkingCopies
-from peer.sync.state.metadata import is_disk_unavailable
 from peer.tracker.agent import TrackerAgent
 from peer.tracker.trackers import Trackers
 from trimaran.errors import ConflictError, NotFoundError
@@ -87,9 +86,8 @@ class Deletions:
         assert folder is not None
         removed = await automatic_removals(self._agent.client, copy.group, copy.share_id)
         if removed and not self._copies.others_within(live):
-            await self._offers.wait_for_withdrawals(
-                copy.group
-            )  # Trash entries inherit the scope of their rows.
+            # Trash entries inherit the scope of their rows.
+            await self._offers.wait_for_withdrawals(copy.group)
             await self.trash_unchanged(live, folder, Selector(folder.selection))
             log.info("%s was deleted from the group; its unchanged files are in the trash", copy.label)
             if live.local.changed_files or not await asyncio.to_thread(os.path.lexists, copy.path):
@@ -108,7 +106,7 @@ class Deletions:
         copy, store = live.copy, self._store
 
         def run() -> list[TrashRow]:
-            if is_disk_unavailable(copy, folder):
+            if metadata.is_disk_unavailable(copy, folder):
                 raise errors.folder_missing(copy)
             recover(copy, store)
             rows = store.index.rows(copy)

@@ -215,11 +215,7 @@ class TopLevel:
             gone = (live for live in vanished if not os.path.lexists(live.copy.path))
             return next((live for live in gone if self._has_most_files(live.copy, name)), None)
 
-        if (
-            is_taken()
-            or self._copies.is_in_replica(path)
-            or await asyncio.to_thread(_is_ignored, folder, path)
-        ):
+        if is_taken() or copies.is_in_replica(path) or await asyncio.to_thread(_is_ignored, folder, path):
             return
         if (issue := await asyncio.to_thread(_why_not_shareable, path)) is not None:
             self.rejected[folder][name] = issue
@@ -270,11 +266,8 @@ def _list_top_level(folder: FolderConfig) -> set[str]:
 def _is_ignored(folder: FolderConfig, path: Path) -> bool:
     """Whether a new entry at the top of a two-way folder is left out without a report. Blocks."""
     is_folder = path.is_dir()
-    if Patterns((*TOP_LEVEL_IGNORES, ".*", f"!{IGNORE_FILE}", *folder.exclude)).match(
-        path.name, is_folder=is_folder
-    ):
-        return True
-    if sqlite_files.is_side_file(str(path)):
+    ignored = Patterns((*TOP_LEVEL_IGNORES, ".*", f"!{IGNORE_FILE}", *folder.exclude))
+    if ignored.match(path.name, is_folder=is_folder) or sqlite_files.is_side_file(str(path)):
         return True
     if is_folder:
         return not any(path.iterdir())  # A new, empty directory is usually about to be renamed.
