@@ -1,13 +1,10 @@
-"""The planner's input and output types. They are plain data, so that a simulation can construct them.
-
-Steps are compared by value. A step that has failed backs off only while the planner returns an equal one.
-"""
+"""The planner's input and output types. They are plain data, so that a simulation can construct them."""
 
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 from enum import Enum, auto
-from typing import TypeAlias
+from typing import dataclass_transform
 
 from msgspec import Struct
 
@@ -50,20 +47,25 @@ class DiskState(Struct, frozen=True, kw_only=True):
     serial: int = 0
 
 
-class Get(Struct, frozen=True):
+@dataclass_transform(frozen_default=True)
+class Step(Struct, frozen=True):
+    """Something to do with a working copy. A failed step backs off only while the planner returns an equal one."""
+
+
+class Get(Step):
     """Execute a `get` by updating the working copy to this version."""
 
     request: GetRequest
     version_id: int
 
 
-class Share(Struct, frozen=True):
+class Share(Step):
     """Execute a `share` by publishing the whole working copy."""
 
     request: ShareRequest
 
 
-class Update(Struct, frozen=True):
+class Update(Step):
     """Bring the working copy to a version. `serial` is set if it has that version, but local changes need a new plan."""
 
     version_id: int
@@ -72,24 +74,24 @@ class Update(Struct, frozen=True):
     era: int = 0  # Of the version.
 
 
-class Publish(Struct, frozen=True):
+class Publish(Step):
     """Publish the base plus the local changes, unless the head has moved. Parent 0 creates the share."""
 
     parent_id: int
     serial: int
 
 
-class Resend(Struct, frozen=True):
+class Resend(Step):
     """Send the pending version again. The compare-and-set makes that idempotent."""
 
 
-class Confirm(Struct, frozen=True):
+class Confirm(Step):
     """Record the outcome of the pending version: the version that it became, or None if it was rejected."""
 
     version: t.FileView | None
 
 
-class Record(Struct, frozen=True):
+class Record(Step):
     """Save the share's name, era and editors, or that it was deleted, from the group view."""
 
     name: str
@@ -97,13 +99,13 @@ class Record(Struct, frozen=True):
     is_removed: bool
 
 
-class Adopt(Struct, frozen=True):
+class Adopt(Step):
     """Look for a version that existing files are equal to, and take it as the base."""
 
     version_id: int
 
 
-class Merge(Struct, frozen=True):
+class Merge(Step):
     """Publish the merge of two versions, unless the head has moved. A lost base is merged with itself."""
 
     parent_id: int
@@ -111,23 +113,23 @@ class Merge(Struct, frozen=True):
     theirs: Position
 
 
-class Recreate(Struct, frozen=True):
+class Recreate(Step):
     """Create a share again that the trackers have lost, or else leave it for the share that has its name now."""
 
 
-class Rebind(Struct, frozen=True):
+class Rebind(Step):
     """Make the working copy belong to the share that has its name now."""
 
     share_id: int
 
 
-class Move(Struct, frozen=True):
+class Move(Step):
     """Rename the working copy on disk, because its share was renamed."""
 
     name: str
 
 
-class SetAside(Struct, frozen=True):
+class SetAside(Step):
     """Move the working copy out of the way of the share that has its name now.
 
     That is its own share if the share is a file, and the working copy has become a directory.
@@ -136,54 +138,32 @@ class SetAside(Struct, frozen=True):
     share_id: int
 
 
-class RenameShare(Struct, frozen=True):
+class RenameShare(Step):
     """Rename the share, because the user renamed its working copy."""
 
     name: str
 
 
-class DeleteShare(Struct, frozen=True):
+class DeleteShare(Step):
     """Delete the share, whose head is this version, because the user deleted its working copy."""
 
     version_id: int
 
 
-class ApplyDeletion(Struct, frozen=True):
+class ApplyDeletion(Step):
     """Delete the working copy, if a two-way folder has deleted its share."""
 
     serial: int
 
 
-class RunHook(Struct, frozen=True):
+class RunHook(Step):
     """Run the folder's hook for the base version. `mark` identifies the run, and is saved if it succeeds."""
 
     mark: str
 
 
-class Discard(Struct, frozen=True):
+class Discard(Step):
     """Delete the staging folder of a download that is no longer wanted."""
-
-
-Step: TypeAlias = (
-    Get
-    | Share
-    | Update
-    | Publish
-    | Resend
-    | Confirm
-    | Record
-    | Adopt
-    | Merge
-    | Recreate
-    | Rebind
-    | Move
-    | SetAside
-    | RenameShare
-    | DeleteShare
-    | ApplyDeletion
-    | RunHook
-    | Discard
-)
 
 
 class Failure(Struct, frozen=True):
