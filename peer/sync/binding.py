@@ -203,10 +203,9 @@ class Binder:
     ) -> None:
         """Save a new share id and base together with the row updates, and refresh the scan and the offers."""
         copy = live.copy
-        async with live.lock:
-            with self._copies.changing_base(live):
-                copy.share_id, copy.base, copy.is_complete, live.is_saved = share_id, base, is_complete, True
-                await finish_in_thread(self._store.index.apply_row_changes, copy, rows, saves_copy=True)
+        async with self._copies.changing_base(live):
+            copy.share_id, copy.base, copy.is_complete, live.is_saved = share_id, base, is_complete, True
+            await finish_in_thread(self._store.index.apply_row_changes, copy, rows, saves_copy=True)
         await self._scanner.scan(live)
         await self._offers.refresh(copy.group, copy.share_id)
 
@@ -227,19 +226,18 @@ class Binder:
             manifest = await self._downloads.saved_manifest(head)
         if manifest is not None:
             await self._offers.offer(copy.group, head, manifest)
-        async with live.lock:
-            with self._copies.changing_base(live):
-                copy.share_id, copy.name, copy.is_removed = head.file_id, head.name, False
-                copy.bound_to = head
-                copy.era = live.view.era
-                copy.is_pinned = copy.is_dismissed = live.has_tried_adoption = False
-                copy.base, scope = head, ContentScope.GROUP
-                if manifest is None:
-                    copy.base, scope = None, ContentScope.LOCAL
-                    copy.is_complete = copy.is_source = False
-                    copy.selection, copy.issues = Selection(), {}
-                if live.is_saved:
-                    await finish_in_thread(self._store.index.reassign, copy, scope)
+        async with self._copies.changing_base(live):
+            copy.share_id, copy.name, copy.is_removed = head.file_id, head.name, False
+            copy.bound_to = head
+            copy.era = live.view.era
+            copy.is_pinned = copy.is_dismissed = live.has_tried_adoption = False
+            copy.base, scope = head, ContentScope.GROUP
+            if manifest is None:
+                copy.base, scope = None, ContentScope.LOCAL
+                copy.is_complete = copy.is_source = False
+                copy.selection, copy.issues = Selection(), {}
+            if live.is_saved:
+                await finish_in_thread(self._store.index.reassign, copy, scope)
         await self._copies.release(copy.group, previous_share_id)
         await self._offers.refresh(copy.group, head.file_id)
 

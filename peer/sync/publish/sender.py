@@ -122,15 +122,14 @@ class VersionSender:
 
         async def record() -> None:
             await self._offers.offer(copy.group, version, manifest)
-            async with live.lock:
-                with self._copies.changing_base(live):
-                    copy.base, copy.pending = version, None
-                    copy.share_id, copy.name = version.file_id, version.name
-                    copy.era, copy.is_removed, copy.is_pinned = version.era, False, False
-                    if is_whole:
-                        copy.is_complete, copy.is_dismissed = True, False
-                        copy.selection, copy.issues = Selection(), {}
-                    await asyncio.to_thread(save)
+            async with self._copies.changing_base(live):
+                copy.base, copy.pending = version, None
+                copy.share_id, copy.name = version.file_id, version.name
+                copy.era, copy.is_removed, copy.is_pinned = version.era, False, False
+                if is_whole:
+                    copy.is_complete, copy.is_dismissed = True, False
+                    copy.selection, copy.issues = Selection(), {}
+                await asyncio.to_thread(save)
             if previous_share_id != version.file_id:
                 await self._copies.release(copy.group, previous_share_id)
             await self._offers.refresh(copy.group, version.file_id)

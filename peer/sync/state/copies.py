@@ -14,7 +14,7 @@ import secrets
 import time
 from bisect import bisect_left, insort
 from collections.abc import AsyncIterator, Callable, Container, Iterator, Mapping
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final, TypeAlias
@@ -345,21 +345,22 @@ class WorkingCopies:
                 self._by_key.setdefault(key, []).append(live)
             self.mark_dirty(live)
 
-    @contextmanager
-    def changing_base(self, live: LiveCopy) -> Iterator[None]:
-        """Undo the block's changes to the base of a working copy if it fails to save them with the rows.
+    @asynccontextmanager
+    async def changing_base(self, live: LiveCopy) -> AsyncIterator[None]:
+        """Lock a working copy, and undo the block's changes to its base if it fails to save them with the rows.
 
         Otherwise the next merge would use the new base with the old rows, and could delete local files.
         """
-        before = {name: getattr(live.copy, name) for name in _BASE_FIELDS}
-        try:
-            yield
-        except OSError:
-            for name, value in before.items():
-                setattr(live.copy, name, value)
-            raise
-        finally:
-            self.reindex(live)
+        async with live.lock:
+            before = {name: getattr(live.copy, name) for name in _BASE_FIELDS}
+            try:
+                yield
+            except OSError:
+                for name, value in before.items():
+                    setattr(live.copy, name, value)
+                raise
+            finally:
+                self.reindex(live)
 
     def mark_dirty(self, live: LiveCopy) -> None:
         """Have the planner look at a working copy."""
