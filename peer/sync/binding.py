@@ -201,7 +201,7 @@ class Binder:
         *,
         is_complete: bool,
     ) -> None:
-        """Save a new share id and base together with the row updates, and refresh the scan and the offers."""
+        """Save a new share id and base together with the row updates."""
         copy = live.copy
         async with self._copies.changing_base(live):
             copy.share_id, copy.base, copy.is_complete, live.is_saved = share_id, base, is_complete, True
@@ -210,7 +210,6 @@ class Binder:
         await self._offers.refresh(copy.group, copy.share_id)
 
     async def rebind(self, live: LiveCopy, situation: Situation, step: Rebind) -> None:
-        """Bind a working copy to the share that the planner chose."""
         await self.bind_to_share(live, situation.view.shares[step.share_id])
 
     async def bind_to_share(self, live: LiveCopy, head: t.FileView) -> None:

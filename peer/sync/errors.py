@@ -1,4 +1,7 @@
-"""The errors of `get`, `share` and synced folders that have several sources, or take some logic to word."""
+"""The errors of `get`, `share` and synced folders that are raised in several places or have long texts.
+
+The sync status shows only an error's `message`.
+"""
 
 from __future__ import annotations
 
@@ -208,7 +211,6 @@ def own_name_taken(copy: WorkingCopy) -> TrimaranError:
 
 
 def withdrawn_before_restore(copy: WorkingCopy) -> TrimaranError:
-    """Return the error for a lost version that is not republished because it has withdrawn files."""
     message = "the trackers have lost this version, and it has withdrawn files"
     return ConflictError(f"{message}; to publish it anyway: {_forced_share(copy)}", code="ahead")
 

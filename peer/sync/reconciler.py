@@ -1,10 +1,7 @@
 """The reconcile loop: plans every working copy whose situation may have changed, and runs its next step.
 
-A working copy runs at most one step at a time. Steps change its files and its merge base, and a command that
-must change them takes `WorkingCopies.suspended` or `LiveCopy.lock`. A scan updates only the status and the
-signature of index rows. Events from the trackers, scans and commands mark the working copy as dirty, so that it
-is planned again. A step that fails is recorded as a `Failure`, and the planner skips it until its backoff has
-passed.
+Steps change a working copy's files and its merge base, so a command that must change them takes
+`WorkingCopies.suspended` or `LiveCopy.lock`. A scan updates only the status and the signature of index rows.
 """
 
 from __future__ import annotations
@@ -63,10 +60,7 @@ _compile_patterns: Final = lru_cache(maxsize=256)(Patterns)
 
 @dataclass(eq=False)
 class Reconciler:
-    """Plans and runs the steps of all working copies, and retries failed steps with backoff.
-
-    Call `start`, and then `resume`. All methods must be called on the event loop.
-    """
+    """Plans and runs the steps of all working copies. Call `start`, and then `resume`."""
 
     _agent: TrackerAgent
     _home: Home
@@ -143,7 +137,6 @@ class Reconciler:
         )
 
     def status(self, live: LiveCopy) -> s.Status:
-        """Return the current sync status of a working copy."""
         if (download := live.download) is not None:
             progress = download.progress()
             if download.is_stalled:
@@ -216,10 +209,7 @@ class Reconciler:
         return count
 
     async def _retry_when_peers_appear(self) -> None:
-        """Retry downloads after swarms have changed.
-
-        The rate is limited, because any member can change a swarm.
-        """
+        """Retry downloads after swarms have changed, at a limited rate, because any member can change a swarm."""
         while True:
             await self._has_new_peers.wait()
             self._has_new_peers.clear()
@@ -281,10 +271,7 @@ class Reconciler:
             self._copies.running.add(live)
 
     def _leave_idle(self, live: LiveCopy, status: s.Status, *, will_retry: bool) -> None:
-        """Handle a working copy that has no step to take now.
-
-        If no step will be retried and its `get` is blocked, fail the waiting commands.
-        """
+        """Handle a working copy that has no step to take now. A `get` that is blocked permanently fails."""
         if will_retry:
             self._copies.backing_off.add(live)
         elif status.state is SyncState.BLOCKED and isinstance(live.copy.request, GetRequest):

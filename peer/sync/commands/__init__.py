@@ -1,1 +1,4 @@
-"""Turns the user's commands into state for the planner."""
+"""Turns the user's commands into state for the planner.
+
+Commands raise `TrimaranError`, and `OSError` if a disk is full or fails.
+"""

@@ -41,11 +41,6 @@ from trimaran.reports import SyncMode
 
 @dataclass(eq=False)
 class Folders:
-    """Manages the synced folders.
-
-    Methods must be called on the event loop. They raise `TrimaranError`, and `OSError` if a disk fails.
-    """
-
     _agent: TrackerAgent
     _store: Store
     _trash: Trash
@@ -162,10 +157,7 @@ class Folders:
         return await asyncio.to_thread(self._save, folder, previous)
 
     async def add(self, folder: FolderConfig) -> FolderConfig:
-        """Start syncing a checked folder, and return it as saved.
-
-        It replaces the earlier one for its path or group.
-        """
+        """Start syncing a checked folder in place of those that it `_replaces`, and return it as saved."""
         copies = self._copies
         async with self._lock:
             await asyncio.to_thread(_prepare_directory, folder, self._own_copy_paths(folder))
@@ -210,7 +202,6 @@ class Folders:
         await self._top_level.scan(changed)
 
     async def scan(self, folder: FolderConfig) -> None:
-        """Scan a folder completely."""
         await self._top_level.scan(folder)
         await self._scanner.scan_all(self._copies.in_folder(folder))
 
@@ -231,10 +222,7 @@ class Folders:
         }
 
     async def _review_records(self, folder: FolderConfig, *, is_new: bool) -> None:
-        """Decide which existing working copies a folder takes over.
-
-        It must not inherit an unrelated merge base.
-        """
+        """Decide which working copies a folder takes over, so that it inherits no unrelated merge base."""
         copies = self._copies
         for live in self._occupants(folder):
             copy = live.copy
@@ -281,19 +269,13 @@ class Folders:
                 await self._copies.save(live)
 
     async def remove(self, folder: FolderConfig) -> None:
-        """Stop syncing a folder.
-
-        Complete files stay and are still served, and unfinished downloads are deleted.
-        """
+        """Stop syncing a folder. Complete files are still served, and unfinished downloads are deleted."""
         async with self._lock:
             if (current := self._copies.folders.get((folder.group, folder.path))) is not None:
                 await self._remove(current)
 
     async def _remove(self, folder: FolderConfig) -> None:
-        """Remove a folder, leaving alone its working copies that have a request.
-
-        The caller must hold `_lock`.
-        """
+        """Remove a folder, except its working copies that have a request. The caller holds `_lock`."""
         for live in self._copies.in_folder(folder):
             with suppress(FileNotFoundError):  # A folder whose disk is gone can still be removed.
                 await self._copies.forget_excluded_deletions(live, folder)
@@ -433,10 +415,7 @@ class Folders:
 
 
 def _replaces(new: FolderConfig, old: FolderConfig) -> bool:
-    """Whether adding one folder ends another.
-
-    A group has one group folder, and a path syncs one thing per group.
-    """
+    """Whether adding one folder ends another. A group has one group folder, and one folder at each path."""
     return new.group.name == old.group.name and (new.path == old.path or not (new.name or old.name))
 
 

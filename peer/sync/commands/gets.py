@@ -47,12 +47,6 @@ PROGRESS_SECONDS_MAX: Final = 0.5
 
 @dataclass(eq=False)
 class Gets:
-    """Implements the download commands by setting requests on working copies and waiting for their outcome.
-
-    Methods must be called on the event loop. They raise `TrimaranError`, and `OSError` if the home's disk is
-    full.
-    """
-
     _agent: TrackerAgent
     _downloads: Downloads
     _copies: WorkingCopies
@@ -94,12 +88,9 @@ class Gets:
         consent: str | None = None,
         gives_up: bool = True,
     ) -> DownloadResult:
-        """Bring the working copy in a folder to the version `number`, or to the head.
+        """Bring the working copy in a folder to the version `number`, or to the head. If cancelled, the download pauses.
 
-        If cancelled, the download pauses.
-
-        `GetRequest` explains `consent`. With `gives_up`, the call fails after `Timings.give_up_seconds`
-        without a peer.
+        `GetRequest` explains `consent`, and `_wait` explains `gives_up`.
         """
         target, started_at = self.target(group, name, folder), time.monotonic()
         selection = Selection(tuple(options.only))
@@ -174,10 +165,7 @@ class Gets:
             await self._copies.save_if_possible(live)
 
     async def stop_download(self, live: LiveCopy, *, discards: bool) -> bool:
-        """Pause a download, or with `discards` delete what it has fetched.
-
-        Return False if it was complete first.
-        """
+        """Pause a download, or with `discards` delete its data. Return False if it was complete first."""
         copy, step, base = live.copy, live.step, live.copy.base
         async with self._copies.suspended(live):
             # An automatic update that was still queued leaves no trace once it is cancelled, but counts as
@@ -218,10 +206,7 @@ class Gets:
     async def _find_version(
         self, group: str, name: str, target: Path, number: int | None
     ) -> tuple[t.FileView, GroupKey]:
-        """Look up the version `number` of a share, or its head for None.
-
-        Return it with the key of its group.
-        """
+        """Return the version `number` of a share, or its head for None, and the key of its group."""
         try:
             version = await self._downloads.find_version(group, name, number)
         except UnavailableError:
@@ -313,10 +298,7 @@ class Gets:
         return result
 
     def _progress(self, live: LiveCopy) -> Progress | None:
-        """Return the progress of the running download, or the reason why it waits.
-
-        None if there is neither.
-        """
+        """Return the progress of the running download, or the reason why it waits, if either is known."""
         if live.download is not None:
             progress = live.download.progress()
             message = errors.with_advice(live.copy, progress.message)
@@ -398,10 +380,7 @@ def _waiting(version: t.FileView, code: str, reason: str) -> Progress:
 def _result_of(
     live: LiveCopy, result: UpdateResult, progress: Progress, options: DownloadOptions, seconds: float
 ) -> DownloadResult:
-    """Describe a finished download.
-
-    If one file of a folder was selected, the path names that file. Blocks.
-    """
+    """Describe a finished download. If it selected one file of a folder, the path is that file's. Blocks."""
     copy, download, manifest = live.copy, result.download, result.download.manifest
     assert manifest is not None
     path, is_file = Path(copy.path), manifest.kind == "file"

@@ -36,11 +36,7 @@ from trimaran.reports import OnProgress, ShareResult
 
 @dataclass(eq=False)
 class Shares:
-    """Implements `share` and `unshare`. Commands for the same group and name run one at a time.
-
-    Methods must be called on the event loop. They raise `TrimaranError`, and `OSError` if the home's disk is
-    full.
-    """
+    """Implements `share` and `unshare`. Commands for the same group and name run one at a time."""
 
     _agent: TrackerAgent
     _offers: Offers
@@ -50,10 +46,7 @@ class Shares:
     _folders: Folders
 
     async def name_for(self, group: str, path: Path, name: str | None = None) -> tuple[Path, str]:
-        """Return the real path, and the name under which it is shared.
-
-        A working copy keeps its share's name.
-        """
+        """Return the real path, and the name to share it under. A working copy keeps its share's name."""
         real = Path(path_as_utf8(await asyncio.to_thread(resolve_trusted_links, path)))
         # A link such as `latest` stands for the same share whatever it leads to.
         named = path if await asyncio.to_thread(path.is_symlink) else real
@@ -113,18 +106,12 @@ class Shares:
         return replace(result, inherited_options=inherited, warnings=(*result.warnings, *warnings))
 
     def queued_outcome(self, group: str, name: str) -> asyncio.Future[Any] | None:
-        """Return the future result or error of a queued request.
-
-        It is cancelled if the request is dropped.
-        """
+        """Return the future result or error of a queued request. Dropping the request cancels it."""
         queued = [live for live in self._copies.by_name(group, name) if live.has_queued_share]
         return queued[-1].expect_outcome() if queued else None
 
     async def unshare(self, group: str, name: str) -> int | None:
-        """Stop serving every working copy of a share.
-
-        The files stay. Return the trackers' revision, if it changed.
-        """
+        """Stop serving a share, and leave its files alone. Return the trackers' revision, if it changed."""
         copies = self._copies
         async with copies.request_lock((group, name)):
             had_request = any(
@@ -159,10 +146,7 @@ class Shares:
         return self._agent.announcer.revision
 
     def _working_copy(self, group: GroupKey, name: str, path: Path) -> LiveCopy:
-        """Find or create the working copy to publish from.
-
-        A path that is in a replica, or has an unfinished download, is rejected.
-        """
+        """Find or create the working copy to publish from."""
         copies = self._copies
         copies.reject_replica(path)
         found = [live for live in copies.at(str(path)) if live.copy.group == group and live.name == name]
@@ -183,10 +167,6 @@ class Shares:
     async def _publish_or_queue(
         self, live: LiveCopy, request: ShareRequest, on_progress: OnProgress, *, is_offline: bool
     ) -> ShareResult:
-        """Publish now if a tracker is reachable.
-
-        Otherwise check the files, and save the request as queued.
-        """
         head = live.view.by_name(live.copy.name)
         if not is_offline:
             with suppress(UnavailableError):
@@ -232,10 +212,7 @@ class Shares:
         return result
 
     async def _set_request(self, live: LiveCopy, request: ShareRequest | None) -> None:
-        """Replace the request of a working copy.
-
-        A running publish is stopped, because its options may be outdated.
-        """
+        """Replace a working copy's request, and stop a running publish, whose options may be outdated."""
         async with self._copies.suspended(live, cancels=isinstance(live.step, Share | Publish)):
             live.copy.request = request
         if live.outcome is not None:
@@ -259,10 +236,7 @@ class Shares:
         return warnings
 
     async def _trash(self, live: LiveCopy) -> str:
-        """Move a spooled file that will not be shared to the trash, if nothing else uses it.
-
-        Say where it is.
-        """
+        """Move a spooled file that will not be shared to the trash if it is unused, and say where it is."""
         if live.copy.base is None and not self._copies.others_within(live):
             with suppress(OSError, TrimaranError):
                 if (row := await self._renames.move_to_trash(live.copy)) is not None:

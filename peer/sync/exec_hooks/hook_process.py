@@ -1,7 +1,6 @@
 """The process of one run of a hook: its environment, its start and its outcome. All functions block.
 
-A hook runs under `supervisor.py`, so that it outlives the daemon. Each synced folder has a state file in the
-daemon's home. The supervisor holds a lock on that file while the hook runs, and writes the outcome into it.
+Each synced folder has a state file in the daemon's home, which the hook's `supervisor` locks and writes.
 """
 
 from __future__ import annotations

@@ -25,10 +25,7 @@ _POLL_SECONDS_MAX: Final = 0.5
 
 @dataclass(eq=False)
 class Hooks:
-    """Starts hooks and checks as supervised processes, and waits for them.
-
-    It must be used on the event loop.
-    """
+    """Starts hooks and checks as supervised processes, and waits for them."""
 
     _home: Home
     _lock: KeyedLocks = field(default_factory=KeyedLocks)

@@ -28,13 +28,10 @@ class _Output:
     def __init__(self) -> None:
         self._pipe, self.their_end = os.pipe()
         self._tail = b""
-        self.is_open = True
+        self.is_open = True  # False after the end of the file.
 
     def read(self, seconds: float) -> None:
-        """Wait up to `seconds` for output, and keep its tail.
-
-        `is_open` becomes false at the end of the file.
-        """
+        """Wait up to `seconds` for output, and keep its tail."""
         if select.select([self._pipe] if self.is_open else [], [], [], seconds)[0]:
             part = os.read(self._pipe, 1 << 20)  # This is enough to empty the pipe.
             self._tail, self.is_open = (self._tail + part)[-TAIL_BYTES:], bool(part)

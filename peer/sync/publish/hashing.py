@@ -35,8 +35,6 @@ PROGRESS_SECONDS: Final = 0.25
 
 @dataclass(eq=False)
 class Hashing:
-    """Hashes a whole working copy, or only its changes."""
-
     _store: Store
     _capturer: Capturer
     _file_threads: FileThreads

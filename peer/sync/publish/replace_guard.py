@@ -34,8 +34,6 @@ COMPARE_SECONDS_MAX: Final = 5.0  # The timeout for fetching the head's manifest
 
 @dataclass(eq=False)
 class ReplaceGuard:
-    """Compares what `share` would publish with the share's history."""
-
     _agent: TrackerAgent
     _store: Store
     _offers: Offers
@@ -111,10 +109,7 @@ class ReplaceGuard:
     async def _fetch_manifest(
         self, copy: WorkingCopy, head: t.FileView, *, is_required: bool
     ) -> Manifest | None:
-        """Fetch the head's manifest without retrying.
-
-        Return None if it is invalid, or unavailable and not required.
-        """
+        """Try once to fetch the head's manifest. Return None if it is invalid, or unavailable and not required."""
         try:
             async with asyncio.timeout(COMPARE_SECONDS_MAX):
                 return await self._fetcher.manifest(

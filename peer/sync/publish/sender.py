@@ -55,10 +55,7 @@ class VersionSender:
         self._retention = Retention(self._store.manifest)
 
     async def send_version(self, live: LiveCopy, manifest: Manifest, pending: PendingPublish) -> t.FileView:
-        """Save `pending`, and publish it.
-
-        On a `TrimaranError`, it stays saved unless the trackers have rejected it.
-        """
+        """Save `pending`, and publish it. It stays saved after any `TrimaranError` but a rejection."""
         copy = live.copy
         await asyncio.to_thread(self._store.save_manifest, manifest)
         history = live.view.history(copy.share_id) or ()
@@ -103,10 +100,7 @@ class VersionSender:
         *,
         is_whole: bool,
     ) -> None:
-        """Make a version that was published here the base, and offer it.
-
-        `is_whole` means that all of it is on disk.
-        """
+        """Make a version that was published here the base, and offer it. If `is_whole`, all of it is on disk."""
         copy, previous_share_id = live.copy, live.copy.share_id
         if copy.pending is not None:
             copy.pending = replace(copy.pending, accepted=version)
@@ -228,10 +222,7 @@ class VersionSender:
         )
 
     async def _has_head_moved(self, live: LiveCopy, pending: PendingPublish) -> bool:
-        """Read the share from the trackers.
-
-        Return False only if its head is known to be the pending version's parent.
-        """
+        """Ask the trackers, and return False only if the head is known to be the pending version's parent."""
         with suppress(TrackerError):
             head = await self._agent.views.refresh(live.copy.group, live.name)
             if head is None and live.head is not None:

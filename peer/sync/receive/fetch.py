@@ -21,8 +21,6 @@ from peer.sync.state.copies import WorkingCopies
 
 @dataclass(eq=False)
 class FileFetcher:
-    """Prepares and runs the downloads of updates."""
-
     _store: Store
     _offers: Offers
     _copies: WorkingCopies

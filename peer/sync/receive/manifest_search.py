@@ -28,7 +28,7 @@ REQUESTS_PER_AUTHOR_MAX: Final = 13  # A prime, so that evenly spaced version id
 
 @dataclass(eq=False)
 class ManifestSearch:
-    """Runs the tasks in `LiveCopy.searches`, and maintains `LiveCopy.unavailable`. Use only from the event loop."""
+    """Runs the tasks in `LiveCopy.searches`, and maintains `LiveCopy.unavailable`."""
 
     _agent: TrackerAgent
     _downloads: Downloads

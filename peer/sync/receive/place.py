@@ -47,8 +47,6 @@ _PERSISTENT_ISSUES: Final = frozenset(
 
 @dataclass(eq=False)
 class Placer:
-    """Applies plans, and records the results."""
-
     _agent: TrackerAgent
     _store: Store
     _trash: Trash

@@ -16,8 +16,6 @@ from trimaran.errors import TrimaranError
 
 @dataclass(eq=False)
 class FolderQuota:
-    """Reserves space for plans."""
-
     _space: DiskSpace
     _copies: WorkingCopies
     _lock: KeyedLocks = field(default_factory=KeyedLocks)

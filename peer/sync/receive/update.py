@@ -60,7 +60,6 @@ class Receiver:
     _placer: Placer
 
     async def update(self, live: LiveCopy, situation: Situation, step: Update) -> None:
-        """Update a working copy in a synced folder to the version that the planner chose."""
         copy, folder, version = live.copy, situation.folder, situation.version((step.era, step.version_id))
         assert folder is not None
         if not folder.name:
@@ -97,7 +96,6 @@ class Receiver:
             raise
 
     async def discard(self, live: LiveCopy, situation: Situation, step: Discard) -> None:
-        """Delete a download that the planner no longer wants."""
         await self._copies.discard_download(live)
 
     async def _run(self, job: UpdateJob) -> None:

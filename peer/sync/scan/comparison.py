@@ -62,10 +62,7 @@ ALL_PATHS: Final = PathsWhere(lambda path: True)
 
 @dataclass
 class Comparison:
-    """One scan of a working copy.
-
-    `run` blocks, changes nothing, and raises `OSError` if no file can be opened.
-    """
+    """One scan of a working copy. `run` blocks, changes nothing, and raises `OSError` if no file can be opened."""
 
     copy: WorkingCopy
     folder: FolderConfig | None
@@ -136,7 +133,6 @@ class Comparison:
             # An earlier scan hashed the file in this state, and found it changed.
             found.hashed[path] = signature, ctime_ns
         elif self.on_read is None:
-            # Hashing is not allowed, so the row stays as it is until a later scan.
             found.has_unread, status = True, row.status
         else:
             new_ctime_ns = ctime_to_record(ctime_ns, time.time_ns()) if row.ctime_ns else 0
@@ -267,10 +263,7 @@ def _ignore_unstored_modes(scanned: Scan, rows: Mapping[str, Row]) -> None:
 
 
 def _differences(scanned: Scan, rows: Mapping[str, Row]) -> dict[str, Change]:
-    """Return the paths at which a scan differs from the rows, by metadata alone.
-
-    Deleted paths map to None.
-    """
+    """Return the paths at which a scan differs from the rows, by metadata alone."""
     changes: dict[str, Change] = dict.fromkeys(rows.keys() - scanned.files.keys() - set(scanned.folders))
     for path in scanned.folders:
         if path not in rows or not rows[path].is_folder:

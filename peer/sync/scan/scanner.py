@@ -1,8 +1,6 @@
 """Schedules the scans of working copies: partial scans after file system events, and periodic full scans.
 
-A scan compares the disk with the working copy's index rows (see `Comparison`). It holds the working copy's lock,
-so it never sees a half-applied update. It stores the result in `LiveCopy.local`, and then wakes the
-reconciler.
+A scan holds the working copy's lock, so it never sees a half-applied update. Its result is in `LiveCopy.local`.
 
 A working copy is *watched* if its last full scan began after reliable events had started. Its observation then stays
 current without another walk of the tree.
@@ -48,8 +46,6 @@ WATCHER_WAIT_SECONDS: Final = 1.0
 
 @dataclass
 class _ScheduledScan:
-    """The scan that is due for one working copy."""
-
     due_at: float = math.inf  # Monotonic time, or infinity if nothing is scheduled.
     paths: set[str] = field(default_factory=set)
     suspect: set[str] = field(default_factory=set)  # Files to hash even if their size and time are unchanged.
@@ -61,8 +57,6 @@ class _ScheduledScan:
 
 @dataclass(eq=False)
 class Scanner:
-    """Runs the scans of all working copies. Call it on the event loop; the disk is read in worker threads."""
-
     _store: Store
     _offers: Offers
     _copies: WorkingCopies
@@ -155,7 +149,6 @@ class Scanner:
             found = await self._scan_threads.run(compare, author=author)
             local.recovered.clear()
             if comparison.only is not None and found.presence is Presence.PRESENT:
-                # After a partial scan, the paths outside the scanned subtrees keep their previous results.
                 found = found.completed_by(local.observation, comparison.only)
             is_path_reused = found.presence is Presence.PRESENT and await self._is_path_reused(live)
             if not is_path_reused:
@@ -219,11 +212,7 @@ class Scanner:
         return self._copies.watched_since.get(folder, math.inf) <= live.local.scanned_at
 
     def _record(self, live: LiveCopy, found: Observation, started_at: float | None) -> None:
-        """Store a complete observation, and wake the reconciler. `started_at` is None after a partial scan.
-
-        Changes are published only after they have been stable for `settle_seconds`. Until then their paths
-        are *busy*, and another scan is scheduled to check them. A folder that does not publish need not wait.
-        """
+        """Store a complete observation, and wake the reconciler. `started_at` is None after a partial scan."""
         folder, now, local = live.synced_folder, time.monotonic(), live.local
         local.note_scan(found, started_at)
         if folder is not None and folder.publishes:
@@ -236,7 +225,7 @@ class Scanner:
                 live.copy.mass_deletion = {path: answers[path] for path in deleted & answers.keys()}
             if local.disk.busy:
                 self.schedule(live, (), local.next_check_at(now, settle_seconds) - now)
-        else:
+        else:  # Only changes that will be published have to settle.
             local.record(found, now, settle_seconds=0.0, busy_timeout_seconds=math.inf)
         self._copies.mark_dirty(live)
 

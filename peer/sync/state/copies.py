@@ -144,10 +144,7 @@ class LiveCopy:
         return self.outcome
 
     def finish_request(self, outcome: object) -> None:
-        """Wake the waiting commands with a result or a `TrimaranError`.
-
-        This does not clear `copy.request`.
-        """
+        """Wake the waiting commands with a result or a `TrimaranError`. `copy.request` stays set."""
         future, self.outcome = self.outcome, None
         if future is not None and not future.done():
             future.set_result(outcome)
@@ -160,8 +157,8 @@ HeldPaths: TypeAlias = Mapping[LiveCopy, Mapping[str, PathIssue]]
 class WorkingCopies:
     """Holds the working copies and synced folders, with lookups by id, share, name and path.
 
-    After changing the path, the name or the share id of a working copy, call `reindex`. Methods must be
-    called on the event loop. Methods that save raise `OSError` if the disk is full.
+    After changing the path, the name or the share id of a working copy, call `reindex`. Methods that save raise
+    `OSError` if the disk is full.
     """
 
     _agent: TrackerAgent
@@ -289,7 +286,6 @@ class WorkingCopies:
     # --- changes --------------------------------------------------------------------------------
 
     async def load(self) -> None:
-        """Load the user's working copies from the home."""
         for copy in await asyncio.to_thread(self._store.database.copies):
             if copy.user != self._agent.records_owner:
                 continue
@@ -363,7 +359,6 @@ class WorkingCopies:
                 self.reindex(live)
 
     def mark_dirty(self, live: LiveCopy) -> None:
-        """Have the planner look at a working copy."""
         self.dirty[live] = None
         self.has_dirty.set()
 

@@ -62,8 +62,6 @@ class FolderShare(NamedTuple):
 
 @dataclass(eq=False)
 class FolderReports:
-    """Describes the synced folders of the running daemon."""
-
     _agent: TrackerAgent
     _copies: WorkingCopies
     _hooks: Hooks

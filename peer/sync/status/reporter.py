@@ -62,7 +62,7 @@ class ShareStatus(NamedTuple):
     """This device's sync status for the newest version (the head) of one share."""
 
     shared_at: str  # When the head was published. Newer shares have priority in a report.
-    version: int  # The head's version number.
+    version: int
     # "done", "fetching", "failed", or "unwanted" if this device does not sync the share.
     sync_status: t.SYNC_STATUS
     reason: str = ""  # The reason for the status, or "". Other members of the group can read it.
@@ -135,7 +135,6 @@ class GroupSyncStatus(Struct, frozen=True):
         )
 
     def _newest(self, names: Iterable[str], count: int) -> list[str]:
-        """Return the `count` most recently published shares among `names`, newest first."""
         return heapq.nlargest(count, names, key=lambda name: self.files[name].shared_at)
 
     def adds_to(self, sent: GroupSyncStatus) -> bool:
@@ -234,10 +233,7 @@ class _Row(Struct):
 
 
 class Reporter:
-    """Delivers each group's latest status to the trackers, with rate limiting, retries and periodic repeats.
-
-    Groups are identified by name. The class is not thread-safe, and must be used on the event loop.
-    """
+    """Delivers the latest status of each group, by name, with rate limiting, retries and periodic repeats."""
 
     def __init__(
         self, client: Trackers, database: StateDatabase, peer_id: str, user: str, timings: Timings

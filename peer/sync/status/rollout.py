@@ -32,10 +32,7 @@ _PRECEDENCE: Final[tuple[t.SYNC_STATUS, ...]] = ("failed", "fetching", "done", "
 
 
 class DebouncedReason(Struct):
-    """Why a version has not arrived.
-
-    Each report is a write to the trackers' log, so only lasting reasons are sent.
-    """
+    """Why a version has not arrived. Only lasting reasons are sent, because each report is a Raft write."""
 
     needed_seconds: float  # How long a reason must last. It doubles with each reason that is reported.
     reason: str = ""  # The reason that was last observed.
@@ -54,10 +51,7 @@ class DebouncedReason(Struct):
 
 @dataclass(eq=False)
 class Rollout:
-    """Recomputes the sync status of each group that has changed, and passes it to the `Reporter`.
-
-    It must be used on the event loop.
-    """
+    """Recomputes the sync status of each group that has changed, and passes it to the `Reporter`."""
 
     _agent: TrackerAgent
     _copies: WorkingCopies
@@ -83,7 +77,6 @@ class Rollout:
         self.mark_dirty(view.key)
 
     def mark_dirty(self, group: GroupKey) -> None:
-        """Schedule a recomputation of a group's status."""
         self._dirty.add(group.name)
         self._has_dirty.set()
 

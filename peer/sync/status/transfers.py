@@ -33,8 +33,6 @@ from trimaran.reports import State, SyncState, Transfer
 
 @dataclass(eq=False)
 class TransferReports:
-    """Describes the transfers of the running daemon."""
-
     _agent: TrackerAgent
     _offers: Offers
     _swarms: Swarms
@@ -253,5 +251,5 @@ def _with_uploads(row: Transfer, swarm: Swarm) -> Transfer:
 
 
 def _sorted(rows: list[Transfer]) -> list[Transfer]:
-    """Sort rows by group, name and path. Rows without a version, such as queued shares, come last."""
+    """Sort rows for display. Those without a version, such as queued shares, come last."""
     return sorted(rows, key=lambda row: (not row.manifest_id, row.group, row.name, row.path))

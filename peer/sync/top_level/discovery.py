@@ -34,7 +34,7 @@ from peer.tracker.group_view import GroupView
 
 @dataclass(eq=False)
 class TopLevel:
-    """Creates working copies for new shares and for new local entries. It runs on the event loop."""
+    """Creates working copies for new shares and for new local entries."""
 
     _agent: TrackerAgent
     _store: Store
@@ -58,10 +58,6 @@ class TopLevel:
     # --- working copies for the group's shares --------------------------------------------------
 
     def _view_changed(self, view: GroupView, share_ids: Collection[int] | None) -> None:
-        """Create working copies for the shares that have changed.
-
-        None means that any share may have changed.
-        """
         for folder in self._copies.folders.values():
             if folder.group == view.key:
                 heads = view.shares.values() if share_ids is None else map(view.shares.get, share_ids)
@@ -255,10 +251,7 @@ class TopLevel:
 
 
 def _list_top_level(folder: FolderConfig) -> set[str]:
-    """Return the names in a group folder, if it publishes.
-
-    Blocks. Raises `OSError` if the folder is unavailable.
-    """
+    """Return the names in a group folder, if it publishes. Blocks. Raises `OSError` if it is unavailable."""
     Path(folder.path, METADATA_FOLDER).stat()
     return {entry.name for entry in os.scandir(folder.path)} if folder.publishes else set()
 
