@@ -155,6 +155,14 @@ def cancelled(copy: WorkingCopy) -> TrimaranError:
     )
 
 
+def withdrawn(copy: WorkingCopy, reason: str) -> TrimaranError:
+    return DeniedError(
+        f"{copy.label} is no longer available: {reason}.",
+        code="withdrawn",
+        hint="Downloaded data is kept until you cancel the download.",
+    )
+
+
 def _forced_share(copy: WorkingCopy) -> str:
     """Return the `share --force` command, with the exclusions of the rejected request, which are not saved."""
     command = command_line("share", copy.path, group=copy.group.name, name=copy.name, force=True)

@@ -12,9 +12,8 @@ from trimaran.reports import SyncState
 def as_trimaran_error(cause: TrimaranError | OSError) -> TrimaranError:
     if isinstance(cause, TrimaranError):
         return cause
-    return translate_system_error(cause) or UnfinishedError(
-        f"disk error: {cause.strerror}", code="disk-trouble"
-    )
+    message = f"disk error: {cause.strerror}"
+    return translate_system_error(cause) or UnfinishedError(message, code="disk-trouble")
 
 
 def status_after(error: TrimaranError) -> Status:

@@ -39,7 +39,7 @@ from peer.sync.receive.manifest_search import ManifestSearch
 from peer.sync.state.copies import LiveCopy, WorkingCopies
 from peer.tracker.agent import TrackerAgent
 from peer.tracker.group_view import GroupView, position_of
-from trimaran.errors import DeniedError, TrimaranError
+from trimaran.errors import TrimaranError
 from trimaran.protocol import daemon_stopped_error
 from trimaran.reports import State, SyncState
 
@@ -275,12 +275,9 @@ class Reconciler:
         if will_retry:
             self._copies.backing_off.add(live)
         elif status.state is SyncState.BLOCKED and isinstance(live.copy.request, GetRequest):
-            withdrawn = DeniedError(
-                f"{live.copy.label} is no longer available: {status.message}.",
-                code="withdrawn",
-                hint="Downloaded data is kept until you cancel the download.",
+            live.finish_request(
+                errors.paused(live.copy) if status is PAUSED else errors.withdrawn(live.copy, status.message)
             )
-            live.finish_request(errors.paused(live.copy) if status is PAUSED else withdrawn)
         if status is STARTING:
             self._track_history(live)
         # A download that waits for a peer stays open, because reopening it would hash its files again.

@@ -171,7 +171,7 @@ class Folders:
                     await self._remove(other)
             folder = await self._replace(previous, folder)
             self._top_level.unavailable.pop(previous or folder, None)
-            if folder.name or previous is None:
+            if folder.name or previous is None:  # A group folder does this only once.
                 await self._review_records(folder, is_new=previous is None)
             self._activate(folder)
             if previous is not None and previous.command not in ("", folder.command):

@@ -157,10 +157,8 @@ class Merger:
                 job.followed += drop_superseded_files(store.index, copy, rows, wanted, look, unmoved)
             plan = plan_with(blocked=blocked)
             obstacles = guards.unwritable_paths(job, plan)
-            exposing = guards.blocked_private_paths(store, job, plan) | guards.capturing_links(
-                store, job, plan
-            )
-            if protected := exposing | obstacles:
+            private = guards.blocked_private_paths(store, job, plan)
+            if protected := private | guards.capturing_links(store, job, plan) | obstacles:
                 plan = plan_with(blocked=blocked | protected)
                 # The plan does not report a local change that it cannot revert.
                 plan.issues |= obstacles

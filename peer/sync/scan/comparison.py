@@ -92,10 +92,7 @@ class Comparison:
             else:
                 self._find_deviations(folder, rows, found)
             for path in (*rows, *found.changes, *found.added):
-                is_conflict_copy = conflict_original_path(path) and not conflict_original_path(
-                    parent_of(path)
-                )
-                if is_conflict_copy and os.path.lexists(copy.folder / path):
+                if _is_outermost_conflict_copy(path) and os.path.lexists(copy.folder / path):
                     found.conflicts[path] = None
         for path in found.changes.keys() & copy.mass_deletion.keys():
             if found.changes[path] is None and copy.holds_deletion(path):
@@ -234,15 +231,18 @@ class Comparison:
                 if is_changed and not covering_path(path, copy.hook_output):
                     found.changes[path] = None
             added = untracked(tree, Path(copy.path), rows, selector, self.only) if rows else []
-        for path in added:
-            if not covering_path(path, copy.hook_output):
-                (found.changes if is_mirror else found.added)[path] = None
+        additions = found.changes if is_mirror else found.added
+        additions.update({path: None for path in added if not covering_path(path, copy.hook_output)})
 
 
 def is_behind_link(copy: WorkingCopy, path: str) -> bool:
     """Whether a path, or a directory between it and the working copy's root, is a symlink."""
     parent = parent_of(copy.path)
     return any(os.path.islink(f"{parent}/{part}") for part in with_ancestors([path]) if "/" in part)  # noqa: PTH114 - faster
+
+
+def _is_outermost_conflict_copy(path: str) -> bool:
+    return bool(conflict_original_path(path)) and not conflict_original_path(parent_of(path))
 
 
 def _check_single_file(scanned: Scan, options: ScanOptions) -> None:
