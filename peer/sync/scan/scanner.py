@@ -125,8 +125,8 @@ class Scanner:
         Without `may_hash`, the scan reads only metadata, and schedules a second scan if files need hashing.
         The caller must not hold `live.lock`. Raises `OSError`.
         """
-        copy, local = live.copy, live.local
         async with live.lock:
+            copy, local = live.copy, live.local  # `sync move` replaces both while it holds the lock.
             if live not in self._copies:
                 return
             if local.disk.presence is Presence.UNKNOWN and live.synced_folder is not None:
