@@ -36,31 +36,20 @@ from .swarm_events import (
 )
 
 _EXCHANGED_VERSIONS_MAX: Final = 16  # The number of recent versions that `_swarm_to_leave` examines.
-_NO_SWARMS: Final[dict[str, None]] = {}
 
 
 class AnnouncementPlan(Struct):
-    """The changes that one announcement makes. A plan is falsy if it is empty, and a field of None is unchanged."""
+    """The changes that one announcement makes. A plan is falsy if it is empty."""
 
-    begins_lease: bool = False
+    has_returned: bool = False  # The peer begins a lease, or has new addresses.
     ends_lease: bool = False  # If set, the plan has no other changes.
-    addresses: tuple[str, ...] | None = None
-    whole: bool | None = None  # The new value of `Peer.has_full_announcement`.
-    machine: str | None = None
+    peer: Peer | None = None  # The peer's new row, if it changes.
     # New and changed entries, by swarm key.
     swarm_entries: dict[str, SwarmEntry] = field(default_factory=dict)
     left_swarms: list[str] = field(default_factory=list)  # Swarm keys.
 
     def __bool__(self) -> bool:
-        return bool(
-            self.begins_lease
-            or self.ends_lease
-            or self.addresses is not None
-            or self.whole is not None
-            or self.machine is not None
-            or self.swarm_entries
-            or self.left_swarms
-        )
+        return self != AnnouncementPlan()
 
 
 def plan_announcement(state: State, announcement: Announcement) -> tuple[AnnounceResult, AnnouncementPlan]:
@@ -74,9 +63,9 @@ def plan_announcement(state: State, announcement: Announcement) -> tuple[Announc
         plan.ends_lease = has_lease
         return AnnounceResult(known=True, needs_full_announcement=False), plan
 
-    plan.begins_lease = not has_lease
     dropped: list[DroppedUpdate] = []
-    _plan_addresses(plan, peer, announcement, dropped)
+    addresses = _valid_addresses(announcement, dropped) or peer.addresses
+    plan.has_returned = not has_lease or addresses != peer.addresses
     # The trackers know the peer's full list if this announcement is one, or is the last part of a split one
     # (`ends_full_announcement`). An earlier full list stays valid only as long as the lease under which it was sent.
     has_full_list = (
@@ -87,10 +76,10 @@ def plan_announcement(state: State, announcement: Announcement) -> tuple[Announc
     # Items that must wait for a sweep are not lost, because the peer is asked for a full announcement again.
     if has_full_list and any(_must_wait(state, announcement, fact) for fact in announcement.updates):
         has_full_list = False
-    if has_full_list != peer.has_full_announcement:
-        plan.whole = has_full_list
-    if announcement.machine not in ("", peer.machine):
-        plan.machine = announcement.machine
+    machine = announcement.machine or peer.machine
+    changed = replace(peer, addresses=addresses, has_full_announcement=has_full_list, machine=machine)
+    if changed != peer:
+        plan.peer = changed
     _plan_swarm_entries(state, plan, announcement, dropped)
     return AnnounceResult(known=True, needs_full_announcement=not has_full_list, dropped=tuple(dropped)), plan
 
@@ -101,18 +90,14 @@ def _must_wait(state: State, announcement: Announcement, fact: SwarmUpdate) -> b
     return is_tombstoned and state.members.get(fact.group, announcement.user) is not None
 
 
-def _plan_addresses(
-    plan: AnnouncementPlan, peer: Peer, announcement: Announcement, dropped: list[DroppedUpdate]
-) -> None:
-    """Plan new addresses. An announcement without addresses leaves them unchanged."""
+def _valid_addresses(announcement: Announcement, dropped: list[DroppedUpdate]) -> tuple[str, ...]:
+    """Return the announced addresses, or none if they are invalid."""
     addresses = announcement.addresses
-    if not addresses or addresses == peer.addresses:
-        return
     has_invalid_length = any(not 0 < len(address) <= limits.ADDRESS_CHARS_MAX for address in addresses)
     if len(addresses) > limits.ADDRESSES_PER_PEER_MAX or has_invalid_length:
         dropped.append(DroppedUpdate(group="", name="", manifest_id="", reason=DropReason.INVALID_ADDRESSES))
-    else:
-        plan.addresses = addresses
+        return ()
+    return addresses
 
 
 def _plan_swarm_entries(
@@ -120,7 +105,7 @@ def _plan_swarm_entries(
 ) -> None:
     """Plan the difference between the announced items and the peer's current swarm entries."""
     peer_id = announcement.peer_id
-    joined = state.swarms_by_peer.get(peer_id, _NO_SWARMS).keys()
+    joined = state.peer_swarms(peer_id).keys()
     announced = _announced_swarm_entries(state, announcement, joined, dropped)
     for key, swarm_entry in announced.items():
         if swarm_entry is None:
@@ -132,7 +117,7 @@ def _plan_swarm_entries(
         plan.left_swarms.extend(sorted(joined - announced.keys()))
         return
     # The peer is reachable again, so unhide it also in the swarms that it did not mention.
-    keys = state.hidden_swarms_by_peer.get(peer_id, _NO_SWARMS)
+    keys = state.hidden_swarms_by_peer.get(peer_id, ())
     for key in heapq.nsmallest(limits.SWARM_ENTRIES_PER_COMMAND_MAX, metered(keys)):
         if key not in announced:
             hidden = state.swarm_entries.get(key, peer_id)
@@ -323,15 +308,8 @@ def _apply_plan(state: State, draft: Draft, peer_id: str, plan: AnnouncementPlan
     if plan.ends_lease:
         end_lease(state, peer_id, at_ms)
         return
-    peer = state.peers[peer_id]
-    if plan.addresses is not None or plan.whole is not None or plan.machine is not None:
-        peer = replace(
-            peer,
-            addresses=peer.addresses if plan.addresses is None else plan.addresses,
-            has_full_announcement=peer.has_full_announcement if plan.whole is None else plan.whole,
-            machine=plan.machine or peer.machine,
-        )
-        state.peers.put(peer_id, peer)
+    if plan.peer is not None:
+        state.peers.put(peer_id, plan.peer)
     # Begin or renew the lease. Its value is the revision of the latest renewal.
     state.leases.put(peer_id, draft.revision)
     for key in plan.left_swarms:
@@ -346,7 +324,7 @@ def _apply_plan(state: State, draft: Draft, peer_id: str, plan: AnnouncementPlan
         state.swarm_entries.put(key, peer_id, swarm_entry)
         if before is None or before.hidden or (swarm_entry.complete and not before.complete):
             offers.append(key)
-    if plan.addresses is not None or plan.begins_lease:
+    if plan.has_returned:
         emit_peer_online_events(state, draft, peer_id)
     else:
         emit_new_source_events(state, draft, peer_id, offers)
