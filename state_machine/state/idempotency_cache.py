@@ -120,15 +120,6 @@ class _Queue(msgspec.Struct):
         self.newest = []
 
 
-class _FrozenQueues(msgspec.Struct):
-    """The requests of all queues at one moment. They can be iterated more than once."""
-
-    queues: list[_Queue]
-
-    def __iter__(self) -> Iterator[CachedOutcome]:
-        return chain(*self.queues)
-
-
 class IdempotencyCache:
     """The cached outcomes by request key, and the eviction watermarks."""
 
@@ -153,8 +144,7 @@ class IdempotencyCache:
 
     def is_too_old(self, caller: str, created_ms: int) -> bool:
         """Return whether a request with this timestamp may have been executed and then evicted."""
-        forgotten_ms = self.watermarks.get(caller)
-        return created_ms <= (self.floor_ms if forgotten_ms is None else max(forgotten_ms, self.floor_ms))
+        return created_ms <= max(self.watermarks.get(caller) or 0, self.floor_ms)
 
     def add(self, request: CachedOutcome) -> None:
         """Evict requests until the new one fits within the limits, and add it.
@@ -190,9 +180,9 @@ class IdempotencyCache:
             self.watermarks.drop(caller)
             self.floor_ms = max(self.floor_ms, watermark_ms)
 
-    def freeze(self) -> tuple[Iterable[CachedOutcome], tuple[dict[str, int], ...]]:
-        """Return a snapshot of the requests and of the shards of `watermarks`. It shares the full chunks."""
-        return _FrozenQueues([queue.copy() for queue in self._queues]), self.watermarks.freeze()
+    def freeze(self) -> list[Iterable[CachedOutcome]]:
+        """Return a snapshot of the queues. It shares the full chunks."""
+        return [queue.copy() for queue in self._queues]
 
     def free_rows(self, rows_max: int) -> bool:
         """Free some requests of a state that is no longer used. Return False once there are none.
