@@ -51,17 +51,16 @@ def prune_commands(state: State, before_ms: int, *, is_clock_new: bool) -> list[
 def prune(state: State, command: Prune, draft: Draft) -> Any:
     """Remove what has expired in some partitions. Return the number of rows."""
     before_ms, partitions = command.before_ms, frozenset(command.partitions)
-    pruned = _prune_credentials(state, command, partitions)
+    pruned = _prune_expired_rows(state, command, partitions)
     pruned += prune_invites(state, draft, before_ms, partitions, is_clock_new=command.is_clock_new)
     if not command.is_clock_new:
-        pruned += _prune_removed_files(state, before_ms, partitions)
         pruned += _prune_offline_peers(state, draft, before_ms, partitions)
         state.requests.prune(before_ms, partitions)  # The idempotency cache. Its rows are not counted.
     return {"pruned": pruned}
 
 
-def _prune_credentials(state: State, command: Prune, partitions: frozenset[int]) -> int:
-    """Remove expired revocations, rejections and retired keys. Return the number of rows.
+def _prune_expired_rows(state: State, command: Prune, partitions: frozenset[int]) -> int:
+    """Remove expired revocations, rejections, removed files and retired keys. Return the number of rows.
 
     With `is_clock_new`, only tables that are at least half full are pruned. They cannot wait, because a
     leader on a laptop may never run long enough to trust its clock. A table without a limit always waits.
@@ -95,6 +94,8 @@ def _prune_credentials(state: State, command: Prune, partitions: frozenset[int])
         state.revocations, attrgetter("expires_ms"), limits.REVOCATIONS_PER_GROUP_MAX, limits.REVOCATIONS_MAX
     )
     pruned += drop_expired(state.rejections, attrgetter("until_ms"), limits.REJECTIONS_PER_GROUP_MAX)
+    # A replica checks its own clock before it deletes the data of a removed file.
+    pruned += drop_expired(state.removed_files, lambda row: row.removed_ms + limits.REMOVED_RETENTION_MS)
     # In these two tables, the row itself is the expiry time.
     pruned += drop_expired(state.invited_readers, int)
     pruned += drop_expired(state.revoked_keys, int, limits.REVOKED_KEYS_PER_CREATOR_MAX)
@@ -104,19 +105,6 @@ def _prune_credentials(state: State, command: Prune, partitions: frozenset[int])
                 state.signing_keys.drop(key_id)
                 pruned += 1
     return pruned
-
-
-def _prune_removed_files(state: State, before_ms: int, partitions: frozenset[int]) -> int:
-    """Drop the records of old removed files. A replica checks its own clock before it deletes the data."""
-    removed = [
-        (group, key)
-        for group, rows in state.removed_files.items_in(partitions)
-        for key, row in rows.items()
-        if row.removed_ms + limits.REMOVED_RETENTION_MS < before_ms
-    ]
-    for group, key in removed:
-        state.removed_files.drop(group, key)
-    return len(removed)
 
 
 def _prune_offline_peers(state: State, draft: Draft, before_ms: int, partitions: frozenset[int]) -> int:
