@@ -164,16 +164,6 @@ def _weak_view(
     last_held = max(
         (candidate.number for candidate in held if copy_counter.is_online(name, candidate)), default=0
     )
-    if severity.is_gone:
-        return WeakVersion(
-            name=name,
-            version=version.number,
-            is_current=True,
-            holder=None,
-            last_held=last_held,
-            # Unrelated to a replica's claim: a peer that is not a holder says that it has the version.
-            is_claimed=copy_counter.has_seeder(name, version),
-        )
     # `offline_ms` is 0 for an online peer, so online holders sort first and are not in `offline`.
     holders = sorted(copy_counter.holders(name, version), key=copy_counter.offline_ms)
     offline = [peer_id for peer_id in holders if copy_counter.offline_ms(peer_id)]
@@ -182,7 +172,9 @@ def _weak_view(
         name=name,
         version=version.number,
         is_current=severity.is_current,
-        holder=copy_counter.holder_view(holders[0], name, version),
+        holder=None if severity.is_gone else copy_counter.holder_view(holders[0], name, version),
         last_held=last_held,
         offline=[copy_counter.holder_view(peer_id, name, version) for peer_id in offline[:NAMES_SHOWN_MAX]],
+        # Unrelated to a replica's claim: a peer that is not a holder says that it has the version.
+        is_claimed=severity.is_gone and copy_counter.has_seeder(name, version),
     )

@@ -11,7 +11,6 @@ check no permissions.
 from __future__ import annotations
 
 from base64 import urlsafe_b64encode
-from typing import Any
 
 from msgspec.structs import replace
 
@@ -29,13 +28,15 @@ KEY_ID_CHARS_MAX = 128
 PUBLIC_KEY_BYTES = 32
 
 
-def _event_value(key_id: str, key: SigningKey) -> dict[str, Any]:
-    return {
+def _put_key(state: State, draft: Draft, event_type: str, key_id: str, key: SigningKey) -> None:
+    state.signing_keys.put(key_id, key)
+    value = {
         "key_id": key_id,
         "node_id": key.node_id,
         "public_key": urlsafe_b64encode(key.public_key).rstrip(b"=").decode(),
         "valid_until": key.valid_until_ms,
     }
+    draft.emit(event_type, f"/keys/{key_id}", value)
 
 
 @rule
@@ -53,8 +54,7 @@ def put_signing_key(state: State, command: PutSigningKey, draft: Draft) -> None:
         raise RuleError(Error.TOO_MANY_SIGNING_KEYS, limit=limits.SIGNING_KEYS_MAX)
 
     key = SigningKey(command.node_id, command.public_key, command.at_ms)
-    state.signing_keys.put(command.key_id, key)
-    draft.emit("key.added", f"/keys/{command.key_id}", _event_value(command.key_id, key))
+    _put_key(state, draft, "key.added", command.key_id, key)
 
 
 @rule
@@ -66,5 +66,4 @@ def retire_signing_key(state: State, command: RetireSigningKey, draft: Draft) ->
     if existing.valid_until_ms == command.valid_until_ms:
         return
     key = replace(existing, valid_until_ms=command.valid_until_ms)
-    state.signing_keys.put(command.key_id, key)
-    draft.emit("key.retired", f"/keys/{command.key_id}", _event_value(command.key_id, key))
+    _put_key(state, draft, "key.retired", command.key_id, key)

@@ -84,18 +84,18 @@ def _make_room(state: State, draft: Draft, command: PutPeer) -> None:
     peer_id = next((other for other in oldest_first if _is_evictable(state, other)), None)
     if peer_id is None:
         raise RuleError(Error.TOO_MANY_PEERS, user=user, limit=limits.PEERS_PER_USER_MAX)
-    peer = state.peers[peer_id]
-    forget_peer(state, draft, peer_id)
-    _reparent_children(state, peer_id, peer)
+    peer = _remove_and_reparent(state, draft, peer_id)
     if peer.login_key:
         revoke_tokens_of_user(state, draft, user, command.token_expiry_ms, may_be_stolen=False)
 
 
-def _reparent_children(state: State, peer_id: str, peer: Peer) -> None:
-    """Pass a removed peer's origin on to the peers and invites that it created.
+def _remove_and_reparent(state: State, draft: Draft, peer_id: str) -> Peer:
+    """Remove and return a peer, and pass its origin on to the peers and invites that it created.
 
     An attacker therefore cannot hide where a device came from by removing the device that invited it.
     """
+    peer = state.peers[peer_id]
+    forget_peer(state, draft, peer_id)
     # `added_by` is the id of the inviting peer, and `added_through` names the removed peer in between.
     origin = {"added_by": peer.added_by, "added_through": peer.name or peer_id}
     for other_id, other in state.user_peers(peer.user).items():
@@ -104,6 +104,7 @@ def _reparent_children(state: State, peer_id: str, peer: Peer) -> None:
     for invite in list(state.invites_in_scope(DeviceGrant, peer.user).values()):
         if invite.grant.added_by == peer_id:
             state.put_invite(replace(invite, grant=replace(invite.grant, **origin)))
+    return peer
 
 
 def _unique_name(state: State, user: str, wanted: str) -> str:
@@ -137,9 +138,7 @@ def remove_peer(state: State, command: RemovePeer, draft: Draft) -> None:
 
 def _remove_with_clones(state: State, draft: Draft, peer_id: str, command: RemovePeer) -> None:
     """Remove a peer and, recursively, its clones."""
-    peer = state.peers[peer_id]
-    forget_peer(state, draft, peer_id)
-    _reparent_children(state, peer_id, peer)
+    peer = _remove_and_reparent(state, draft, peer_id)
     for clone_id, clone in state.user_peers(peer.user).items():
         if clone.copy_of != peer_id:
             continue
