@@ -50,10 +50,11 @@ def _entries(state: State, now_ms: int) -> Iterator[_Entry]:
         return partial(RULES[type(command)], state, command)
 
     for user in state.users:
-        yield _Entry(f"user:{user}", partial(_revoke_user, state, user, "", now_ms), user)
+        yield _Entry(f"user:{user}", rule_for(c.DisableUser(user, now_ms, now_ms)), user)
         for peer_id, peer in state.user_peers(user).items():
             device = peer.name or f"unnamed/{peer_id}"  # No name contains a slash.
-            yield _Entry(f"device:{user}/{device}", partial(_revoke_user, state, user, peer_id, now_ms), user)
+            recovery = c.RecoverUser(user, "", now_ms, now_ms, now_ms, peer_id)  # As in `device lost`.
+            yield _Entry(f"device:{user}/{device}", partial(remove_lost_peer, state, recovery), user)
     for group, row in state.groups.items():
         for user in state.human_members(group).keys() - {row.owner}:
             removal = c.RemoveMember(group, user, row.owner, now_ms, now_ms)
@@ -65,11 +66,3 @@ def _entries(state: State, now_ms: int) -> Iterator[_Entry]:
         if not (operator.node_id or operator.revoked_ms):  # The operators of nodes are always revoked.
             name = f"operator:{operator.name}/{fingerprint[:16]}"
             yield _Entry(name, rule_for(c.RevokeOperator(fingerprint, now_ms)))
-
-
-def _revoke_user(state: State, user: str, peer_id: str, now_ms: int, draft: Draft) -> None:
-    """Remove one device as `device lost` does or, without `peer_id`, disable the account."""
-    if peer_id:
-        remove_lost_peer(state, draft, c.RecoverUser(user, "", now_ms, now_ms, now_ms, peer_id))
-    else:
-        RULES[c.DisableUser](state, c.DisableUser(user, now_ms, now_ms), draft)

@@ -198,7 +198,7 @@ def recover_user(state: State, command: RecoverUser, draft: Draft) -> Any:
     """
     user = find_user(state, command.user)
     if command.peer_id:
-        remove_lost_peer(state, draft, command)
+        remove_lost_peer(state, command, draft)
     else:
         changed = replace(user, password_hash=NO_PASSWORD)
         revoke_account(state, draft, command.user, changed, command.token_expiry_ms, may_resume=False)
@@ -215,11 +215,11 @@ def recover_user(state: State, command: RecoverUser, draft: Draft) -> Any:
     return _store(state, invite)
 
 
-def remove_lost_peer(state: State, draft: Draft, command: RecoverUser) -> None:
+def remove_lost_peer(state: State, command: RecoverUser, draft: Draft) -> None:
     """Remove a device as its user would. Also revoke the password, which a thief may have set, and its logins."""
     user = command.user
     state.users.put(user, replace(find_user(state, user), password_hash=NO_PASSWORD))
-    for peer_id, peer in sorted(state.user_peers(user).items()):
+    for peer_id, peer in state.user_peers(user).items():
         if peer.used_password:
             log_out(state, peer_id, may_resume=False)
     remove_peer(state, RemovePeer(command.peer_id, user, command.at_ms, command.token_expiry_ms), draft)

@@ -223,8 +223,6 @@ def intermediate_versions(listed: list[File]) -> list[int]:
 
 def remove_from_history(state: State, group: str, name: str, versions: list[File]) -> list[str]:
     """Remove earlier versions. Return the manifest ids that the file lost, and remove their swarms."""
-    if not versions:
-        return []
     for version in versions:
         state.versions.drop(file_key(group, name), str(version.number))
     manifest_ids = sorted({version.manifest_id for version in versions})

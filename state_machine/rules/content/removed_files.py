@@ -56,12 +56,11 @@ def _find(state: State, command: RestoreFile | PurgeFile) -> list[tuple[str, Rem
     Raises `RuleError` if none match.
     """
     group, name = command.group, command.name
-    rows = state.removed_files.rows(group).items()
-    found = [(key, row) for key, row in rows if row.name == name and not row.is_purged]
     found = [
         (key, row)
-        for key, row in found
-        if command.file_id in (None, row.file_id) and may_see_removed(state, group, command.actor, key, row)
+        for key, row in state.removed_files.rows(group).items()
+        if row.name == name and not row.is_purged and command.file_id in (None, row.file_id)
+        if may_see_removed(state, group, command.actor, key, row)
     ]
     if not found:
         raise RuleError(Error.REMOVED_FILE_NOT_FOUND, group=group, name=name)
