@@ -170,7 +170,7 @@ class Exchange:
                 is_login_accepted = response.status == 200 and request.route.access is Access.LOGIN
                 if response.status == 400 or is_login_accepted:
                     update_clock_offset(response.headers.get("Date"))
-                return _classify_response(request, response.status, response.content_type, body)
+                return _classify_response(request, response, body)
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
             return classify_failure(error)
 
@@ -180,9 +180,7 @@ class Exchange:
         try:
             async with self.open(url, request, timeout) as response:
                 if response.status != 200:
-                    return _classify_response(
-                        request, response.status, response.content_type, await read_body(response)
-                    )
+                    return _classify_response(request, response, await read_body(response))
                 file.seek(0)
                 file.truncate()
                 async for part in response.content.iter_any():
@@ -232,10 +230,9 @@ def classify_failure(error: Exception) -> Failed:
     return Failed("connection lost before the response", is_indefinite=True)
 
 
-def _classify_response(request: Request, status: int, content_type: str, body: bytes) -> AttemptResult:
-    if 200 <= status < 300:
-        return _decode_response(request, body)
-    problem = parse_problem(status, content_type, body)
+def classify_error(response: aiohttp.ClientResponse, body: bytes) -> Rejected | Failed:
+    """Classify a response that is not a success."""
+    status, problem = response.status, _parse_problem(response, body)
     if problem is None:
         # The response came from something else, such as a proxy, which may have forwarded the request before
         # it returned a 5xx.
@@ -254,26 +251,27 @@ def _classify_response(request: Request, status: int, content_type: str, body: b
     )
 
 
-def _decode_response(request: Request, body: bytes) -> AttemptResult:
+def _classify_response(request: Request, response: aiohttp.ClientResponse, body: bytes) -> AttemptResult:
+    if not 200 <= response.status < 300:
+        return classify_error(response, body)
     if request.route.response_type is None:
         return Succeeded(body)
     try:
-        value: Any = msgspec.convert(orjson.loads(body), request.route.response_type)
+        return Succeeded(msgspec.convert(orjson.loads(body), request.route.response_type))
     except (orjson.JSONDecodeError, msgspec.ValidationError):
         return Failed("malformed response", is_indefinite=True)
-    return Succeeded(value)
 
 
-def parse_problem(status: int, content_type: str, body: bytes) -> Problem | None:
+def _parse_problem(response: aiohttp.ClientResponse, body: bytes) -> Problem | None:
     """Return the problem document in a response, or None if there is no valid one."""
-    if content_type != "application/problem+json":
+    if response.content_type != "application/problem+json":
         return None
     try:
         problem = msgspec.convert(orjson.loads(body), Problem, strict=True)
     except (orjson.JSONDecodeError, msgspec.ValidationError):
         return None
     code = problem.code or problem.type.rsplit("/", 1)[-1]
-    return msgspec.structs.replace(problem, status=status, code=code)
+    return msgspec.structs.replace(problem, status=response.status, code=code)
 
 
 def encode_request(

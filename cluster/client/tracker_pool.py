@@ -30,10 +30,10 @@ from cluster.client.http_exchange import (
     Failed,
     Rejected,
     Request,
+    classify_error,
     classify_failure,
     encode_request,
     is_node_local_rejection,
-    parse_problem,
     read_body,
 )
 from cluster.client.trusted_ca import TrustedCa
@@ -207,13 +207,10 @@ class TrackerPool:
         try:
             async with self._exchange.open(url, request, timeout) as response:
                 if response.status != 200:
-                    body = await read_body(response)
-                    problem = parse_problem(response.status, response.content_type, body)
-                    if problem is not None:
-                        raise ApiProblem(problem)
-                    raise Unavailable(
-                        f"{url}: unexpected HTTP {response.status} response, not from a tracker"
-                    )
+                    result = classify_error(response, await read_body(response))
+                    if result.problem is None:
+                        raise Unavailable(f"{url}: {result.message}")
+                    raise ApiProblem(result.problem)
                 async for line in response.content:
                     yield line
         except (aiohttp.ClientError, TimeoutError, OSError, ValueError) as error:

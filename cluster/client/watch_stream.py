@@ -33,10 +33,12 @@ from cluster.client.candidates import Candidates
 from cluster.client.errors import ApiProblem, HistoryGone
 from cluster.client.http_exchange import (
     Exchange,
+    Failed,
+    Rejected,
     Request,
+    classify_error,
     classify_failure,
     is_node_local_rejection,
-    parse_problem,
     read_body,
 )
 
@@ -199,7 +201,7 @@ class WatchStream:
             async with asyncio.timeout(connect_seconds + self._silence_seconds) as timeout:
                 async with self._exchange.open(url, request, connecting, "text/event-stream") as response:
                     if response.status != 200:
-                        await _raise_for_status(response)
+                        raise _error_for(classify_error(response, await read_body(response)))
                     # The headers have arrived. From here on, the heartbeat timeout applies.
                     timeout.reschedule(None)
                     async for item in self._read(url, response):
@@ -262,14 +264,8 @@ def _parse_message(data: str) -> WatchMessage:
         raise EventStreamError("malformed event") from error
 
 
-async def _raise_for_status(response: aiohttp.ClientResponse) -> None:
-    """Raise `HistoryGone` for 410, `ApiProblem` for other client errors, and `_StreamEndedError` to fail over."""
-    body = await read_body(response)
-    problem = parse_problem(response.status, response.content_type, body)
-    if problem is None:
-        raise _StreamEndedError(f"unexpected HTTP {response.status} response, not from a tracker")
-    if problem.status == 410:
-        raise HistoryGone(problem)
-    if problem.status < 500:
-        raise ApiProblem(problem)
-    raise _StreamEndedError(problem.detail or problem.title)
+def _error_for(result: Rejected | Failed) -> Exception:
+    """Return `HistoryGone` for 410, `ApiProblem` for other client errors, and `_StreamEndedError` to fail over."""
+    if isinstance(result, Failed):
+        return _StreamEndedError(result.message)
+    return HistoryGone(result.problem) if result.problem.status == 410 else ApiProblem(result.problem)
