@@ -38,7 +38,6 @@ from typing import Any
 import msgspec
 import orjson
 from aiohttp import web
-from aiohttp.web_exceptions import HTTPException
 from msgspec.structs import asdict
 
 from cluster.api import problems as kinds
@@ -167,8 +166,6 @@ class Dispatcher:
             response = await self._serve(Request(http_request, route, params), connection_owner)
         except ProblemError as problem:
             response = self._problem(problem)
-        except HTTPException as error:
-            response = self._problem(_problem_of_aiohttp(error))
         except ConnectionError:
             log.debug("the client disconnected before the response: %s", route_name)
             http_request.protocol.force_close()
@@ -506,10 +503,3 @@ def _invalid(error: msgspec.ValidationError) -> ProblemError:
         fault = f"{bound} {format_count(int(count), 'character')}"
     detail = f"{field}: {fault}." if field else f"The request body is invalid: {fault}."
     return ProblemError(kinds.INVALID, detail, field=field or "body")
-
-
-def _problem_of_aiohttp(error: HTTPException) -> ProblemError:
-    """Convert an error that aiohttp raised, for example for a malformed body."""
-    if error.status == 413:
-        return ProblemError(kinds.TOO_LARGE, "The body is too large.")
-    return ProblemError(kinds.INVALID, "The request is not well-formed HTTP.", field="body")
