@@ -68,10 +68,7 @@ async def _identify_operator(service: Service, request: Request) -> Operator:
         raise ProblemError(
             kinds.OPERATORS_ONLY, "This request must come from a program on the node's own host."
         )
-    transport = request.http_request.transport
-    connection = transport.get_extra_info("ssl_object") if transport is not None else None
-    if connection is None:
-        raise ProblemError(kinds.OPERATORS_ONLY, "This needs an operator's client certificate.")
+    connection = request.http_request.get_extra_info("ssl_object")
     operator = service.authority.authenticated_operator(connection)
     if operator is not None:
         # `is_active_operator` means registered and not revoked. Until the cluster has registered its first operator,
