@@ -276,7 +276,10 @@ def _build_config(folder: DataFolder, sources: _Sources) -> NodeConfig:
             f"{source}: {node_id!r} is not a valid node id (a-z, 0-9 and -, at most 63, not starting with -)",
             field="node_id",
         )
-    insecure = _parse_boolean(*sources.get("insecure"), field="insecure")
+    value, source = sources.get("insecure")
+    insecure = BOOLEANS.get(str(value).lower() or "false")
+    if insecure is None:
+        raise ConfigError(f"{source}: {value!r} is neither true nor false", field="insecure")
     value, source = sources.get("http")
     http = http_url(value, insecure=insecure, source=source)
     value, source = sources.get("raft")
@@ -329,13 +332,6 @@ def _parse_peers(text: str, source: str) -> tuple[tuple[str, str], ...]:
             raise ConfigError(f"{source}: {part!r} is not NODE=HOST:PORT, like n1=host1:7100", field="peers")
         peers.append((node_id, str(host_port(address, field="peers", source=source))))
     return tuple(peers)
-
-
-def _parse_boolean(value: Any, source: str, *, field: str) -> bool:
-    boolean = BOOLEANS.get(str(value).lower() or "false")
-    if boolean is None:
-        raise ConfigError(f"{source}: {value!r} is neither true nor false", field=field)
-    return boolean
 
 
 # --- addresses ----------------------------------------------------------------------------------

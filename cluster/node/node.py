@@ -296,9 +296,9 @@ class _Credentials:
     """The node's membership entry and its TLS contexts. The contexts are None with `--insecure`."""
 
     node: NodeInfo
-    https: ssl.SSLContext | None
-    raft_server: ssl.SSLContext | None
-    raft_client: ssl.SSLContext | None
+    https: ssl.SSLContext | None = None
+    raft_server: ssl.SSLContext | None = None
+    raft_client: ssl.SSLContext | None = None
 
     @property
     def contexts(self) -> list[ssl.SSLContext]:
@@ -314,12 +314,7 @@ class _Credentials:
         """
         folder = config.folder
         if config.insecure:
-            return cls(
-                config.node_info(key_fingerprint=""),
-                https=None,
-                raft_server=None,
-                raft_client=None,
-            )
+            return cls(config.node_info(key_fingerprint=""))
         try:
             if not tls.covers_hosts(certificates.load_certificate(folder.certificate), config.http_hosts):
                 try:

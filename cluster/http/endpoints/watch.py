@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -95,11 +96,10 @@ class StreamSink:
 
 
 @handler
-async def watch(service: Service, request: Request, _: t.Watch) -> web.StreamResponse:
+async def watch(service: Service, request: Request, args: t.Watch) -> web.StreamResponse:
     """Stream events until the client disconnects or the hub ends the stream."""
-    prefixes = _prefixes(request)
-    since = _since(request)
-    heartbeat_rounds = _heartbeat_rounds(service, request)
+    prefixes = _prefixes(args.prefix or ["/"])
+    since = _since(request, args)
     # Apply every committed write first, so that the login check below cannot miss a revocation.
     await service.barrier()
     # After the read barrier, this node has every committed revision. A higher revision can only come from
@@ -114,17 +114,12 @@ async def watch(service: Service, request: Request, _: t.Watch) -> web.StreamRes
         watcher = service.hub.add(request.login, prefixes, sink, since)
     except HistoryGoneError:
         raise _history_gone(service, since or 0) from None
-    watcher.heartbeat_rounds = heartbeat_rounds
+    heartbeat_seconds = min(args.heartbeat_ms / 1000, _HEARTBEAT_SECONDS_MAX)
+    watcher.heartbeat_rounds = max(1, int(heartbeat_seconds / service.settings.heartbeat_seconds))
     try:
         return await _stream(request, sink)
     finally:
         service.hub.remove(watcher)
-
-
-def _heartbeat_rounds(service: Service, request: Request) -> int:
-    """Convert the requested heartbeat interval to a number of the hub's heartbeat rounds, at least 1."""
-    seconds = min(request.query.heartbeat_ms / 1000, _HEARTBEAT_SECONDS_MAX)
-    return max(1, int(seconds / service.settings.heartbeat_seconds))
 
 
 async def _stream(request: Request, sink: StreamSink) -> web.StreamResponse:
@@ -142,11 +137,10 @@ async def _stream(request: Request, sink: StreamSink) -> web.StreamResponse:
     return response
 
 
-def _prefixes(request: Request) -> tuple[str, ...]:
-    requested = request.query.prefix or ["/"]
+def _prefixes(requested: Sequence[str]) -> set[str]:
     if len(requested) > PREFIXES_MAX:
         raise ProblemError(kinds.INVALID, f"At most {PREFIXES_MAX} prefixes can be watched.", field="prefix")
-    prefixes = []
+    prefixes = set()
     for prefix in requested:
         normalized = normalize_prefix(prefix)
         if normalized is None:
@@ -155,11 +149,11 @@ def _prefixes(request: Request) -> tuple[str, ...]:
                 "A prefix is a resource path without /v1, such as /groups/NAME/files.",
                 field="prefix",
             )
-        prefixes.append(normalized)
-    return tuple(dict.fromkeys(prefixes))
+        prefixes.add(normalized)
+    return prefixes
 
 
-def _since(request: Request) -> int | None:
+def _since(request: Request, args: t.Watch) -> int | None:
     """Return the revision to resume after.
 
     A reconnecting browser's Last-Event-ID header overrides the query.
@@ -167,8 +161,7 @@ def _since(request: Request) -> int | None:
     last_event_id = request.http_request.headers.get("Last-Event-ID", "")
     if last_event_id.isascii() and last_event_id.isdigit() and len(last_event_id) <= 18:
         return int(last_event_id)
-    since: int | None = request.query.since
-    return since
+    return args.since
 
 
 def _history_gone(service: Service, since: int) -> ProblemError:

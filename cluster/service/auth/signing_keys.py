@@ -122,10 +122,8 @@ class NodeKeys:
         for key_id, row in list(self._machine.state.signing_keys.items()):
             if row.node_id != self._node_id or key_id == self._current:
                 continue
-            if row.valid_until_ms is None:
-                is_retired = await self._propose(RetireSigningKey(key_id, until_ms))
-                if not is_retired:
-                    return
+            if row.valid_until_ms is None and not await self._propose(RetireSigningKey(key_id, until_ms)):
+                return
             if self._private.pop(key_id, None) is not None:
                 self._path(key_id).unlink(missing_ok=True)
 

@@ -115,12 +115,12 @@ class KeyPeers:
         inactive_keys = [user for _, users in state.revoked_keys.items() for user in users]
         inactive_keys += [key.key_user for key in state.all_invites("key") if key.has_expired(now_ms)]
         # `ExpirePeers` names each lease with its renewal counter, and spares a lease that was renewed meanwhile.
-        leases = []
-        for user in inactive_keys:
-            for peer_id in state.peers_by_user.get(user, ()):
-                renewal_counter = state.leases.get(peer_id)
-                if renewal_counter is not None:
-                    leases.append((peer_id, renewal_counter))
+        leases = [
+            (peer_id, state.leases[peer_id])
+            for user in inactive_keys
+            for peer_id in state.peers_by_user.get(user, ())
+            if peer_id in state.leases
+        ]
         for batch in batched(leases, EXPIRED_PER_COMMAND_MAX):
             await self._write(ExpirePeers(batch, now_ms))
 
