@@ -48,7 +48,6 @@ from cluster.node.metrics import FolderMetrics
 from cluster.node.operators import OperatorsCheck
 from cluster.node.process import (
     EXIT_CONFLICT,
-    LoopExceptionHandler,
     RunningNode,
     call_at_end_of_stdin,
     call_on_signals,
@@ -91,9 +90,7 @@ def run_node(
 
 
 async def _run(config: NodeConfig, ready: Callable[[RunningNode], None], *, stop_with_stdin: bool) -> None:
-    loop = asyncio.get_running_loop()
-    loop.set_exception_handler(LoopExceptionHandler())
-    stopped: asyncio.Future[str] = loop.create_future()
+    stopped: asyncio.Future[str] = asyncio.get_running_loop().create_future()
 
     # An empty `failure` is a requested shutdown. The first call wins.
     def stop(failure: str = "") -> None:

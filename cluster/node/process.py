@@ -7,7 +7,6 @@ importing the whole node.
 from __future__ import annotations
 
 import asyncio
-import errno
 import fcntl
 import gc
 import json
@@ -21,16 +20,11 @@ from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any
 
 from cluster.api.safe_logs import SafeFormatter, redact_secrets
 from cluster.node.data_folder import ClusterIdentity, DataFolder
 from cluster.node.errors import NodeConflictError, NodeError
 
-_log = logging.getLogger("cluster.app")
-
-WARNING_SECONDS = 10.0
-_NO_RESOURCES = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
 EXIT_CONFLICT = 5
 """The exit code of a child process whose data folder or port is used by another process."""
 
@@ -145,25 +139,6 @@ def freeze_restored_state(notify: Callable[[], None]) -> None:
 
 
 # --- log ----------------------------------------------------------------------------------------
-
-
-class LoopExceptionHandler:
-    """An event loop exception handler that rate-limits resource exhaustion errors.
-
-    When file descriptors run out, asyncio logs the same traceback thousands of times and makes little
-    progress. This handler logs one line every `WARNING_SECONDS` instead.
-    """
-
-    def __init__(self) -> None:
-        self._warned_at = float("-inf")
-
-    def __call__(self, loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
-        error = context.get("exception")
-        if not isinstance(error, OSError) or error.errno not in _NO_RESOURCES:
-            loop.default_exception_handler(context)
-        elif loop.time() - self._warned_at >= WARNING_SECONDS:
-            self._warned_at = loop.time()
-            _log.warning("new connections must wait: %s", error.strerror)
 
 
 class _JsonLines(logging.Formatter):

@@ -26,20 +26,27 @@ for state in ("down", "down", "up", "down", "Bearer " + "x" * 20):
     logging.info("n2: %s", state)
 """
 STARVED = """
-import asyncio, os, resource, socket
-from cluster.node.process import LoopExceptionHandler, configure_log
+import asyncio, logging, os, resource, socket
+from cluster.api.network.acceptor import Acceptor
+from cluster.node.process import configure_log
+
+accepted = []
+
+async def receive(opened, address):
+    accepted.append(opened)
 
 async def main():
-    asyncio.get_running_loop().set_exception_handler(LoopExceptionHandler())
-    server = await asyncio.start_server(lambda reader, writer: None, "127.0.0.1", 0, backlog=128)
-    address = server.sockets[0].getsockname()
+    listener = socket.create_server(("127.0.0.1", 0), backlog=128)
+    acceptor = Acceptor(receive, pending_max=128, log=logging.getLogger())
+    acceptor.start(listener)
+    address = listener.getsockname()
     callers = [socket.socket() for _ in range(40)]
     most = max(int(name) for name in os.listdir("/proc/self/fd"))
     resource.setrlimit(resource.RLIMIT_NOFILE, (most + 1, most + 1))
     for caller in callers:
         caller.setblocking(False)
         caller.connect_ex(address)
-    await asyncio.sleep(2.5)  # asyncio tries again after one
+    await asyncio.sleep(2.5)  # The acceptor tries again ten times per second.
 
 configure_log("info")
 asyncio.run(main())
