@@ -28,7 +28,7 @@ def _replica_counts(state: State, group: str, peer_id: str, name: str, at_ms: in
 
 
 def _token_epoch(state: State, group: str, user: str) -> object:
-    return queries.membership(state, group, user) and queries.token_epoch(state, group, user)
+    return state.members.get(group, user) and queries.token_epoch(state, group, user)
 
 
 def _unconfirmed_peers(state: State, group: str) -> object:

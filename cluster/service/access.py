@@ -14,7 +14,6 @@ from cluster.api.logins import LoginClaims
 from cluster.service.problems import ProblemError
 from cluster.service.request import Request
 from cluster.service.service import Service
-from state_machine import queries
 from state_machine.copies import CopyCounter
 from state_machine.errors import create_or_join_hint
 from state_machine.rules.permissions import require_admin
@@ -45,7 +44,7 @@ def require_member(service: Service, request: Request) -> None:
 
     A group that does not exist gives the same error, so that non-members cannot probe for group names.
     """
-    if queries.membership(service.state, request.group, request.user) is None:
+    if service.state.members.get(request.group, request.user) is None:
         if service.state.join_requests.get(request.group, request.user) is not None:
             hint = "You have asked to join; an admin of the group must accept."
         else:

@@ -20,6 +20,7 @@ from state_machine import limits
 from state_machine.commands import CreateInvite, RecoverUser, RemovePeer, RevokeAllInvites, RevokeInvite
 from state_machine.draft import Draft
 from state_machine.errors import Error, RuleError
+from state_machine.schema.fields import ROLE
 from state_machine.schema.invites import (
     ALL,
     GRANTS,
@@ -34,7 +35,7 @@ from state_machine.schema.invites import (
     invite_subject,
 )
 from state_machine.schema.names import ACCESS_KEY_NAME_PATTERN
-from state_machine.state.rows import NO_PASSWORD, Member, Role
+from state_machine.state.rows import NO_PASSWORD, Member
 from state_machine.state.state import State
 
 from .audit_log import log_action
@@ -163,7 +164,7 @@ def _add_key_member(state: State, draft: Draft, key: Invite[KeyGrant]) -> None:
     if len(state.revoked_keys.rows(key.made_by)) >= limits.REVOKED_KEYS_PER_CREATOR_MAX:
         # Revoking a key adds a revocation and must never fail, so the limit applies to creating one.
         raise RuleError(Error.TOO_MANY_REVOKED_KEYS)
-    role: Role = "member" if key.grant.write else "reader"
+    role: ROLE = "member" if key.grant.write else "reader"
     member = Member(
         role, since_ms=key.made_ms, epoch=draft.revision, role_epoch=draft.revision, key_hash=key.secret_hash
     )

@@ -155,8 +155,8 @@ def test_queries_accept_any_text() -> None:
     """A URL can contain any text, including lone surrogates."""
     state = populated().state
     for text in ("\udcff", "a\udcffb", "", "g/x", "x" * 10_000, "\x00"):
-        assert queries.membership(state, text, "ann") is None
-        assert queries.membership(state, "g", text) is None
+        assert state.members.get(text, "ann") is None
+        assert state.members.get("g", text) is None
         assert queries.show_group(state, text, text) is None
         assert show_file(state, "g", text) is None
         assert queries.swarm_peers(state, "g", "x", text) is None

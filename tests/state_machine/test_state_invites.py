@@ -103,7 +103,7 @@ def test_a_taken_name_does_not_use_up_the_invite(machine: StateMachine) -> None:
     assert isinstance(taken, RuleRejection)
     assert taken.describe().code == "conflict"
     assert isinstance(run(machine, c.RegisterWithInvite("ben", new_device("ben"), "g", SECRET, 2)), Applied)
-    assert queries.membership(machine.state, "g", "ben") is not None
+    assert machine.state.members.get("g", "ben") is not None
 
 
 @pytest.mark.parametrize(
