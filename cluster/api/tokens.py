@@ -124,7 +124,22 @@ def verify_token(token: str, keys: Mapping[str, VerifyingKey], now_ms: int) -> C
 
     The caller must still check the peer id, the group and `Revocations.is_revoked`.
     """
-    key_id, payload = _verify(token, keys, now_ms)
+    if len(token) > TOKEN_CHARS_MAX or not token.isascii():
+        raise TokenError(TokenFault.MALFORMED, "not a token")
+    try:
+        header = _header(token.partition(".")[0])
+    except jwt.PyJWTError as error:
+        raise TokenError(TokenFault.MALFORMED, "not a token") from error
+    # The header is untrusted, so it must not select the algorithm (RFC 8725, section 3.1).
+    if header.get("alg") != ALGORITHM:
+        raise TokenError(TokenFault.ALGORITHM, "the token is not signed with EdDSA")
+    key_id = header.get("kid")
+    key = keys.get(key_id) if isinstance(key_id, str) else None
+    if key is None or not isinstance(key_id, str):
+        raise TokenError(TokenFault.KEY_UNKNOWN, "the token is signed with an unknown key")
+    if not key.is_valid_at(now_ms):
+        raise TokenError(TokenFault.KEY_RETIRED, "the token is signed with a retired key")
+    payload = _signed_payload(token, key.public_key)
     # Skew is tolerated only for the issue time. Expiry is exact, because revocations are kept only until the
     # affected tokens expire.
     if now_ms >= payload.exp * 1000:
@@ -141,25 +156,6 @@ def verify_token(token: str, keys: Mapping[str, VerifyingKey], now_ms: int) -> C
         key_id=key_id,
         group_id=payload.gid,
     )
-
-
-def _verify(token: str, keys: Mapping[str, VerifyingKey], now_ms: int) -> tuple[str, _TokenPayload]:
-    if len(token) > TOKEN_CHARS_MAX or not token.isascii():
-        raise TokenError(TokenFault.MALFORMED, "not a token")
-    try:
-        header = _header(token.partition(".")[0])
-    except jwt.PyJWTError as error:
-        raise TokenError(TokenFault.MALFORMED, "not a token") from error
-    # The header is untrusted, so it must not select the algorithm (RFC 8725, section 3.1).
-    if header.get("alg") != ALGORITHM:
-        raise TokenError(TokenFault.ALGORITHM, "the token is not signed with EdDSA")
-    key_id = header.get("kid")
-    key = keys.get(key_id) if isinstance(key_id, str) else None
-    if key is None or not isinstance(key_id, str):
-        raise TokenError(TokenFault.KEY_UNKNOWN, "the token is signed with an unknown key")
-    if not key.is_valid_at(now_ms):
-        raise TokenError(TokenFault.KEY_RETIRED, "the token is signed with a retired key")
-    return key_id, _signed_payload(token, key.public_key)
 
 
 @lru_cache(maxsize=4096)
