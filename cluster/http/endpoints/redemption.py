@@ -78,10 +78,7 @@ async def _redeem_group_invite(
             service.attempts.cancel(account, request.network)
         raise
     service.attempts.succeed(account, request.network)
-    is_invite_void = outcome.value.get("is_invite_void", False)
-    return t.GroupEntryResponse(
-        asked=outcome.value["asked"], is_invite_void=is_invite_void, revision=outcome.revision
-    )
+    return t.GroupEntryResponse(**outcome.value, revision=outcome.revision)
 
 
 @handler

@@ -17,11 +17,11 @@ import socket
 import ssl
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Final, TypeAlias
+from typing import Final
 
 from cluster.api import types as t
 from cluster.api.certificates import DATE_ERRORS
-from cluster.api.network.acceptor import client_network
+from cluster.api.network.acceptor import client_network, parse_ip
 from cluster.api.network.addresses import HELLO_PATH, host_and_port
 from cluster.service.rate_limits import Pool
 
@@ -33,8 +33,6 @@ _RESPONSE_BYTES_MAX: Final = 8 << 10
 NO_RESPONSE: Final = "this peer does not answer there; a firewall or a router may block the port"
 OTHER_PEER: Final = "another peer answers there"
 WRONG_DATES: Final = "the peer's certificate has expired, or is not valid yet"
-
-IpAddress: TypeAlias = ipaddress.IPv4Address | ipaddress.IPv6Address
 
 
 class DialBack:
@@ -94,9 +92,9 @@ def _allowed_target(host: str, caller: str) -> str:
 
     A host name is never resolved. The node assumes that the name points to the caller's address.
     """
-    source = _parse(caller)
+    source = parse_ip(caller)
     try:
-        announced = _parse(host)
+        announced = parse_ip(host)
     except ValueError:
         return str(source)
     if announced == source or (_is_local(announced) and _is_local(source)):
@@ -104,12 +102,7 @@ def _allowed_target(host: str, caller: str) -> str:
     raise ValueError(f"the trackers see this peer at {source}, and connect only to that address")
 
 
-def _parse(address: str) -> IpAddress:
-    parsed = ipaddress.ip_address(address.partition("%")[0])
-    return getattr(parsed, "ipv4_mapped", None) or parsed
-
-
-def _is_local(address: IpAddress) -> bool:
+def _is_local(address: ipaddress.IPv4Address | ipaddress.IPv6Address) -> bool:
     """Return whether the address belongs to this host, by trying to bind to it."""
     family = socket.AF_INET6 if address.version == 6 else socket.AF_INET
     with suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
