@@ -1,8 +1,4 @@
-"""Encodes and decodes Raft log entries: a command with its caller and request id, as MessagePack.
-
-An entry carries the cluster version that its command needs. An entry with an empty `request_id` bypasses the
-idempotency cache.
-"""
+"""Encodes and decodes Raft log entries: a command with its caller and request id, as MessagePack."""
 
 from __future__ import annotations
 

@@ -2,9 +2,6 @@
 
 A rejection is a value rather than an exception, because the idempotency cache stores it for repeated
 requests. Snapshots store outcomes as arrays, so new fields must be appended with a default.
-
-The other types describe announcements. Each item of an announcement can be dropped without rejecting the
-command.
 """
 
 from __future__ import annotations

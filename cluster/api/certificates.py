@@ -1,14 +1,9 @@
 """Helpers for keys, certificate signing requests (CSRs), certificate identities and TLS contexts.
 
-Nodes, peers and the tracker client all use these helpers. Certificates are issued by `ClusterAuthority` (for
-nodes and operators) and by `PeerAuthority` (for peers).
-
 A certificate identifies its holder by a URI in the subject alternative name: `trimaran:node:<id>`,
 `trimaran:operator:<name>` or `trimaran:peer:<peer_id>`. A peer id is the SHA-256 of the key's
 SubjectPublicKeyInfo in base32 (RFC 4648, lower case, no padding). Because the id is derived from the key, not
 even a CA can assign one peer's id to another key.
-
-Each node has a peer CA, an intermediate CA with which it certifies peers.
 """
 
 from __future__ import annotations
@@ -50,7 +45,6 @@ class SSLInfo(Protocol):
 
 
 def new_key() -> ec.EllipticCurvePrivateKey:
-    """Create an EC key on the curve P-256."""
     return ec.generate_private_key(ec.SECP256R1())
 
 
@@ -123,7 +117,6 @@ def make_csr(key: ec.EllipticCurvePrivateKey, common_name: str) -> str:
 
 
 def make_peer_csr(key: ec.EllipticCurvePrivateKey) -> str:
-    """Return a peer's CSR, for `PutPeer.csr_pem`."""
     return make_csr(key, peer_id_from_key(key.public_key()))
 
 

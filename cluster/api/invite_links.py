@@ -13,9 +13,6 @@ base64url-encoded, so that chat programs do not turn parts of the link into hype
 `SECRET` is 128 random bits, of which the trackers store only a hash. `PIN` is the first 128 bits of the
 SHA-256 of the cluster CA's public key. A new device uses the pin to authenticate the cluster before it sends
 the secret.
-
-A link is the text form of an invite or an access key, and `WHERE` lists the trackers that redeem it. The prefix
-`join` corresponds to the type "group".
 """
 
 from __future__ import annotations

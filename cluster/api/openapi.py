@@ -1,8 +1,4 @@
-"""Generates the tracker's OpenAPI 3.1 document from the route table. Trackers serve it at `/openapi.json`.
-
-A `Route` declares one operation. `Access` says who may call it: anyone, a device that is logged in, an operator, or
-the holder of an invite, whose secret is in the body. `route.writes` means that the request needs an idempotency key.
-"""
+"""Generates the tracker's OpenAPI 3.1 document from the route table. Trackers serve it at `/openapi.json`."""
 
 from __future__ import annotations
 

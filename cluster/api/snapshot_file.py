@@ -43,7 +43,6 @@ class SnapshotDescription(FrozenStruct):
 
 
 def encode(description: SnapshotDescription, state: Iterable[bytes]) -> Iterator[bytes]:
-    """Yield the snapshot file as a sequence of byte strings."""
     digest = hashlib.sha256()
     head = MAGIC + msgspec.json.encode(description) + b"\n"
     digest.update(head)

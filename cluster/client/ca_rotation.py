@@ -62,7 +62,6 @@ async def rotate_ca(client: TrackerClient, on_note: OnNote, *, is_planned: bool)
 
 
 def stolen_tracker_warning() -> str:
-    """Return a message about the access that a thief can keep after a rotation."""
     return (
         "If a thief has used a tracker's disk, they could act as any user, without an entry in the operators' log. "
         "The devices, passwords and memberships that they added stay valid, and no list shows all of them. "

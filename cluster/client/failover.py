@@ -14,8 +14,6 @@ can reject a write before it reaches the Raft log, for example because of a wron
 says nothing about the attempts still in flight, so the call waits for them. They may even be running on the
 same node, if it has two URLs.
 
-`TrackerPool` passes its requests to `Failover.call`, and `Exchange` performs each attempt.
-
 A failure is indefinite if the request may still have taken effect. Once that has happened to a write, the
 call must not report that nothing was done, unless the state machine itself rejected the write
 (`is_replicated`).
@@ -82,7 +80,6 @@ class _Call:
 
     @property
     def is_over(self) -> bool:
-        """Whether the call must stop retrying."""
         if self.rejection is not None:
             return True
         if self.is_indefinite and self.request.route.retry == "never":
@@ -218,7 +215,6 @@ class Failover:
 
 
 def _error(call: _Call) -> TrackerError:
-    """Return the error to raise for a call that did not succeed."""
     if call.is_indefinite:
         return _unknown_outcome(call)
     if call.rejection is not None:

@@ -4,8 +4,6 @@
 * `Rejected`: the tracker rejected the request (a 4xx problem document).
 * `Failed`: this tracker could not serve the request, but another tracker might.
 
-`Failover` makes one exchange for each attempt.
-
 A failure must be marked `is_indefinite` unless the request certainly had no effect, because callers report the other
 case to the user as "nothing was done".
 """
@@ -231,7 +229,6 @@ def classify_failure(error: Exception) -> Failed:
 
 
 def classify_error(response: aiohttp.ClientResponse, body: bytes) -> Rejected | Failed:
-    """Classify a response that is not a success."""
     status, problem = response.status, _parse_problem(response, body)
     if problem is None:
         # The response came from something else, such as a proxy, which may have forwarded the request before
@@ -283,7 +280,6 @@ def encode_request(
 
     # The route splits the operation's fields into three struct types: `path_type`, `query_type` and `body`.
     def select(part: type[msgspec.Struct]) -> Any:
-        """Build one of these structs from the values of its fields."""
         return part(**{name: values[name] for name in part.__struct_fields__ if name in values})
 
     path = route.path.format_map(

@@ -1,8 +1,7 @@
 """Builds invite links, choosing tracker addresses that the recipient is likely to reach.
 
-An invite link carries a secret, the addresses of trackers, and a pin of the cluster's CA. The type "key" is an access
-key, a long-lived credential for servers. `status.addresses` is set only by a tracker that runs on a user's device and
-follows its changing addresses; for a tracker with a fixed address it is empty.
+`status.addresses` is set only by a tracker that runs on a user's device and follows its changing addresses;
+for a tracker with a fixed address it is empty.
 """
 
 from __future__ import annotations

@@ -3,9 +3,6 @@
 A joining device does not trust the cluster yet, so the request uses unverified TLS and contains no secrets. A
 man in the middle can return the genuine certificate, but cannot serve the later requests, which are verified
 against it.
-
-An invite link carries the URLs of the cluster's trackers, a secret, and the pin: a hash of the CA's public
-key.
 """
 
 from __future__ import annotations

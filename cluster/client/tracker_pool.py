@@ -2,9 +2,6 @@
 
 A pool starts with the configured trackers, and discovers the cluster's other nodes from `GET /v1/status`. A
 client and all clients derived from it share one pool. `Failover` decides which tracker gets a request.
-
-Trackers and nodes are the same servers, the members of a Raft cluster. A node-local rejection is one that a
-single node's wrong clock could cause, such as an expired access key, so it needs a second node's confirmation.
 """
 
 from __future__ import annotations

@@ -6,9 +6,7 @@ response is trustworthy, because the current CA authenticated the connection.
 With a cluster's own CA, a tracker is authenticated by the node role in its certificate, so its address may
 change. Any other CA also certifies unrelated servers, so the usual host name check applies.
 
-A tracker is a node of the cluster, and its role is the URI `trimaran:node:<id>` in its certificate. Each node
-also has a peer CA, an intermediate CA for users' devices. A rotated CA keeps its name and has a later start
-time, which is how `switch_to` recognizes a successor.
+A rotated CA keeps its name and has a later start time, which is how `switch_to` recognizes a successor.
 """
 
 from __future__ import annotations

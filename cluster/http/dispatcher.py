@@ -8,14 +8,6 @@ A command without a handler is proposed to the Raft log unchanged.
 Errors are sent as problem details (RFC 9457). An unexpected exception is logged, and the client gets only a
 generic `internal` problem.
 
-The callers are:
-
-- devices, which present a login certificate, and act for an account or an access key;
-- operators;
-- unauthenticated clients, which are told apart by their network.
-
-`request.owner` is the quota owner.
-
 A request passes through these methods of `Dispatcher`, each of which calls the next:
 
     handle          finds the route, converts errors to problems, and records metrics

@@ -2,10 +2,6 @@
 
 Every handler has the signature `(service, request, operation)`. The dispatcher looks handlers up in
 `HANDLERS`.
-
-An *operation* is the struct that declares a route and holds the arguments of one request. A *command* is an
-operation that is written to the Raft log, where a rule of the state machine checks and applies it. A handler
-is registered only once the dispatcher has imported its module.
 """
 
 from __future__ import annotations
@@ -43,7 +39,6 @@ def handler(function: _Handler) -> _Handler:
 
 
 async def execute_command(service: Service, request: Request, command: Any) -> Any:
-    """Propose a command unchanged, and convert its result to the route's response type."""
     # `writes` means that the request has an Idempotency-Key. Other commands must be safe to repeat.
     write = service.write if request.route.writes else service.write_for
     outcome = await write(request, command)

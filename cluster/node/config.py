@@ -6,8 +6,7 @@ In order of precedence, a setting comes from a flag, an environment variable (`T
 Fields of `ServiceSettings` and `RaftSettings` can be overridden in the file's `[service]` and
 `[raft_settings]` tables, or with `TRIMARAN_SERVICE_<NAME>` and `TRIMARAN_RAFT_SETTINGS_<NAME>`.
 
-A tracker is either standalone or embedded, which means that a user's daemon runs it inside the home. Only an embedded
-tracker has the file `folder.owner`. The setting `peers` refers to other Raft nodes, not to file-sharing peers.
+The setting `peers` refers to other Raft nodes, not to file-sharing peers.
 """
 
 from __future__ import annotations
@@ -324,7 +323,6 @@ def _build_config(folder: DataFolder, sources: _Sources) -> NodeConfig:
 
 
 def _parse_peers(text: str, source: str) -> tuple[tuple[str, str], ...]:
-    """Parse `n1=HOST:PORT,n2=HOST:PORT`."""
     peers = []
     for part in filter(None, text.split(",")):
         node_id, separator, address = part.strip().partition("=")

@@ -1,7 +1,4 @@
-"""Errors from configuring, starting or restoring a tracker node.
-
-The CLI shows their messages to the operator.
-"""
+"""Errors from configuring, starting or restoring a tracker node."""
 
 from __future__ import annotations
 

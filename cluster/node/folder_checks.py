@@ -1,9 +1,6 @@
 """The health checks that `tracker doctor` runs on a node's data folder: certificates, keys and disk.
 
 The checks are read-only, except for a temporary file that is used to measure fsync latency.
-
-A node's folder has the cluster's CA, the node's own certificate, an intermediate CA with which it certifies peers,
-and possibly the client certificate of an operator.
 """
 
 from __future__ import annotations

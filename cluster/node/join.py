@@ -7,9 +7,7 @@ A join has two steps. First the new node redeems an invite and gets its certific
 adds the node to the Raft membership, but only once the node responds at its Raft address with the right key.
 A mistyped address or a node that never starts therefore leaves nothing in the membership.
 
-A tracker invite is a secret in the replicated state. Its grant (`TrackerGrant`) says what the secret allows, and
-`used_by` records the node that redeemed it. `NodeAuthority` signs whatever it is given: its callers must authorize
-the request first.
+`NodeAuthority` signs whatever it is given: its callers must authorize the request first.
 """
 
 from __future__ import annotations
@@ -192,7 +190,6 @@ class NodeAdmission:
         self._consensus = service.consensus
 
     async def run_admission_loop(self) -> None:
-        """Poll for nodes to admit until cancelled."""
         while True:
             await asyncio.sleep(RETRY_SECONDS)
             try:

@@ -4,8 +4,7 @@ Each node has its own data folder (`n1`, `n2`, ...) under a common root. The fol
 reused. A node that exits is not restarted; use `trimaran tracker run --data-dir DIR/n2` for that. Each child
 exits when its standard input closes, so the children never outlive this process.
 
-An embedded tracker is one that a user's daemon runs on the user's device. Only its data folder has the file
-`folder.owner`. A child prints one line of JSON (`RunningNode`) when it serves, so an empty standard output
+A child prints one line of JSON (`RunningNode`) when it serves, so an empty standard output
 means that it has failed.
 """
 
@@ -241,7 +240,6 @@ class LocalCluster:
                 await asyncio.sleep(POLL_SECONDS)
 
     async def wait(self) -> None:
-        """Wait until every node has exited."""
         await asyncio.gather(*self._watchers)
 
     async def stop(self) -> None:

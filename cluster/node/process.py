@@ -74,7 +74,6 @@ def lock_folder(folder: DataFolder) -> Iterator[None]:
 
 @contextmanager
 def call_on_signals(stop: Callable[[], None]) -> Iterator[None]:
-    """Call `stop` on SIGTERM and SIGINT."""
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, stop)

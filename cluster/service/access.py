@@ -121,7 +121,6 @@ def may_use_relay(service: Service, login: LoginClaims) -> bool:
 
 
 def require_relay_access(service: Service, request: Request) -> None:
-    """Raise a `ProblemError` with the reason if the caller's peer may not use the relay."""
     if is_uninvited(service.state, request.user):
         raise ProblemError(
             kinds.DENIED,

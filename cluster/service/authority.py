@@ -2,9 +2,6 @@
 
 The service and the HTTP handlers depend only on these protocols. The node package, which owns the keys and
 certificates on disk, provides the implementations.
-
-A node that joins with an invite receives the CA's private key, so a leak is repaired by *rotating* to a new CA. A
-*pin* is a hash that identifies a CA.
 """
 
 from __future__ import annotations

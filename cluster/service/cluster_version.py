@@ -4,8 +4,7 @@ The leader raises the cluster version to `common_cluster_version` periodically, 
 `require_cluster_version` before it proposes a command.
 
 A node that finds an unsupported command in the Raft log has to stop, which is why the check comes before the
-proposal. `Consensus` reports the highest version that each node supports, and `StateMachine` has the version
-in use.
+proposal.
 """
 
 from __future__ import annotations

@@ -1,8 +1,6 @@
 """The Prometheus counters and histograms of a tracker node, and helpers that build gauges.
 
-The dispatcher records requests, `Service` records proposals, and the Raft log records its disk writes. The
-`/metrics` handler adds gauges that it reads from the service on each scrape. Names follow
-https://prometheus.io/docs/practices/naming/
+Names follow https://prometheus.io/docs/practices/naming/
 """
 
 from __future__ import annotations
@@ -75,7 +73,6 @@ class Metrics:
 
 
 def gauge(name: str, description: str, value: float) -> Metric:
-    """Return a gauge with a single sample and no labels."""
     return GaugeMetricFamily(name, description, value=value)
 
 

@@ -1,8 +1,5 @@
 """`ProblemError`, the exception that rejects an API request, and its mapping from lower-level errors.
 
-Handlers and the service raise `ProblemError`, and the dispatcher sends it as a problem details response (RFC
-9457). The functions in this module translate the errors of the state machine and of Raft.
-
 A write can fail in three ways, which clients must be able to tell apart. A *rule* of the state machine
 rejected the committed command and rolled it back, or Raft rejected the proposal before it had any effect, or
 the outcome is unknown. A `ProblemType` defines the HTTP status, the outcome and whether clients retry.
@@ -104,19 +101,16 @@ assert _REJECTIONS.keys() == set(consensus.RejectionReason), "every Raft rejecti
 
 
 def command_rejected(rejection: RuleRejection) -> ProblemError:
-    """Return the error for a command that a rule of the state machine rejected."""
     code, message, field, hint = rejection.describe()
     return ProblemError(_KIND_BY_CODE[code], message, field=field, hint=hint, reason=rejection.error)
 
 
 def proposal_rejected(rejected: consensus.Rejected) -> ProblemError:
-    """Return the error for a proposal that Raft rejected, and that therefore had no effect."""
     kind, detail = _REJECTIONS[rejected.rejection]
     return ProblemError(kind, detail, retry_after_seconds=0.2 if kind.retry else None)
 
 
 def outcome_unknown() -> ProblemError:
-    """Return the error for a proposal that was not confirmed in time, and may still be committed."""
     return ProblemError(
         kinds.OUTCOME_UNKNOWN,
         "The cluster did not confirm in time; the change may or may not take effect.",
@@ -125,7 +119,6 @@ def outcome_unknown() -> ProblemError:
 
 
 def barrier_failed() -> ProblemError:
-    """Return the error for a linearizable read that could not reach a quorum."""
     return ProblemError(
         kinds.UNAVAILABLE,
         "The node could not confirm with a majority that its state is up to date; nothing was done.",

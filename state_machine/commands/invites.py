@@ -1,7 +1,5 @@
 """Commands that create, revoke and redeem invites, and that bind the peers of access keys.
 
-An invite's *grant* says what it admits: a group member, a device, an account or a tracker node.
-
 Only hashes of secrets and passwords may enter the Raft log.
 """
 

@@ -1,7 +1,5 @@
 """Commands that operators send, or that the nodes propose themselves.
 
-A *tracker owner* is an ordinary user on whose device a node runs, and may invite new users.
-
 Except for `RevokeOperator`, these commands have no route and no actor: the proposing node has already
 authorized them.
 """

@@ -1,7 +1,4 @@
-"""Commands for replicas, and for the sync status of devices.
-
-The tracker fills in `actor`, `at_ms` and `stale_after_ms`. `own_peer` requires the caller to be the peer in the path.
-"""
+"""Commands for replicas, and for the sync status of devices."""
 
 from __future__ import annotations
 

@@ -49,7 +49,6 @@ from .validation import check_hash, check_limit
 
 
 def _invites_max(invite_type: InviteType) -> int:
-    """Return the limit for the invites of one scope."""
     return {
         "group": limits.GROUP_INVITES_PER_GROUP_MAX,
         "key": limits.ACCESS_KEYS_PER_GROUP_MAX,

@@ -1,7 +1,5 @@
 """Maintenance rules: pruning expired rows, recording a new CA, and raising the cluster version.
 
-The nodes propose these commands themselves.
-
 Pruning is irreversible and trusts the leader's wall clock. `is_clock_new` means that this clock has recently
 jumped or the node has recently started, so only what is urgent is pruned. The tables are split into hash
 *partitions*, which bounds the work of one command.

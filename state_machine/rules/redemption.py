@@ -1,8 +1,7 @@
 """Rules that redeem account, group, device and tracker invites.
 
-`put_key_peer` binds the devices of access keys. An invite that
-is used up, expired or revoked gets the same error as one that never existed, so the error reveals nothing
-about a group or user.
+An invite that is used up, expired or revoked gets the same error as one that never existed, so the error
+reveals nothing about a group or user.
 
 A failed redemption neither uses up the invite nor creates an account.
 """

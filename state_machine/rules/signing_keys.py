@@ -3,9 +3,7 @@
 A node adds its key before it signs anything. The keys of a removed node are retired, and `prune` removes them
 later.
 
-Peers
-learn of key changes from the events that these rules emit. Only nodes propose these commands, so the rules
-check no permissions.
+Only nodes propose these commands, so the rules check no permissions.
 """
 
 from __future__ import annotations

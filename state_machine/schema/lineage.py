@@ -33,7 +33,6 @@ class Lineage(Struct, frozen=True):
 
     @property
     def stamp(self) -> int:
-        """The stamp of the version itself."""
         return self.ranges[-1][1]
 
     def __contains__(self, stamp: int) -> bool:

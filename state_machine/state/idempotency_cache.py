@@ -61,7 +61,6 @@ class CachedOutcome(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     @property
     def created_ms(self) -> int:
-        """The timestamp in the request id."""
         return int.from_bytes(self.key[:_ID_TIME_BYTES], "big")
 
     @property

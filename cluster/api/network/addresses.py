@@ -42,5 +42,4 @@ def host_and_port(address: str, *, is_encrypted: bool = True) -> tuple[str, int]
 
 
 def join_host_port(host: str, port: int) -> str:
-    """Return `HOST:PORT`, with brackets around an IPv6 address."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"

@@ -1,8 +1,4 @@
-"""API operations that read files, their versions, and removed files.
-
-On a route, `role` is the least role that the caller needs in the group. `allows_keys` also admits access keys.
-Docstrings appear in the API reference.
-"""
+"""API operations that read files, their versions, and removed files."""
 
 from __future__ import annotations
 

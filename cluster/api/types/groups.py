@@ -1,8 +1,4 @@
-"""API operations that read groups, their members, settings and audit logs.
-
-A route needs a login, and its `role` is the least role that the caller needs in the group. `allows_keys` also admits
-access keys. A `Page` is continued with its `next` cursor. Docstrings appear in the API reference.
-"""
+"""API operations that read groups, their members, settings and audit logs."""
 
 from __future__ import annotations
 

@@ -2,16 +2,6 @@
 
 The client that creates an invite generates the secret, and sends only its hash. Without `valid_seconds`, an
 invite gets the default lifetime of its type.
-
-An invite's grant says what its secret allows:
-
-- A group invite makes a user a member, or files a join request.
-- An access key lets many devices use one group without an account.
-- A device invite logs one more device in to an account.
-- An account invite allows one registration, and a tracker invite adds a node to the cluster. Both come from
-  operators, or with `allows_nodes` from a node.
-
-A route needs a login unless its `Access` says otherwise. Docstrings appear in the API reference.
 """
 
 from __future__ import annotations

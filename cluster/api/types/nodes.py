@@ -1,9 +1,4 @@
-"""API operations on the cluster's nodes: status, membership, certificates, snapshots and monitoring.
-
-`Access.OPERATOR` requires the client certificate of an operator, and `Access.OPEN` requires nothing. `retry="safe"`
-marks an idempotent request, and `retry="never"` one that clients must not repeat after an unknown outcome. `version`
-is a software release, not the cluster version. Docstrings appear in the API reference.
-"""
+"""API operations on the cluster's nodes: status, membership, certificates, snapshots and monitoring."""
 
 from __future__ import annotations
 

@@ -1,8 +1,6 @@
 """API operations for operators: managing operators, users and quotas, and reading the audit log.
 
-An operator is identified by the key of a client certificate rather than by an account. `allows_nodes` also admits a
-tracker node's own certificate. Writes always go into the audit log, and reads only with `is_audited`. `retry="safe"`
-marks a request that is idempotent without an idempotency key. Docstrings appear in the API reference.
+An operator is identified by the key of a client certificate rather than by an account.
 """
 
 from __future__ import annotations

@@ -1,7 +1,4 @@
-"""The API's error response.
-
-`node`, `leader`, `term` and `revision` describe the responding tracker.
-"""
+"""The API's error response."""
 
 from __future__ import annotations
 

@@ -1,14 +1,4 @@
-"""API operations on replicas, the copies of files, and the sync status of devices.
-
-A replica's assignments say which versions it should store, and it claims a version before downloading it.
-
-On a route, `role` is the least role that the caller needs in the group, `own_peer` restricts `{peer_id}` to the
-caller's peer, and `allows_keys` admits access keys. `retry="safe"` lets clients repeat the request without an
-idempotency key, and `counts_as_change` charges it to the caller's write rate limit.
-
-The fields of an `Operation` that the path does not name are query parameters in a GET, and otherwise the JSON
-body. Each operation needs a `@handler` on the server. Docstrings appear in the API reference.
-"""
+"""API operations on replicas, the copies of files, and the sync status of devices."""
 
 from __future__ import annotations
 

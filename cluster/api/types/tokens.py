@@ -1,7 +1,5 @@
 """API operations on access tokens, their revocations, and the public keys that verify them.
 
-Peers acknowledge the revocations that they have saved, and "unconfirmed" peers are those that have not.
-
 Signing keys are unrelated to the access keys that `allows_keys` admits. Docstrings appear in the API reference.
 """
 

@@ -1,8 +1,4 @@
-"""API operations on user accounts and logins.
-
-Every route needs a login unless it is `Access.OPEN`. `needs_clock` rejects the request on a node whose clock is
-wrong. `allows_keys` admits the devices of access keys. Docstrings appear in the API reference.
-"""
+"""API operations on user accounts and logins."""
 
 from __future__ import annotations
 

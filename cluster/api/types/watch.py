@@ -1,9 +1,4 @@
-"""The watch operation, which streams state changes as server-sent events, and the format of its messages.
-
-As in etcd, a client resumes from the last revision that it has seen. A revocation tells peers to stop serving a
-removed member or file, so it must not wait behind other events. `allows_keys` admits access keys. Docstrings appear
-in the API reference.
-"""
+"""The watch operation, which streams state changes as server-sent events, and the format of its messages."""
 
 from __future__ import annotations
 

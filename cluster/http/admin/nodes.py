@@ -124,7 +124,6 @@ async def remove_node(service: Service, request: Request, args: t.RemoveNode) ->
 
 @handler
 async def transfer_leadership(service: Service, request: Request, args: t.TransferLeadership) -> t.Done:
-    """Ask Raft to make another node the leader."""
     await _change_membership(
         service.consensus.transfer_leadership(args.to, deadline_seconds=service.settings.membership_seconds)
     )

@@ -200,7 +200,6 @@ async def list_operators(service: Service, request: Request, _: t.ListOperators)
 
 @handler
 async def operators_log(service: Service, request: Request, args: t.OperatorsLog) -> t.OperatorsLogResponse:
-    """Return one page of the latest `limit` audit log entries, newest first."""
     state = service.state
     entries, cursor = paginate(
         service,

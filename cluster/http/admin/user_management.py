@@ -96,7 +96,6 @@ def _user(service: Service, name: str) -> t.UserView:
 
 @handler
 async def show_quotas(service: Service, request: Request, _: t.ShowQuotas) -> t.QuotasResponse:
-    """Return the effective quotas and the registration policy."""
     state = service.state
     quotas = {name: state.quota(name) for name in get_args(Quota)}
     return t.QuotasResponse(quotas=quotas, registration=state.registration)

@@ -1,8 +1,6 @@
 """HTTP handlers that list and show the files of a group and their versions.
 
 Before a read handler runs, the dispatcher has made the local state current and checked that the caller is a member.
-For a write, the command's rule in the state machine checks the permissions. A file's id is the revision of its first
-version. `service.row_rate` limits how many rows a caller may read per second.
 """
 
 from __future__ import annotations

@@ -1,11 +1,8 @@
 """HTTP handlers that read groups, their members, join requests and audit logs.
 
-Changes to groups need no handlers, because the dispatcher proposes those commands directly.
-
 The dispatcher also enforces the role that a route declares, such as admin for the audit log. Only the two
-handlers that non-members may call check visibility themselves. Access keys (credentials of servers) and
-uninvited users of a private cluster see only their own groups. `ListAllGroups` is the route for the cluster's
-operators.
+handlers that non-members may call check visibility themselves. Access keys and uninvited users see only their
+own groups.
 """
 
 from __future__ import annotations
@@ -70,7 +67,6 @@ async def show_group(
 async def show_group_settings(
     service: Service, request: Request, args: t.ShowGroupSettings
 ) -> t.GroupSettingsResponse:
-    """Return the group's settings, with the defaults filled in."""
     return t.GroupSettingsResponse(settings=service.group_settings(args.group))
 
 

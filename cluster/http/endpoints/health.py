@@ -42,7 +42,6 @@ async def ready(service: Service, request: Request, _: t.Ready) -> web.Response:
 
 @handler
 async def metrics(service: Service, request: Request, _: t.Metrics) -> web.Response:
-    """Return the node's counters and the current gauges in the Prometheus text format."""
     collector = _ServiceMetrics(service, await replication_metrics(service))
     return web.Response(
         body=await asyncio.to_thread(service.metrics.render) + generate_latest(collector),

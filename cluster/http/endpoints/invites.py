@@ -1,9 +1,5 @@
 """HTTP handlers that create, list and revoke invites, including access keys.
 
-The client generates an invite's secret and sends only the hash, so the trackers do not see the secret until
-it is redeemed. The invite's grant determines what it gives access to: a group, an account, a new device or a
-new node.
-
 Users manage group invites, access keys and device invites. Operators manage account and tracker invites, and have the
 user name "". The state machine's rules check who may create or revoke an invite, so only the list handler checks that
 itself.
@@ -43,7 +39,6 @@ from trimaran.hints import command_line
 
 @handler
 async def create_invite(service: Service, request: Request, args: t.CreateInvite) -> t.InviteResponse:
-    """Create a group invite, an access key or a device invite for the calling user."""
     user, peer_id = request.user, request.login.peer_id
     grant: AnyGrant
     if isinstance(args.grant, t.DeviceGrantBody):
@@ -60,7 +55,6 @@ async def create_invite(service: Service, request: Request, args: t.CreateInvite
 async def create_cluster_invite(
     service: Service, request: Request, args: t.CreateClusterInvite
 ) -> t.InviteResponse:
-    """Create an account invite or a tracker invite for the calling operator."""
     grant: AnyGrant
     if isinstance(args.grant, t.TrackerGrantBody):
         only_for = args.grant.only_for
@@ -139,7 +133,6 @@ async def revoke_cluster_invite(
 
 
 def _created(service: Service, outcome: Applied) -> t.InviteResponse:
-    """Build the response from the result of a command that created an invite."""
     invite = msgspec.json.decode(outcome.value, type=Invite[AnyGrant])
     makes_accounts = invite.grant.type == "group" and may_invite_new_users(service.state, invite.made_by)
     return t.InviteResponse(

@@ -36,7 +36,6 @@ from state_machine.schema.invites import InvitedNode, TrackerGrant
 
 @handler
 async def enter_group(service: Service, request: Request, args: t.EnterGroup) -> t.GroupEntryResponse:
-    """Redeem a group invite for the logged-in user."""
     secret_hash = hash_secret(args.secret)
     command = EnterGroup(args.group, secret_hash, request.user, service.wall_ms())
     return await _redeem_group_invite(

@@ -2,9 +2,7 @@
 
 A `CopyCounter` does the counting, and is valid only until the next `await`.
 
-The dispatcher has already checked the caller's membership on current state. `service.row_rate` limits the
-rows that a caller reads: `take` charges in advance, and `admit` followed by `charge_after` charges afterwards. A
-response's `era` is the group's `restored_floor`, which changes when the cluster is restored from a backup.
+The dispatcher has already checked the caller's membership on current state.
 """
 
 from __future__ import annotations
@@ -37,7 +35,6 @@ ASSIGNMENT_ROWS_MAX: Final = 2_000
 
 @handler
 async def list_copies(service: Service, request: Request, args: t.ListCopies) -> t.CopiesResponse:
-    """Return the copy counts of a version, and one page of the peers that have it."""
     copy_counter, state, name = service.copy_counter(args.group), service.state, args.name
     version = find_version(state, args.group, name, args.version)
     key = swarm_key(args.group, name, version.manifest_id)
@@ -75,7 +72,6 @@ async def show_risk(service: Service, request: Request, args: t.ShowRisk) -> t.R
 async def count_last_copies(
     service: Service, request: Request, args: t.CountLastCopies
 ) -> t.LastCopiesResponse:
-    """Count the data that would be lost with one peer, or with all of the caller's peers."""
     copy_counter, state, group = service.copy_counter(args.group), service.state, args.group
     peers = {args.on} if args.on else set(state.peers_by_user.get(request.user, ()))
     service.row_rate.take(request, len(state.removed_files.rows(group)))

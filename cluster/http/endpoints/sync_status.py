@@ -39,7 +39,6 @@ async def put_sync_report(service: Service, request: Request, args: t.PutSyncRep
 
 @handler
 async def show_rollout(service: Service, request: Request, args: t.ShowRollout) -> t.RolloutResponse:
-    """Summarize which of the syncing devices have a version of a file."""
     state, group, name = service.state, args.group, args.name
     # Version 0 means the current version.
     version = find_version(state, group, name, args.version or None)

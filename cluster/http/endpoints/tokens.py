@@ -1,8 +1,5 @@
 """HTTP handlers for access tokens, their revocations, and the public keys that verify them.
 
-Peers verify tokens without contacting a tracker, so they also fetch the revocations and acknowledge which ones they
-have stored.
-
 For the routes within a group, the dispatcher has just checked the caller's membership on current state.
 `issue_token` relies on that check, so it must not await before it signs.
 """
@@ -29,7 +26,6 @@ from state_machine.state.rows import revocation_key
 
 @handler
 async def issue_token(service: Service, request: Request, args: t.IssueToken) -> t.TokenResponse:
-    """Sign a token for the caller's peer."""
     require_own_peer(service, request, args.peer_id)
     # Check again, because a node that has just started may have learned its clock skew while the request waited.
     service.require_correct_clock()
@@ -113,7 +109,6 @@ async def list_unconfirmed_peers(
 async def acknowledge_revocations(
     service: Service, request: Request, args: t.AcknowledgeRevocations
 ) -> t.Done:
-    """Record that a peer has stored all revocations up to an epoch."""
     peer_id, epoch = args.peer_id, args.epoch
     if epoch > (service.state.acknowledged_epochs.get(peer_id) or 0):
         await service.write_for(request, AcknowledgeRevocations(peer_id, request.user, epoch))

@@ -9,9 +9,6 @@
 The CA sets the subject of every certificate itself; a CSR only proves possession of the key. Only the root CA
 can create operators and nodes: `authenticated_operator` and `node_key_fingerprint` reject certificates that a peer CA signed.
 
-`tracker init` creates the CA, `NodeAuthority` uses it in a running node, and `CertificateRenewal` renews the
-node's certificates.
-
 This module only proves who holds a certificate. Whether that key is still a Raft member or an unrevoked operator is
 replicated state, which the caller must check.
 """
@@ -64,7 +61,6 @@ class ClusterAuthority(CertificateAuthority):
 
     @classmethod
     def make(cls, cluster_id: str, *, now: datetime | None = None) -> ClusterAuthority:
-        """Create a self-signed CA with a new key."""
         key = certificates.new_key()
         begin = now or utc_now()
         root = root_certificate(
@@ -153,7 +149,6 @@ class ClusterAuthority(CertificateAuthority):
         return certificate_to_pem(issued) + self.chain_pem
 
     def issue_operator(self, request_pem: str, name: str, *, now: datetime | None = None) -> str:
-        """Return an operator's client certificate chain in PEM."""
         issued = self.issue(
             certificates.verify_csr(request_pem),
             f"Trimaran operator {name}",
@@ -165,7 +160,6 @@ class ClusterAuthority(CertificateAuthority):
         return certificate_to_pem(issued) + self.chain_pem
 
     def issue_peer_authority(self, request_pem: str, node_id: str, *, now: datetime | None = None) -> str:
-        """Return the certificate chain of a node's intermediate CA for peers, in PEM."""
         issued = self.issue(
             certificates.verify_csr(request_pem),
             f"Trimaran peers at {node_id}",
@@ -214,7 +208,6 @@ def issued_by(certificate: x509.Certificate, authority: x509.Certificate) -> boo
 
 
 def authenticated_operator(connection: SSLInfo | None, *authorities: x509.Certificate) -> Operator | None:
-    """Return the operator that the client certificate identifies, or None."""
     return _certified(connection, authorities, OPERATOR_URI)
 
 

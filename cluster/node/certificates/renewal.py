@@ -90,7 +90,6 @@ class CertificateRenewal:
         self._warned_at: datetime | None = None
 
     async def run(self) -> None:
-        """Run `check` every `CHECK_SECONDS` until cancelled."""
         while True:
             await self.check()
             await asyncio.sleep(CHECK_SECONDS)

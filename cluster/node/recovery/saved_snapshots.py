@@ -1,7 +1,5 @@
 """Cluster backups: saving a snapshot file, finding the newest, and pruning old ones.
 
-Used by `trimaran cluster snapshot` and `trimaran tracker restore`.
-
 A snapshot holds the trackers' replicated metadata (users, groups and file lists), not the shared files. Revisions are
 comparable only within one cluster.
 """

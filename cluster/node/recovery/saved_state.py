@@ -73,7 +73,6 @@ class SavedState:
     damage: str = ""  # A description of anything that could not be read or applied.
 
     def summary(self) -> dict[str, object]:
-        """Describe the state for JSON output."""
         rows = table_row_counts(self.machine.state)
         return {
             "cluster_id": self.cluster_id,
@@ -91,7 +90,6 @@ class SavedState:
 
 
 def snapshot_summary(path: Path, description: SnapshotDescription, state: SavedState) -> dict[str, object]:
-    """Describe a snapshot file and its state for JSON output."""
     return state.summary() | {
         "path": str(path),
         "size_bytes": path.stat().st_size,

@@ -1,13 +1,9 @@
 """Lifecycle and quotas of the peers that log in with an access key, such as the servers of a fleet.
 
-The HTTP handlers use `KeyPeers` to bind such peers and to rate-limit their writes. On the leader, `Service`
-periodically expires the leases of revoked keys and deletes the peers that have been offline for too long.
-
 The login certificate of such a peer proves that it had the key. The certificate stays valid after the peer was
 deleted, so the peer is simply bound again on its next request.
 
-`user` is the generated name under which a key acts, and its *creator* is the admin who made it. To *bind* a peer is
-to add its row to the replicated state. All methods run on the event loop.
+To *bind* a peer is to add its row to the replicated state. All methods run on the event loop.
 """
 
 from __future__ import annotations
@@ -91,7 +87,6 @@ class KeyPeers:
         return self._wall_ms() < self._throttled_at_ms.get(peer_id, 0) + _THROTTLED_MS
 
     def prune_throttled(self) -> None:
-        """Forget the rejections that are too old to count."""
         self._throttled_at_ms = {
             peer_id: at_ms for peer_id, at_ms in self._throttled_at_ms.items() if self.is_throttled(peer_id)
         }

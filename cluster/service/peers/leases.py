@@ -7,10 +7,8 @@ have timed out (`Expiry`). The proposal includes the counter, so it has no effec
 in the meantime.
 
 A new leader restarts all timers, so a failover never expires a lease early. Wall clocks are not used.
-`Service` calls `Renewals.renew` and `Expiry.expire_due` every few seconds.
 
-The counter is the revision of the latest renewal, so a value never repeats, even across leases. `propose`
-writes a command to the Raft log, and returns False if it was not confirmed.
+`propose` writes a command to the Raft log, and returns False if it was not confirmed.
 """
 
 from __future__ import annotations

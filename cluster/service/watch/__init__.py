@@ -1,4 +1,1 @@
-"""The watch API, modelled on etcd's: streams of state changes that can resume from a revision.
-
-`WatchHub` is the entry point.
-"""
+"""The watch API, modelled on etcd's: streams of state changes that can resume from a revision."""

@@ -1,8 +1,6 @@
 """Encodes watch events as server-sent events (SSE) for `WatchHub`.
 
-A `Change` has the events of one revision. The revision is the SSE id, from which a client resumes. A *watcher* is one
-open stream, with the path prefixes that it subscribed to and a `View` of its user's permissions. *Revocations* are
-the events that take access away. A lagging watcher gets them early, and then again in order.
+The revision of a `Change` is the SSE id, from which a client resumes.
 """
 
 from __future__ import annotations

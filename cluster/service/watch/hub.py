@@ -260,7 +260,6 @@ class WatchHub:
             watcher.sink.abort()
 
     def remove_closed(self) -> None:
-        """Remove the watchers whose connections are closed."""
         for watcher in [watcher for watcher in self._watchers if watcher.sink.is_closed()]:
             self.remove(watcher)
             watcher.sink.end()
@@ -326,7 +325,6 @@ class WatchHub:
                 self.end_stream(watcher, "login-ended")
 
     def end_all_streams(self, reason: CloseReason) -> None:
-        """End every stream, and tell its client why."""
         for watcher in list(self._watchers):
             self.end_stream(watcher, reason)
 

@@ -2,10 +2,7 @@
 
 Peers that download a file and leave keep its swarm small, so every arrival would be broadcast to all members.
 A member could cause this on purpose. Dropping an event only delays a waiting download, because downloads also
-poll the tracker.
-
-The hub streams events to the members of a group. `swarm.changed` announces a new source for one version, and
-`swarms.changed` a peer that offers many files at once. The limits are local to this node.
+poll the tracker. The limits are local to this node.
 """
 
 from __future__ import annotations

@@ -46,7 +46,6 @@ def mark_name_used(state: State, group: str, name: str) -> None:
 
 
 def mark_name_unused(state: State, group: str, name: str, number: int) -> None:
-    """Remember the last version number of a name that is no longer in use."""
     state.last_numbers.put(group, name, number)
     remembered = state.last_numbers.rows(group)
     if len(remembered) <= limits.FREE_NAMES_PER_GROUP_MAX:

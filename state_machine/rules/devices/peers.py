@@ -137,7 +137,6 @@ def remove_peer(state: State, command: RemovePeer, draft: Draft) -> None:
 
 
 def _remove_with_clones(state: State, draft: Draft, peer_id: str, command: RemovePeer) -> None:
-    """Remove a peer and, recursively, its clones."""
     peer = _remove_and_reparent(state, draft, peer_id)
     for clone_id, clone in state.user_peers(peer.user).items():
         if clone.copy_of != peer_id:

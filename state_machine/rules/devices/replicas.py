@@ -176,7 +176,6 @@ def _rows_of_history(state: State, group: str, name: str, replica_count: int) ->
 
 
 def require_own_peer(state: State, peer_id: str, user: str) -> None:
-    """Raise `RuleError` unless the peer is bound to the user."""
     if (peer := state.peers.get(peer_id)) is None or peer.user != user:
         raise RuleError(Error.NOT_YOUR_PEER, user=user, peer_id=peer_id)
 
