@@ -106,7 +106,11 @@ export function SelectionDialog({ folder, files, onClose }) {
       add: before.filter((path) => !deselected.includes(path)),
       remove: deselected.filter((path) => !before.includes(path)),
     });
-    showToast(unpublished.length ? `Unpublished files stay in ${formatList(kept)}.` : "The selection is saved.");
+    showToast(
+      unpublished.length
+        ? `Unpublished files stay in ${formatList(unpublished)}.`
+        : "The selection is saved.",
+    );
     onClose();
   };
   return html`<${Dialog} title="Choose the files on this device" onClose=${onClose}>

@@ -96,6 +96,16 @@ async def test_select_pause_and_resolve_conflicts(
     assert (bens / "brief.md").read_text() == (bens / "notes.txt").read_text() == "by Ana"
     assert names(anas / "photos") == {"cover.jpg"}
 
+    # Deselecting spares what only this device has, and says so.
+    await click(page, "Pause")
+    await page.get_by_text("Paused", exact=True).wait_for()
+    write(bens, {"raw video/draft.mov": "unpublished"})
+    await click(page, "Choose files…")
+    await dialog.get_by_role("checkbox", name="raw video").uncheck()
+    await click(page, "Apply")
+    await page.get_by_text("Unpublished files stay in").wait_for()
+    assert (bens / "raw video/draft.mov").exists()
+
 
 async def test_answer_questions_and_change_files(
     devices: Devices, browser: Browser, home_folder: Path
