@@ -27,12 +27,12 @@ DEFECTS = {
     "chunks are not hashed again": (
         Staging,
         "_rehash",
-        lambda _, __, chunks, ___: bytearray(len(chunks)),
+        lambda staging, entry, _: bytearray(len(staging._chunks(entry))),
     ),
     "all chunks are fetched again": (
         Staging,
         "_rehash",
-        lambda _, __, chunks, ___: bytearray([1] * len(chunks)),
+        lambda staging, entry, _: bytearray([1] * len(staging._chunks(entry))),
     ),
     "nothing is synced": (Staging, "sync", lambda _: None),
     "the cache is trusted after a failed sync": (UnreliableDisk, "_drop_cache", lambda *_: None),
