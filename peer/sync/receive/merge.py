@@ -151,7 +151,8 @@ class Merger:
                 conflict_label=conflict_label(copy.user, time.time()),
             )
             blocked = guards.skipped_paths(job, wanted, rows)
-            blocked |= self._follow_moves(job, rows, wanted, blocked)
+            moved = self._follow_moves(job, rows, wanted, blocked)
+            blocked |= moved
             if job.is_two_way:
                 unmoved = job.live.local.observation.changes.keys() - blocked
                 job.followed += drop_superseded_files(store.index, copy, rows, wanted, look, unmoved)
@@ -162,6 +163,11 @@ class Merger:
                 plan = plan_with(blocked=blocked | protected)
                 # The plan does not report a local change that it cannot revert.
                 plan.issues |= obstacles
+        if moved:
+            # What both sides have removed does not wait for the move. If its row stayed, and the group put the file
+            # back, this device would publish a deletion.
+            removed = (rows.keys() - wanted.keys()) & job.live.local.deleted_paths
+            plan.deleted_rows += sorted(path for path in removed if covering_path(path, moved))
         return plan
 
     def _subtrees_to_plan(self, job: UpdateJob, manifest: Manifest) -> set[str] | None:

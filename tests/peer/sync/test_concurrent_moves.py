@@ -177,3 +177,31 @@ async def test_a_move_carries_the_entries_that_the_mover_lacks(
     (bens / "drafts").rename(bens / "final")
     await arrives(bens / "final/film", "film")  # The pattern does not match its new path.
     assert await ana.file_paths("boats/work") == ["final/film", "final/text"]
+
+
+async def test_a_file_survives_if_the_group_makes_and_undoes_an_unpublished_move(
+    devices: Devices, tmp_path: Path
+) -> None:
+    ana, ben = await devices.add("ana"), await devices.add("ben")
+    anas, bens = write(tmp_path / "anas", {"old/plan": "plan", "old/notes": "notes"}), tmp_path / "bens"
+    await ana.sync.add("boats/work", anas)
+    await ben.sync.add("boats/work", bens)
+    await ben.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
+    await ben.stop()
+    for folder in (anas, bens):
+        (folder / "old").rename(folder / "new")
+    await until_version(ana, 2)
+    write(anas, {"old/notes": "other notes", "step": "1"})
+    await until_version(ana, 3)
+
+    # Ben receives two versions before his own move has settled.
+    await ben.start(timings=fast(settle_seconds=600))
+    await arrives(bens / "step", "1")
+    (anas / "new/plan").rename(anas / "old/plan")
+    write(anas, step="22")
+    await arrives(bens / "step", "22")
+    await ben.restart(timings=fast())
+    write(bens, step="333")
+    await arrives(anas / "step", "333")
+    await ben.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
+    assert b"plan" in read(bens).values()
