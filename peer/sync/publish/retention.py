@@ -23,6 +23,10 @@ CHANGED_PAGES_MAX: Final = 32
 CHANGED_PATHS_MAX: Final = 1_000
 
 
+class _MissingManifestError(Exception):
+    """A manifest has not arrived yet. Unlike a result, an exception is not cached."""
+
+
 class Retention:
     """Compares consecutive versions, with an LRU cache. `load` returns a saved manifest by its id, or None."""
 
@@ -38,7 +42,10 @@ class Retention:
         superseded: set[int] = set()  # The paths whose state is no longer needed.
         redundant = []
         for version, previous in pairwise(reversed(history)):
-            changes = self._changes(previous.manifest_id, version.manifest_id)
+            try:
+                changes = self._changes(previous.manifest_id, version.manifest_id)
+            except _MissingManifestError:
+                changes = None
             if changes is None or not version.continues(previous):
                 superseded.clear()  # This version may have deleted any file.
                 continue
@@ -53,9 +60,11 @@ class Retention:
         return tuple(redundant)
 
     def _compare(self, old_id: str, new_id: str) -> tuple[Sequence[int], Sequence[int]] | None:
-        """Return the hashes of the written and of the deleted paths, or None if they are unknown or too many."""
+        """Return the hashes of the written and of the deleted paths, or None if they are too many."""
         old, new = self._load(old_id), self._load(new_id)
-        if not old or not new or len(old.pages_not_in(new) + new.pages_not_in(old)) > CHANGED_PAGES_MAX:
+        if not old or not new:
+            raise _MissingManifestError
+        if len(old.pages_not_in(new) + new.pages_not_in(old)) > CHANGED_PAGES_MAX:
             return None
         before, after = old.entries_not_in(new), new.entries_not_in(old)
         if len(before | after) > CHANGED_PATHS_MAX:

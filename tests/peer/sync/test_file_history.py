@@ -72,6 +72,16 @@ def test_pruning_all_redundant_versions_keeps_the_promised_states(
         assert all(kept.issuperset(pair) for pair in deletions[-STATES_RETAINED:])
 
 
+def test_a_version_becomes_redundant_when_its_manifest_arrives() -> None:
+    manifests = [Manifest.of("folder", [FileEntry("a", 1, stamp.to_bytes(32))]) for stamp in range(10)]
+    history = [listed(manifest, stamp) for stamp, manifest in enumerate(manifests)]
+    saved: dict[str, Manifest] = {}
+    retention = Retention(saved.get)
+    assert not retention.redundant_stamps(history)
+    saved.update((manifest.id, manifest) for manifest in manifests)
+    assert retention.redundant_stamps(history)
+
+
 async def summaries(device: Device, shared: str) -> list[tuple[int, str]]:
     return [(change.version, change.summary) for change in (await device.history(shared)).changes]
 
