@@ -166,9 +166,9 @@ class SharePublisher:
         was_source, copy.is_source = copy.is_source, True
         try:
             version = await self._sender.send_version(live, manifest, pending)
-        except TrimaranError as error:
+        except (TrimaranError, OSError) as error:
             copy.is_source = was_source or copy.pending is not None
-            is_name_taken = error.code == "conflict" and not parent_id
+            is_name_taken = isinstance(error, TrimaranError) and error.code == "conflict" and not parent_id
             if (
                 is_name_taken
                 and head is not None

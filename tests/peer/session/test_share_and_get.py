@@ -9,13 +9,15 @@ import resource
 import sys
 import threading
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from aiohttp import web
 
 from peer.sharing.listener import DESCRIPTORS
+from peer.storage.store import Store
 from peer.sync.scan.comparison import Comparison
-from testkit.files import random_file
+from testkit.files import random_file, write
 from testkit.peers.devices import Devices, fails, fast
 from testkit.waiting import eventually, until
 from trimaran.client import Client
@@ -329,6 +331,18 @@ async def test_a_failed_unshare_keeps_the_share_listed(
     assert [row.state for row in await ada.transfers.list()] == [State.COMPLETE]
     await ada.unshare("boats/hull.bin", force=True)
     assert await devices.request_manifest(ada, shared.manifest_id) is None
+
+
+async def test_a_download_does_not_become_a_source_through_a_failed_share(
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ada, ben = await devices.add("ada"), await devices.add("ben")
+    await devices.promote("ben")
+    await ada.share(write(tmp_path / "anas/work", notes="first"))
+    await ben.get("boats/work", tmp_path / "bens")
+    monkeypatch.setattr(Store, "save_manifest", Mock(side_effect=OSError(errno.ENOSPC, "No space left")))
+    await fails("no-space", ben.share(write(tmp_path / "bens/work", notes="second"), replace=True))
+    assert [row.is_source for row in await ben.transfers.list()] == [False]
 
 
 async def test_unshare_withdraws_the_peer_and_keeps_the_file(devices: Devices, tmp_path: Path) -> None:
