@@ -46,6 +46,7 @@ class Timings(FrozenStruct):
     stall_seconds: float = 2.0  # A download without progress and without a source then frees its slot.
     turn_seconds: float = 60.0  # A slow download then frees its slot, and continues beside the next one.
     unavailable_seconds: float = 3.0  # A download then places the files that are complete.
+    conflict_seconds: float = 6.0  # An edit then stops waiting for the group's file that it conflicts with.
     superseded_seconds: float = 5.0  # A mirror's download or a stalled `get` then yields to a newer version.
     give_up_seconds: float = 60.0  # A `get` or a read fails after this long without progress and peers.
     restore_wait_seconds: float = 5.0  # How long `restore` waits for a device to offer the content.

@@ -107,7 +107,9 @@ class SyncEngine:
         capturer = Capturer(store, history, file_threads, tasks)
         hashing = Hashing(store, capturer, file_threads)
         sender = VersionSender(agent, store, offers, copies, scanner)
-        publisher = ChangePublisher(store, downloads, copies, scanner, top_level, capturer, hashing, sender)
+        publisher = ChangePublisher(
+            store, downloads, copies, scanner, top_level, capturer, hashing, sender, agent.timings
+        )
         divergent = DivergentVersions(store, downloads, copies, sender)
         guard = ReplaceGuard(agent, store, offers, fetcher, copies)
         spool = SpooledFiles(store, trash, copies, renames)

@@ -1,7 +1,7 @@
-"""Builds the next version of a share from its head and the local changes. This module does no I/O.
+"""Builds the next version of a share from a working copy's base and its local changes. This module does no I/O.
 
-Publishing is a rebase: the changes that were made against a working copy's index rows are applied to the
-head. The rows are the merge base, and they advance per path. `peer.storage.plan` handles the opposite
+Publishing is a rebase: the changes that were made against a working copy's index rows are applied to its
+base. The rows are the merge base, and they advance per path. `peer.storage.plan` handles the opposite
 direction.
 
 All paths start with the name of the working copy, as in the index.
@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping
-from typing import Final, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
 from msgspec.structs import replace
 
@@ -86,19 +86,26 @@ def apply_changes(
     return tree, updates
 
 
+class Delays(NamedTuple):
+    """What has kept local writes from being published."""
+
+    unavailable_content: Container[bytes]  # No online device is sending these files.
+    overdue_paths: Container[str]  # These writes have waited for `Timings.conflict_seconds`.
+
+
 def displace_files(
     base: dict[str, TargetEntry],
     rows: dict[str, Row],
     changes: Mapping[str, Row | None],
-    unavailable: Container[bytes],
+    delays: Delays,
     parent: Manifest,
     label_of: Callable[[int], str],
 ) -> set[str]:
-    """Rename the files of `base` that conflict with a local write, if their content is `unavailable`.
+    """Rename the files of `base` that conflict with a local write, if the write cannot wait for them.
 
-    The group's file normally keeps the name when it arrives. If no online device has it, the local write would wait
-    for an absent one, so the group's file becomes the conflict copy instead. A share that is a single file has no room
-    for that.
+    The group's file normally keeps the name when it arrives. If it is unavailable or takes too long, it becomes the
+    conflict copy instead. A local file that was never synced may be stale, so it waits however slow the transfer is.
+    A share that is a single file has no room for a conflict copy.
 
     `base` and `rows` are changed in place, so that `apply_changes` takes the write for a new file. `label_of` returns
     the conflict label for a stamp. Return the paths of the conflict copies.
@@ -112,12 +119,9 @@ def displace_files(
     copies = set()
     for path in sorted(with_ancestors(written)):
         file = base.get(path)
-        if (
-            file
-            and file.content in unavailable
-            and parent_of(path)
-            and not has_same_content(rows.get(path), file)
-        ):
+        if not (file and file.is_file and parent_of(path)) or has_same_content(rows.get(path), file):
+            continue
+        if file.content in delays.unavailable_content or (path in rows and path in delays.overdue_paths):
             copy = _free_conflict_path(path, label_of(file.stamp), base, parent)
             base[copy] = replace(base.pop(path), source_stamp=file.stamp)
             rows.pop(path, None)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Container, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 
 from cluster.api.device import device_name
@@ -13,6 +13,7 @@ from peer.download.downloads import Downloads
 from peer.home.records import FolderConfig, PendingPublish, WorkingCopy
 from peer.manifest import BusyPath, Manifest
 from peer.paths import conflict_label, outermost_paths, path_in_share
+from peer.settings import Timings
 from peer.storage.plan import Selector, target_entries
 from peer.storage.store import Store
 from peer.sync.follow_moves import local_moves
@@ -44,6 +45,7 @@ class ChangePublisher:
     _capturer: Capturer
     _hashing: Hashing
     _sender: VersionSender
+    _timings: Timings
 
     async def publish(self, live: LiveCopy, situation: Situation, step: Publish) -> None:
         """Publish the base plus the settled local changes.
@@ -72,8 +74,12 @@ class ChangePublisher:
             parent = await self._downloads.manifest_of(base)
             lineage = next_lineage(situation.view.era, head.lineage, [base.lineage])
         busy = _busy_paths(live, folder, parent)
+        delays = next_version.Delays(
+            unavailable_content=live.unavailable_content,
+            overdue_paths=live.local.left_out_before(time.monotonic() - self._timings.conflict_seconds),
+        )
         manifest, updates, carried = await asyncio.to_thread(
-            self._build, situation, live.unavailable_content, parent, changes, busy, lineage
+            self._build, situation, delays, parent, changes, busy, lineage
         )
         if manifest is None:
             # The content is unchanged, but the rows may have new signatures.
@@ -100,6 +106,7 @@ class ChangePublisher:
             self._capturer.capture_later(copy, written, version.version)
             log.info("published %s@%d", copy.label, version.version)
         live.local.restart_timeouts(updates, time.monotonic())
+        live.local.note_left_out(changes.keys() - updates.keys(), time.monotonic())
         await self._scanner.scan(live, live.local.forget_published(updates))
 
     def _without_moves(self, copy: WorkingCopy, updates: RowUpdates) -> RowUpdates:
@@ -111,7 +118,7 @@ class ChangePublisher:
     def _build(
         self,
         situation: Situation,
-        unavailable: Container[bytes],
+        delays: next_version.Delays,
         parent: Manifest | None,
         changes: RowUpdates,
         busy: Sequence[BusyPath],
@@ -135,7 +142,7 @@ class ChangePublisher:
             return author_label(situation.version_that_wrote(stamp))
 
         if parent is not None:
-            carried = next_version.displace_files(tree, rows, changes, unavailable, parent, label_of)
+            carried = next_version.displace_files(tree, rows, changes, delays, parent, label_of)
         after, updates = next_version.apply_changes(tree, rows, changes)
         if moves and parent is not None:
             label, selector = conflict_label(copy.user, time.time()), Selector(folder.selection)

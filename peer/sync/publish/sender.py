@@ -55,7 +55,7 @@ class VersionSender:
         self._retention = Retention(self._store.manifest)
 
     async def send_version(self, live: LiveCopy, manifest: Manifest, pending: PendingPublish) -> t.FileView:
-        """Save `pending`, and publish it. It stays saved after any `TrimaranError` but a rejection."""
+        """Save `pending`, and publish it. It stays saved unless the outcome is known."""
         copy = live.copy
         await asyncio.to_thread(self._store.save_manifest, manifest)
         history = live.view.history(copy.share_id) or ()

@@ -58,6 +58,7 @@ class _Timing(Struct):
 
     since: float
     stable_since: float
+    left_out_since: float = math.inf  # When a publish first left it out because of a conflict.
 
 
 @dataclass
@@ -189,7 +190,15 @@ class LocalState:
     def restart_timeouts(self, paths: Collection[str], now: float) -> None:
         """Publish these overdue paths again only after another timeout."""
         for path in self._timings.keys() & paths:
-            self._timings[path].since = now
+            self._timings[path].since, self._timings[path].left_out_since = now, math.inf
+
+    def note_left_out(self, paths: Collection[str], now: float) -> None:
+        for path in self._timings.keys() & paths:
+            self._timings[path].left_out_since = min(self._timings[path].left_out_since, now)
+
+    def left_out_before(self, moment: float) -> set[str]:
+        """Return the changed paths that every publish has left out since before this monotonic time."""
+        return {path for path, timing in self._timings.items() if timing.left_out_since < moment}
 
     def assume_settled(self, now: float, settle_seconds: float) -> None:
         """Treat the known changes as settled, because the user has just asked to publish them."""

@@ -161,6 +161,19 @@ async def test_an_edit_does_not_wait_for_the_conflicting_file_of_an_absent_devic
     assert conflict_copy.name.startswith(f"{awaited}.conflict-cy-") and conflict_copy.read_bytes() == video
 
 
+@pytest.mark.parametrize("obstacle", ["slow link", "quota"])
+async def test_an_edit_does_not_wait_long_for_a_conflicting_file(team: Team, obstacle: str) -> None:
+    await team.ben.restart(timings=fast(conflict_seconds=0.5))
+    if obstacle == "quota":
+        await team.ben.sync.add("boats/work", team.bens, quota_bytes=4 * MIB)
+    await team.ana.limit(upload=SLOW_BYTES_PER_SECOND)
+    write(team.anas, doc1=(video := os.urandom(VIDEO_BYTES)), note="by ana")
+    await arrives(team.bens / "note", "by ana")
+    write(team.bens, doc1="by ben")
+    await arrives(team.anas / "doc1", "by ben")
+    await until(lambda: [path.read_bytes() for path in team.anas.glob("doc1.conflict-ana-*")] == [video])
+
+
 async def test_the_files_of_a_withdrawn_base_are_served_again_during_an_interrupted_update(
     team: Team, devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
