@@ -21,6 +21,7 @@ from .loop import LOOP, Process, current_process, patch
 PORT: Final = 7000  # Each host has one listener.
 _SEGMENT_BYTES: Final = 64 << 10
 _BYTES_PER_SECOND: Final = 400_000  # Of each connection.
+_TIMED_BYTES: Final = 8 << 10  # A transfer takes time only for whole multiples of this.
 _LATENCY_SECONDS: Final = 0.02
 _DELAY_SECONDS_MAX: Final = 20.0  # A delayed request can arrive after its sender has given up.
 _UNREACHABLE_SECONDS: Final = 3.0
@@ -57,7 +58,8 @@ class Endpoint(asyncio.Transport):
 
     def _send(self, segment: bytes) -> None:
         start = max(self._last_arrival, LOOP.now + random.random() * _LATENCY_SECONDS)
-        self._last_arrival = start + len(segment) / _BYTES_PER_SECOND
+        # ECDSA signatures have a random length, which must not change the order of events.
+        self._last_arrival = start + (len(segment) - len(segment) % _TIMED_BYTES) / _BYTES_PER_SECOND
         LOOP.call_at(self._last_arrival, self.remote._receive, segment, context=self.remote.process.context)
 
     def _receive(self, segment: bytes) -> None:
