@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
+from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final, TypeAlias
 
@@ -58,6 +59,9 @@ class Oracle:
         self._own: dict[str, Entry | None] = {}  # The files with a single writer, as that user left them.
         self._reverted_paths: set[str] = set()
         self._restores: list[tuple[t.FileView, Tree]] = []
+        self._rivals_of_restores: set[int] = (
+            set()
+        )  # The files whose names a concurrent restore gave to directories.
         self.withdrawn: set[int] = set()
 
     # --- Actions of users ---
@@ -85,6 +89,7 @@ class Oracle:
         for version, tree in self._restores:
             if base is None or not base.includes(version):
                 self._rewritten |= removed.items() & tree.items()
+                self._note_rivals_of_restore(tree, added.items())
         for path in differing_paths(before, after):
             if before.get(path, DIRECTORY) != DIRECTORY:
                 self._removed[path, before[path]].add(device.name)
@@ -107,6 +112,14 @@ class Oracle:
         # A user's own change of mode may be merged with the restored content.
         files = ((path, Entry(entry.edit, mode)) for path, entry in tree.items() for mode in (False, True))
         self._rewritten.update(placed for placed in files if self._removed[placed])
+        self._note_rivals_of_restore(
+            tree, [placed for placed in self._existed if placed[1].edit in self._live]
+        )
+
+    def _note_rivals_of_restore(self, tree: Tree, concurrent: Iterable[Placed]) -> None:
+        self._rivals_of_restores.update(
+            entry.edit for path, entry in concurrent if tree.get(path) == DIRECTORY
+        )
 
     def withdrew(self, tree: Tree, listed: list[Tree]) -> None:
         """Record the withdrawal of a version. `listed` has the trees of the remaining versions."""
@@ -204,6 +217,8 @@ class Oracle:
         """Whether a file is a conflict copy, although no write to its original path was concurrent with it."""
         original = conflict_original_path(path)
         if original is None or entry == DIRECTORY or self._writes[path, entry]:
+            return False
+        if entry.edit in self._rivals_of_restores:
             return False
         names = {original}
         # An edit follows a concurrent rename, so it competes with the writes to either name.
