@@ -43,6 +43,13 @@ class Side(NamedTuple):
         """Whether this side includes the stamp of an entry of `other`. Stamp 0 stands for the first version."""
         return (stamp or other.lineage.ranges[0][0]) in self.lineage
 
+    def as_folder(self, share_name: str) -> Side:
+        """Return this version as a folder. If the share is a single file, the folder has a conflict copy of it."""
+        if self.manifest.kind == "folder":
+            return self
+        entry = replace(self.manifest.files[0], path=next(conflict_copy_paths(share_name, self.label)))
+        return self._replace(manifest=Manifest.of("folder", [entry]))
+
 
 Survivors: TypeAlias = dict[str, list[tuple[Entry, Side]]]  # The result of `surviving_entries`, by path.
 

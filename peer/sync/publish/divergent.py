@@ -53,9 +53,8 @@ class DivergentVersions:
         if is_lost and (step.ours not in situation.held or skips_withdrawal):
             await asyncio.to_thread(reject_withdrawn_files, self._store.index, copy)
         has_conflict = False
-        if head is not None and ours.manifest.kind != theirs.manifest.kind:
-            manifest = ours.manifest if ours.manifest.kind == head.kind else theirs.manifest
-        elif ours.manifest.kind == "folder":
+        if "folder" in (ours.manifest.kind, theirs.manifest.kind):
+            ours, theirs = ours.as_folder(copy.name), theirs.as_folder(copy.name)
             manifest = await asyncio.to_thread(
                 shareable, copy, lambda: merge_folders(ours, theirs, lineage.stamp)
             )

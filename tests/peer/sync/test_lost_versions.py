@@ -270,6 +270,25 @@ async def test_divergent_edits_of_a_single_file_are_both_kept(devices: Devices) 
     assert sorted(read(directory_of(ana)).values()) == [b"ana's", b"ben's"]
 
 
+async def test_a_file_that_replaces_a_folder_is_merged_with_a_divergent_edit(devices: Devices) -> None:
+    ana, ben = await devices.add("ana"), await devices.add("ben")
+    await devices.promote("ben")
+    await ana.sync.add("boats", write(directory_of(ana), {"notes/plan": "monday", "notes/budget": "100"}))
+    await ben.sync.add("boats", directory_of(ben))
+    await until_current(ana, ben)
+    await ben.stop()
+    await edit(ana, **{"notes/plan": "tuesday"})
+    await ana.stop()
+    shutil.rmtree(directory_of(ben) / "notes")
+    write(directory_of(ben), notes="a file")
+    await ben.start()
+    await eventually(lambda: ben.log(SHARE), lambda versions: len(versions) == 3)
+    await ana.start()
+    await eventually(lambda: ben.log(SHARE), lambda versions: len(versions) > 3)
+    await until_current(ana, ben)
+    assert sorted(read(directory_of(ana)).values()) == [b"a file", b"tuesday"]
+
+
 @pytest.mark.parametrize("why", ["seen", "withdrawn"])
 async def test_a_restore_undoes_a_version_that_was_seen_or_withdrawn(
     devices: Devices, ana: Device, why: str
