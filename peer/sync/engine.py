@@ -108,7 +108,7 @@ class SyncEngine:
         hashing = Hashing(store, capturer, file_threads)
         sender = VersionSender(agent, store, offers, copies, scanner)
         publisher = ChangePublisher(
-            store, downloads, copies, scanner, top_level, capturer, hashing, sender, agent.timings
+            store, downloads, copies, scanner, top_level, deletions, capturer, hashing, sender, agent.timings
         )
         divergent = DivergentVersions(store, downloads, copies, sender)
         guard = ReplaceGuard(agent, store, offers, fetcher, copies)

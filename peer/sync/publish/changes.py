@@ -26,6 +26,7 @@ from peer.sync.publish.hashing import Hashing, build_manifest, shareable
 from peer.sync.publish.sender import VersionSender
 from peer.sync.scan.scanner import Scanner
 from peer.sync.state.copies import LiveCopy, WorkingCopies
+from peer.sync.top_level.deletion import Deletions
 from peer.sync.top_level.discovery import TopLevel
 from peer.tracker.group_view import position_of
 from state_machine.schema.lineage import Lineage, next_lineage
@@ -42,6 +43,7 @@ class ChangePublisher:
     _copies: WorkingCopies
     _scanner: Scanner
     _top_level: TopLevel
+    _deletions: Deletions
     _capturer: Capturer
     _hashing: Hashing
     _sender: VersionSender
@@ -81,6 +83,10 @@ class ChangePublisher:
         manifest, updates, carried = await asyncio.to_thread(
             self._build, situation, delays, parent, changes, busy, lineage
         )
+        # Only its owner may change the kind of a share. Any member may delete it, and the new entry then becomes another.
+        is_replaced = manifest and head and manifest.kind != head.kind and self._copies.is_plain_entry(live)
+        if is_replaced and head and await self._deletions.try_remove(live, situation, head):
+            return
         if manifest is None:
             # The content is unchanged, but the rows may have new signatures.
             if updates:

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from cluster.api import types as t
 from cluster.api.tasks import finish_in_thread
 from peer.errors import translated_errors
-from peer.home.records import FolderConfig, GroupKey
+from peer.home.records import FolderConfig, GroupKey, WorkingCopy
 from peer.sharing.offers import Offers
 from peer.storage.atomic import Tree
 from peer.storage.index import ContentScope, TrashRow
@@ -59,22 +59,27 @@ class Deletions:
         copy, head = live.copy, situation.head
         assert head is not None
         await self._scanner.scan(live)
-        if live.local.disk.presence is not Presence.DELETED:
+        if live.local.disk.presence is not Presence.DELETED or await self.try_remove(live, situation, head):
             return
-        await self._agent.views.wait_for_histories(copy.group, [copy.share_id])
-        has_seen_all = situation.history is not None and all(map(head.includes, situation.history))
-        has_seen_name = copy.top == head.name or copy.is_renamed_locally
-        if has_seen_name and has_version(copy, head) and copy.is_whole and has_seen_all:
-            with translated_errors():
-                await self._agent.client.remove_file(copy.group.name, head.name, parent_id=head.version_id)
-            log.info("published the deletion of %s", copy.label)
-        elif has_seen_name and head.kind == "folder":
+        if _has_seen_name(copy, head) and head.kind == "folder":
             # With an empty root, the ordinary merge decides path by path.
             await asyncio.to_thread(Path(copy.path).mkdir)
             await self._scanner.scan(live)
         else:
             await self._copies.discard_download(live)
             await self._copies.forget(live, keeps_offers=True)  # Its folder downloads the share again.
+
+    async def try_remove(self, live: LiveCopy, situation: Situation, head: t.FileView) -> bool:
+        """Delete a share unless it has a name or content that this device has not seen. Return whether it was deleted."""
+        copy = live.copy
+        await self._agent.views.wait_for_histories(copy.group, [copy.share_id])
+        has_seen_all = situation.history is not None and all(map(head.includes, situation.history))
+        if not (has_seen_all and _has_seen_name(copy, head) and has_version(copy, head) and copy.is_whole):
+            return False
+        with translated_errors():
+            await self._agent.client.remove_file(copy.group.name, head.name, parent_id=head.version_id)
+        log.info("published the deletion of %s", copy.label)
+        return True
 
     async def apply_deletion(self, live: LiveCopy, situation: Situation, step: ApplyDeletion) -> None:
         """Move the unchanged files of a deleted share to the trash. Edited and new files become a new share.
@@ -132,6 +137,10 @@ class Deletions:
             trashed = await finish_in_thread(run)
         await self._scanner.scan(live)
         return trashed
+
+
+def _has_seen_name(copy: WorkingCopy, head: t.FileView) -> bool:
+    return copy.top == head.name or copy.is_renamed_locally
 
 
 async def automatic_removals(client: Trackers, group: GroupKey, share_id: int = 0) -> list[t.RemovedView]:

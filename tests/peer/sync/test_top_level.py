@@ -83,6 +83,11 @@ async def test_any_member_deletes_restores_and_renames_an_entry(team: Team) -> N
     await team.converge_on({**ARCHIVE, **TRIP, "bid": "offer"})
 
 
+async def test_any_member_replaces_a_file_with_a_directory_and_the_reverse(team: Team) -> None:
+    shell(team.bens, "rm -r offer trip; mkdir offer; printf draft > offer/draft; printf over > trip")
+    await team.converge_on({**ARCHIVE, "offer/draft": "draft", "trip": "over"})
+
+
 @pytest.mark.parametrize("first", ["edit", "deletion"])
 async def test_an_edit_beats_the_deletion_of_its_share(team: Team, first: str) -> None:
     late, edits = team.ben if first == "edit" else team.ana, {"offer": "edited", "trip/plan": "edited too"}
