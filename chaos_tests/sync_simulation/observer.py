@@ -6,13 +6,14 @@ import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Final
+from typing import Any, Final
 
 from cluster.api import types as t
 from peer.manifest import Manifest
 from peer.manifest_folder import ManifestFolder
 from peer.paths import conflict_original_path
 from peer.sync.exec_hooks import hook_process
+from peer.sync.publish.sender import VersionSender
 from trimaran.reports import SyncFolder, SyncState
 
 from .device import TIMINGS, Device
@@ -42,17 +43,24 @@ class Observer:
         self._deployed: dict[Device, t.FileView] = {}
         self._hook_runs: dict[Path, hook_process.Run] = {}  # By state file.
         self._last_read: dict[Device, Tree] = {}
+        # By version number: the trees before and after each version that its author has not recorded yet.
+        self._unconfirmed: dict[int, tuple[Tree, Tree]] = {}
         self._healed_at = 0.0  # When the faults ended for all devices.
 
     def install(self) -> None:
         """Record every manifest that is saved, and check each hook instead of starting its process."""
-        save = ManifestFolder.save
+        save, record_version = ManifestFolder.save, VersionSender.record_version
 
         def record(folder: ManifestFolder, manifest: Manifest) -> None:
             self._contents.manifests[manifest.id] = manifest
             save(folder, manifest)
 
+        async def confirm(sender: Any, live: Any, version: t.FileView, *others: Any, **options: Any) -> None:
+            await record_version(sender, live, version, *others, **options)
+            self._unconfirmed.pop(version.version, None)
+
         patch(ManifestFolder, save=record)
+        patch(VersionSender, record_version=confirm)
         patch(
             hook_process,
             start=self._run_hook,
@@ -71,10 +79,20 @@ class Observer:
         )
         if any(map(conflict_original_path, tree)):
             self._trace.counts["versions with conflicts"] += 1
-        if not version.is_automatic:
-            self._oracle.reverted(self._contents.in_version(self._tracker.history[-1]), tree)
+        previous = self._contents.in_version(self._tracker.history[-1]) if self._tracker.history else {}
+        if version.is_automatic:
+            self._unconfirmed[version.version] = previous, tree
+        else:
+            self._oracle.reverted(previous, tree)
             self._oracle.restored(version, tree)
         self._oracle.check_version(label, tree)
+
+    def tracker_restored(self) -> None:
+        """Note the lost versions whose authors cannot know that they were accepted, and so publish their changes again."""
+        listed = {version.version for version in self._tracker.history}
+        for number in sorted(self._unconfirmed.keys() - listed):
+            self._trace.event("tracker", "loses an unconfirmed version", f"@{number}")
+            self._oracle.lost_unconfirmed(*self._unconfirmed.pop(number))
 
     def withdrawn(self, version: t.FileView) -> None:
         self._trace.event("tracker", "withdraws", f"@{version.version}")
@@ -215,7 +233,7 @@ class Observer:
         if gone:
             if LOOP.now - self._healed_at < PATIENCE_SECONDS:
                 return f"no device has {gone[0]}"
-            self._trace.event("", "lacks content after a withdrawal", gone[0])
+            self._trace.event("", "lacks overwritten content", gone[0])
             return ""
         for device in self._devices:
             status, known = await device.status(), device.known_head()

@@ -62,6 +62,7 @@ class Oracle:
         self._rivals_of_restores: set[int] = (
             set()
         )  # The files whose names a concurrent restore gave to directories.
+        self._unconfirmed: set[int] = set()
         self.withdrawn: set[int] = set()
 
     # --- Actions of users ---
@@ -101,10 +102,19 @@ class Oracle:
 
     def reverted(self, before: Tree, after: Tree) -> None:
         """Record that a user has deliberately replaced one version's tree with another."""
-        self._record_writes(set(), before, after)
-        self._reverted_paths.update(differing_paths(before, after))
+        self._record_repetition(before, after)
         for _, entry in before.items() - after.items():
             self._live.pop(entry.edit, None)
+
+    def lost_unconfirmed(self, before: Tree, after: Tree) -> None:
+        """Record that a version was lost before its author knew of it, so that the author publishes its changes again."""
+        self._record_repetition(before, after)
+        self._unconfirmed |= edits_in(after) - edits_in(before)
+
+    def _record_repetition(self, before: Tree, after: Tree) -> None:
+        """Record a change as concurrent with everything that has followed its first occurrence."""
+        self._record_writes(set(), before, after)
+        self._reverted_paths.update(differing_paths(before, after))
 
     def restored(self, version: t.FileView, tree: Tree) -> None:
         """Record that a restore has written every file of `tree`. Like any write, it beats a concurrent deletion."""
@@ -112,9 +122,7 @@ class Oracle:
         # A user's own change of mode may be merged with the restored content.
         files = ((path, Entry(entry.edit, mode)) for path, entry in tree.items() for mode in (False, True))
         self._rewritten.update(placed for placed in files if self._removed[placed])
-        self._note_rivals_of_restore(
-            tree, [placed for placed in self._existed if placed[1].edit in self._live]
-        )
+        self._note_rivals_of_restore(tree, self._existed)
 
     def _note_rivals_of_restore(self, tree: Tree, concurrent: Iterable[Placed]) -> None:
         self._rivals_of_restores.update(
@@ -140,8 +148,9 @@ class Oracle:
             seen.add(write)
 
     def may_be_gone(self, edit: int) -> bool:
-        """Whether users have overwritten content of which no snapshot was kept, and have withdrawn some other edit."""
-        return bool(self.withdrawn) and edit in self._without_snapshot and edit not in self._live
+        """Whether users have overwritten content of which no snapshot was kept, and a version may list it again."""
+        may_return = bool(self.withdrawn) or edit in self._unconfirmed
+        return may_return and edit in self._without_snapshot and edit not in self._live
 
     # --- Properties ---
 

@@ -274,3 +274,4 @@ class World:
         # As the backup guide says, a restore also undoes the withdrawals since the snapshot.
         self._oracle.withdrawn &= self._withdrawn_in_snapshot
         await self._tracker.restore_snapshot(self._root / f"tracker-{LOOP.now}")
+        self._observer.tracker_restored()
