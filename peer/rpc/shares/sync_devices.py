@@ -56,4 +56,4 @@ async def _awaited_devices(
     if not response.holders and report.sync_state is not SyncState.UP_TO_DATE:
         return []  # This device lacks a part of the version too.
     report.only_copies.append(name)
-    return [device for device in devices if device.sync_status not in ("done", "unwanted")]
+    return [device for device in devices if device.sync_status not in ("done", "unwanted", "failed")]

@@ -87,6 +87,16 @@ async def test_nobody_waits_for_a_device_that_excludes_a_file(devices: Devices, 
     await ana.until_sync(lambda report: report.only_copies == ["work"] and not report.waiting_for)
 
 
+async def test_nobody_waits_for_a_device_that_has_deleted_its_copy(devices: Devices, tmp_path: Path) -> None:
+    ana, ben = await devices.add("ana"), await devices.add("ben")
+    await ana.sync.add("boats/work", write(tmp_path / "anas", plan="monday"))
+    await ben.sync.add("boats/work", tmp_path / "bens")
+    await until_state(ben, SyncState.UP_TO_DATE)
+    (tmp_path / "bens").rename(tmp_path / "elsewhere")
+    write(tmp_path / "anas", plan="tuesday")
+    await ana.until_sync(lambda report: report.only_copies == ["work"] and not report.waiting_for)
+
+
 async def test_sync_add_warns_a_user_who_may_not_edit(devices: Devices, tmp_path: Path) -> None:
     ana, ben = await devices.add("ana"), await devices.add("ben")
     await ana.share(write(tmp_path / "work", plan="monday"))
