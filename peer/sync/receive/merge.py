@@ -131,6 +131,12 @@ class Merger:
             needed |= {item.number for item in unchanged_files(plan) if item.content not in trusted}
         return Work(plan, rows, needed, trusted, takes_all, wanted, checked_by, plan.issues)
 
+    def vacated_paths(self, job: UpdateJob, manifest: Manifest) -> list[str]:
+        """Return the files and directories of the base that a version has moved or deleted."""
+        base = job.copy.base and self._store.manifest(job.copy.base.manifest_id)
+        paths = with_ancestors(sorted(base.changed_paths(manifest))) if base else ()
+        return [f"{job.copy.top}/{path}" for path in paths if not manifest.has_path(path)]
+
     def _guarded_plan(self, job: UpdateJob, wanted: Tree, rows: dict[str, Row], on_read: OnRead) -> Plan:
         """Follow moves, and make a plan without the paths that the guards reject.
 

@@ -192,6 +192,11 @@ class Receiver:
         """
         async with download.manifest_in_turn(job.copy.top) as manifest:
             await self._file_fetcher.reuse_unlisted(job, download, manifest)
+            # Local changes follow a move only if a scan has found them, and their events may still be on the way.
+            if job.is_two_way and (
+                vacated := await asyncio.to_thread(self._merger.vacated_paths, job, manifest)
+            ):
+                await self._scanner.scan(job.live, vacated, may_hash=False)
             while True:
                 async with job.live.lock:
                     work = await download.check_files(partial(self._merger.plan, job, manifest))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 from hypothesis import given
@@ -15,7 +16,7 @@ from peer.paths import conflict_label, conflict_original_path, parent_of, with_a
 from peer.sync.planning.moves import Moves, destination_of, detect_moves
 from testkit.files import arrives, read, write
 from testkit.peers.devices import Device, Devices, fast
-from testkit.waiting import eventually
+from testkit.waiting import eventually, until
 from trimaran.reports import SyncState
 
 LABEL = conflict_label("laptop", 0)
@@ -107,6 +108,22 @@ async def test_changes_follow_a_concurrent_move(devices: Devices, tmp_path: Path
         "left/x": b"mixed/x",
         "right/y": b"mixed/y",
     }
+
+
+async def test_changes_follow_a_move_before_any_event_has_reported_them(
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ana, ben, anas, bens = await devices.add("ana"), await devices.add("ben"), tmp_path / "a", tmp_path / "b"
+    await ana.sync.add("boats/work", write(anas, {"drafts/one": "one", "note": "note"}))
+    await ben.sync.add("boats/work", bens)
+    await ben.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
+    # After a laptop wakes, the group's new version can arrive before its own file system events.
+    monkeypatch.setattr(ben.internals.engine.sync._watcher, "_dispatch", AsyncMock())
+    monkeypatch.setattr(ben.internals.engine.sync.scanner, "catch_up", AsyncMock())
+    write(bens, {"drafts/new": "ben's", "note": "ben's"})
+    (anas / "drafts").rename(anas / "final")
+    (anas / "note").rename(anas / "memo")
+    await until(lambda: read(anas) == {"final/one": b"one", "final/new": b"ben's", "memo": b"ben's"})
 
 
 async def test_changes_follow_a_move_in_a_version_that_was_skipped(devices: Devices, tmp_path: Path) -> None:
