@@ -426,7 +426,7 @@ class Engine:
             driver.feed(ev.TrackersUnreachable())
 
     def trackers_reachable(self) -> None:
-        self.sync.reconciler.retry_waiting()
+        self.sync.reconciler.trackers_reachable()
         for driver in self.drivers:
             driver.feed(ev.TrackersReachable())
 

@@ -125,6 +125,7 @@ class Reconciler:
             view=live.view,
             disk=live.local.disk,
             user=self._agent.user,
+            is_offline=self._agent.trackers_unreachable,
             held=set(map(position_of, self._offers.offered_versions(copy.group, copy.share_id))),
             unavailable=live.unavailable,
             failures=live.failures,
@@ -194,6 +195,12 @@ class Reconciler:
         if isinstance(step, s.Update):
             status = s.Status(SyncState.WAITING, "no-peers", NO_PEER_ONLINE)
             live.failures.setdefault(s.Update, s.Failure(step, status, retry_at=0.0))
+
+    def trackers_reachable(self) -> None:
+        """Retry the steps that wait for a tracker, and let them interrupt the downloads that ran meanwhile."""
+        self.retry_waiting()
+        for live in self._copies.running:
+            self._copies.mark_dirty(live)
 
     def retry_waiting(self, copies: Collection[LiveCopy] | None = None) -> int:
         """Shorten the backoff of the steps that wait for a peer or a tracker. Return how many there are.

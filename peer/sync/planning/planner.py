@@ -5,7 +5,8 @@ Decisions about single paths are made by the three-way merge, within a step.
 
 The rules are a sequence of questions. Each may assume that the earlier ones needed no step:
 
-1. Is the record true? A publish with an unknown outcome is resolved, and a changed listing is saved.
+1. Is the record true? A publish with an unknown outcome is resolved, and a changed listing is saved. Only a download
+   that continues without the trackers comes before that.
 2. Has the user asked for something? A request overrides everything below, and so does a pause.
 3. Which share does the working copy belong to? Outside a synced folder, nothing but a status follows.
 4. Do both sides exist, under one name (`_sync`)? The disk is unscanned, away, deleted or present. The share is listed,
@@ -24,6 +25,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Collection, Iterator, Mapping
+from itertools import takewhile
 from typing import Final, TypeAlias
 
 from cluster.api import types as t
@@ -239,6 +241,8 @@ def _candidates(situation: Situation) -> Candidates:
     if view.lost_reason and share is None:
         yield Status(SyncState.BLOCKED, "access-lost", view.lost_reason)
         return
+    if situation.is_offline:
+        yield from _offline_download(situation)
     if copy.pending is not None and not view.lost_reason:
         yield _resolve_pending(situation, copy.pending)
         return
@@ -274,6 +278,26 @@ def _candidates(situation: Situation) -> Candidates:
             yield Discard()
         # A rejection replaces only the status, so that taking the name does not stop a renamed share's updates.
         yield rejection if rejection is not None and isinstance(candidate, Status) else candidate
+
+
+def _offline_download(situation: Situation) -> Candidates:
+    """Yield the step that continues the download of the base. Unlike a publish, it needs no tracker.
+
+    It changes only outstanding paths. A pending version leaves those alone, unless it has merged or moved some.
+    """
+    copy, folder, pending = situation.copy, situation.folder, situation.copy.pending
+    if (
+        folder is None
+        or folder.is_paused
+        or copy.base is None
+        or copy.request
+        or not situation.view.is_listed
+    ):
+        return
+    if pending is None or (pending.is_automatic and not pending.is_merge and not pending.carried):
+        download = Update(copy.base.version_id, Policy.MERGE, era=copy.base.era)
+        if download in takewhile(lambda candidate: isinstance(candidate, Step), _sync(situation, folder)):
+            yield download
 
 
 def _resolve_pending(situation: Situation, pending: PendingPublish) -> Step | Status:

@@ -187,6 +187,7 @@ class Situation(Struct, frozen=True, kw_only=True):
     view: GroupView
     disk: DiskState
     user: str = ""  # The signed-in user, as the trackers name the author of a version.
+    is_offline: bool = False  # No tracker has responded lately.
     held: Collection[Position] = ()  # The versions whose manifests this device offers, and the lost ones.
     unavailable: Mapping[Position, Status] = {}  # The versions whose manifests did not arrive in time.
     failures: Mapping[type, Failure] = {}  # The latest failure of each type of step.

@@ -8,10 +8,12 @@ import shutil
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from cluster.client.client import TrackerClient
+from cluster.client.errors import UnknownOutcome
 from peer.chunks import chunk_file
 from peer.storage import update
 from peer.storage.atomic import DirEntryRef, rename_new
@@ -19,6 +21,7 @@ from peer.storage.index import Index
 from peer.strategy import file_order
 from testkit.files import arrives, write
 from testkit.peers.devices import Device, Devices, fails, fast
+from testkit.trackers.in_memory import reachable, unreachable
 from testkit.waiting import until
 from trimaran.reports import SyncState
 
@@ -82,6 +85,28 @@ async def test_small_changes_overtake_a_slow_file(team: Team) -> None:
     assert not (team.bens / "video").exists()
     await team.ana.limit(upload=0)
     await arrives(team.bens / "video", video)
+
+
+@pytest.mark.parametrize("is_sent", [False, True])
+async def test_an_edit_does_not_stop_a_download_while_the_trackers_are_unreachable(
+    team: Team, devices: Devices, monkeypatch: pytest.MonkeyPatch, is_sent: bool
+) -> None:
+    await team.ana.limit(upload=SLOW_BYTES_PER_SECOND)
+    write(team.anas, video=(video := os.urandom(VIDEO_BYTES)))
+    await until_downloading(team.ben)
+    with monkeypatch.context() as patch:
+        patch.setattr(TrackerClient, "publish_file", send := AsyncMock(side_effect=UnknownOutcome("lost")))
+        if is_sent:
+            write(team.bens, doc1="by ben")
+            await until(lambda: send.called)
+        await unreachable(devices.trackers)
+        await team.ben.until_offline()
+        write(team.bens, doc2="by ben")
+        await team.ben.until_sync(lambda report: str(team.bens / "doc2") in report.unpublished)
+        await team.ana.limit(upload=2 * VIDEO_BYTES // 3)
+        await arrives(team.bens / "video", video)
+    await reachable(devices.trackers)
+    await arrives(team.anas / "doc2", "by ben")
 
 
 async def test_a_first_sync_places_the_smaller_files_first(
