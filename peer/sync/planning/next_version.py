@@ -122,7 +122,8 @@ def displace_files(
         if not (file and file.is_file and parent_of(path)) or has_same_content(rows.get(path), file):
             continue
         if file.content in delays.unavailable_content or (path in rows and path in delays.overdue_paths):
-            copy = _free_conflict_path(path, label_of(file.stamp), base, parent)
+            label = label_of(file.stamp if file.source_stamp is None else file.source_stamp)
+            copy = _free_conflict_path(path, label, base, parent)
             base[copy] = replace(base.pop(path), source_stamp=file.stamp)
             rows.pop(path, None)
             copies.add(copy)

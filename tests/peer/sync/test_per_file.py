@@ -186,6 +186,25 @@ async def test_an_edit_does_not_wait_for_the_conflicting_file_of_an_absent_devic
     assert conflict_copy.name.startswith(f"{awaited}.conflict-cy-") and conflict_copy.read_bytes() == video
 
 
+async def test_a_conflict_copy_is_named_after_its_author_although_another_member_has_moved_it(
+    team: Team, devices: Devices, tmp_path: Path
+) -> None:
+    cy, cys = await devices.add("cy"), tmp_path / "cys/work"
+    write(team.anas, {"docs/budget": "first", "docs/plan": "plan"})
+    await cy.sync.add("boats/work", cys)
+    await arrives(cys / "docs/budget", "first")
+    await cy.limit(upload=SLOW_BYTES_PER_SECOND)
+    write(cys, {"docs/budget": os.urandom(VIDEO_BYTES), "note": "by cy"})
+    await arrives(team.anas / "note", "by cy")
+    await cy.stop()
+    (team.anas / "docs").rename(team.anas / "papers")
+    await arrives(team.bens / "papers/plan", "plan")
+    write(team.bens, {"papers/budget": "by ben"})
+    await arrives(team.anas / "papers/budget", "by ben")
+    [conflict_copy] = (path for path in await team.ben.file_paths("boats/work") if "conflict" in path)
+    assert conflict_copy.startswith("papers/budget.conflict-cy-")
+
+
 @pytest.mark.parametrize("obstacle", ["slow link", "quota"])
 async def test_an_edit_does_not_wait_long_for_a_conflicting_file(team: Team, obstacle: str) -> None:
     await team.ben.restart(timings=fast(conflict_seconds=0.5))
