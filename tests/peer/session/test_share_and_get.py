@@ -70,6 +70,8 @@ async def test_a_folder_is_downloaded_with_all_its_files_and_modes(devices: Devi
     random_file(root / "run.sh", 10).chmod(0o755)
     ada, ben = await devices.add("ada"), await devices.add("ben")
     await ada.share(root, "boats")
+    (listed,) = await ben.ls("boats")
+    assert (listed.name, listed.kind, listed.size_bytes) == ("boat", "folder", 370_010)
     await ben.get("boats/boat", tmp_path / "there")
     there = tmp_path / "there/boat"
     found = sorted(str(path.relative_to(there)) for path in there.rglob("*"))
