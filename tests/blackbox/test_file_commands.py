@@ -42,6 +42,12 @@ def wait_for_replica(ana: Person, shared: str) -> None:
 
 
 def test_restore_and_purge(ana: Person, tmp_path: Path) -> None:
+    # A share that no replica holds can be purged too.
+    (tmp_path / "draft").write_text("draft")
+    ana.answer("share", str(tmp_path / "draft"))
+    ana.answer("rm", "crew/draft", "--purge", "--yes")
+    assert (ana.answer("ls"), ana.answer("ls", "--deleted")) == ([], [])
+
     plan = tmp_path / "plan"
     ana.answer("replica", "add", "crew", str(tmp_path / "replica"))
     share_and_replicate(ana, plan, "first")
@@ -67,13 +73,6 @@ def test_restore_and_purge(ana: Person, tmp_path: Path) -> None:
     ana.answer("rm", "crew/plan", "--purge", "--yes")
     assert (ana.answer("ls"), ana.answer("ls", "--deleted")) == ([], [])
     assert error_code(ana, "rm", "crew/plan", "--purge", "--yes") == "not-found"
-
-
-def test_purging_a_share_that_no_replica_holds(ana: Person, tmp_path: Path) -> None:
-    (tmp_path / "plan").write_text("first")
-    ana.answer("share", str(tmp_path / "plan"))
-    ana.answer("rm", "crew/plan", "--purge", "--yes")
-    assert (ana.answer("ls"), ana.answer("ls", "--deleted")) == ([], [])
 
 
 def test_a_skipped_secret_names_the_options_and_no_skipped_share(ana: Person, tmp_path: Path) -> None:
