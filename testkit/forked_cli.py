@@ -2,7 +2,7 @@
 
 A test run starts thousands of processes, and imports take most of their time. Each is still a new process with its
 own arguments, environment and standard streams, and uses the program's entry point. A daemon that a command starts
-is forked too.
+is forked too, and so are the trackers of `start`, `join` and `tracker local`.
 
 Set `TRIMARAN_INSTALLED` or `TRIMARAN_FULL` to start a new interpreter for every process instead.
 """
@@ -25,6 +25,7 @@ from pathlib import Path
 from typing import Any, BinaryIO
 
 from testkit.fork_server import FORK_SERVER
+from testkit.forked_trackers import fork_trackers
 from trimaran.child_processes import child_options
 from trimaran.daemon import lifecycle
 from trimaran.daemon.lifecycle import _launch
@@ -119,13 +120,15 @@ class _Program:
     cwd: Path
     namespace: str  # The name of a network namespace, or "".
 
-    def run(self, streams: list[Connection], starting: Connection) -> None:
+    def run(self, streams: list[Connection], starting: Connection | None = None) -> None:
         """Turn the forked process into this program. Closes `starting` once the process has its own session."""
         os.setsid()
-        starting.close()
+        if starting is not None:
+            starting.close()
         for number, stream in enumerate(streams):
             os.dup2(stream.fileno(), number)
             stream.close()
+        _replaced_streams.extend((sys.stdin, sys.stdout, sys.stderr))
         buffering = 1 if self.environment.get("PYTHONUNBUFFERED") else -1
         sys.stdin, sys.stdout = os.fdopen(0, "r"), os.fdopen(1, "w", buffering)
         sys.stderr = os.fdopen(2, "w", buffering=1, errors="backslashreplace")
@@ -140,6 +143,8 @@ class _Program:
         # A daemon has threads, which make a fork unsafe. A preloaded library needs a new program.
         if "--foreground" not in self.arguments and "LD_PRELOAD" not in self.environment:
             lifecycle._launch = _fork_daemon
+            if self.arguments[:2] == ("tracker", "local"):
+                fork_trackers(_run_tracker)
         sys.exit(importlib.import_module(self.module).main())
 
 
@@ -181,6 +186,10 @@ class _ForkedProcess(subprocess.Popen[Any]):
         return exit_code
 
 
+def _run_tracker(arguments: Sequence[str], environment: Mapping[str, str], streams: list[Connection]) -> None:
+    _Program("cluster.node.node", tuple(arguments), dict(environment), Path("/"), "").run(streams)
+
+
 def _fork_daemon(options: bytes, log: BinaryIO, environment: Mapping[str, str] | None) -> bytes:
     """Replace `trimaran.daemon.lifecycle._launch` with a fork, which avoids starting a new interpreter."""
     from peer.daemon.on_demand import main
@@ -206,6 +215,9 @@ def _fork_daemon(options: bytes, log: BinaryIO, environment: Mapping[str, str] |
             io.TextIOWrapper(io.BytesIO(options)),
             os.fdopen(2, "w", buffering=1, closefd=False),
         )
+        # Few other commands start a tracker, and the zygote would cost each of them a fork.
+        if {"start", "join"} & set(sys.argv):
+            fork_trackers(_run_tracker)
         main()
     except BaseException:
         traceback.print_exc()
