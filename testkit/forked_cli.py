@@ -186,6 +186,14 @@ class _ForkedProcess(subprocess.Popen[Any]):
         return exit_code
 
 
+def launch_from_fork_server(options: bytes, log: BinaryIO, environment: Mapping[str, str] | None) -> bytes:
+    """Replace `trimaran.daemon.lifecycle._launch` for a client that runs in the test process."""
+    program = _Program("peer.daemon.on_demand", (), child_options(environment)["env"], Path("/"), "")
+    pipe = subprocess.PIPE
+    output: bytes = _ForkedProcess(program, [], stdin=pipe, stdout=pipe, stderr=log).communicate(options)[0]
+    return output
+
+
 def _run_tracker(arguments: Sequence[str], environment: Mapping[str, str], streams: list[Connection]) -> None:
     _Program("cluster.node.node", tuple(arguments), dict(environment), Path("/"), "").run(streams)
 

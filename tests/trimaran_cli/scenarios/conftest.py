@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from testkit.cli_users import Person
+from testkit.forked_cli import launch_from_fork_server
 from testkit.network.ports import free_base_port, free_ports
 
 
@@ -32,3 +33,9 @@ def ana(person: Callable[[str], Person]) -> Person:
     (port,) = free_ports(1)
     ana.answer("start", "--name", "ana", "--listen", f"0.0.0.0:{port}", "--base-port", str(free_base_port(1)))
     return ana
+
+
+@pytest.fixture
+def forked_daemons(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Fork the daemons of commands that run in the test process."""
+    monkeypatch.setattr("trimaran.daemon.lifecycle._launch", launch_from_fork_server)

@@ -35,6 +35,7 @@ def groups_of(person: Person) -> set[str]:
         "tracker restore .",
     ],
 )
+@pytest.mark.usefixtures("forked_daemons")
 def test_only_the_yes_flag_skips_the_confirmation(
     command: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -105,6 +105,7 @@ def test_a_file_that_another_user_put_into_the_home_is_rejected(tmp_path: Path, 
         ("tracker restore saved.snapshot --data-dir new --ca-key tmp/other/ca.key", True),
     ],
 )
+@pytest.mark.usefixtures("forked_daemons")
 def test_only_root_uses_a_home_of_another_user_or_what_that_user_put_into_tmp(
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
