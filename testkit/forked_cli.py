@@ -10,12 +10,14 @@ Set `TRIMARAN_INSTALLED` or `TRIMARAN_FULL` to start a new interpreter for every
 from __future__ import annotations
 
 import ctypes
+import fcntl
 import importlib
 import io
 import os
 import subprocess
 import sys
 import tempfile
+import termios
 import threading
 import traceback
 from collections.abc import Mapping, Sequence
@@ -87,6 +89,14 @@ def fork_or_spawn(
     return subprocess.Popen(command, env=env, **options)
 
 
+def fork_on_terminal(
+    arguments: Sequence[str], environment: Mapping[str, str], terminal: int
+) -> subprocess.Popen[Any]:
+    """Fork a `trimaran` command with this controlling terminal, so that Ctrl-C and a hangup send it signals."""
+    program = _Program(_CLI, tuple(arguments), dict(environment), Path.cwd(), "", controls_terminal=True)
+    return _ForkedProcess(program, arguments, stdin=terminal, stdout=terminal, stderr=terminal)
+
+
 def run_captured(
     command: Sequence[str], environment: Mapping[str, str], stdin: str, timeout_seconds: float, cwd: Path
 ) -> subprocess.CompletedProcess[str]:
@@ -119,6 +129,7 @@ class _Program:
     environment: dict[str, str]
     cwd: Path
     namespace: str  # The name of a network namespace, or "".
+    controls_terminal: bool = False  # Whether stdin becomes the controlling terminal.
 
     def run(self, streams: list[Connection], starting: Connection | None = None) -> None:
         """Turn the forked process into this program. Closes `starting` once the process has its own session."""
@@ -128,6 +139,8 @@ class _Program:
         for number, stream in enumerate(streams):
             os.dup2(stream.fileno(), number)
             stream.close()
+        if self.controls_terminal:
+            fcntl.ioctl(0, termios.TIOCSCTTY, 0)
         _replaced_streams.extend((sys.stdin, sys.stdout, sys.stderr))
         buffering = 1 if self.environment.get("PYTHONUNBUFFERED") else -1
         sys.stdin, sys.stdout = os.fdopen(0, "r"), os.fdopen(1, "w", buffering)

@@ -13,11 +13,13 @@ import struct
 import termios
 import time
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from rig import CLEAN, COMMAND, PASSWORD, Cluster, Person, wait_for
+from rig import CLEAN, PASSWORD, Cluster, Person, wait_for
 
+from testkit.forked_cli import fork_on_terminal
 from testkit.network.ports import free_base_port
 from testkit.processes import wait_until_blocked
 
@@ -30,11 +32,11 @@ class Terminal:
     """Runs `trimaran` in a pseudo-terminal, and types into it."""
 
     def __init__(self, environment: dict[str, str], *argv: str, lines: int = 50, columns: int = 120) -> None:
-        self.pid, self.descriptor = pty.fork()
-        if self.pid == 0:
-            # The child sets the size, because the parent could lose the race against the program's start.
-            fcntl.ioctl(0, termios.TIOCSWINSZ, struct.pack("HHHH", lines, columns, 0, 0))
-            os.execve(COMMAND, [COMMAND, *argv], CLEAN | {"TERM": "xterm-256color"} | environment)
+        self.descriptor, terminal = pty.openpty()
+        fcntl.ioctl(terminal, termios.TIOCSWINSZ, struct.pack("HHHH", lines, columns, 0, 0))
+        self._process = fork_on_terminal(argv, CLEAN | {"TERM": "xterm-256color"} | environment, terminal)
+        os.close(terminal)
+        self.pid = self._process.pid
         self.seen = ""
         self._read_until = 0
 
@@ -94,15 +96,15 @@ class Terminal:
         deadline = time.monotonic() + seconds
         while self._read(0.1):
             assert time.monotonic() < deadline, f"it goes on:\n{self.seen[-2000:]}"
-        _, status = os.waitpid(self.pid, 0)
-        self.pid = 0
-        return os.waitstatus_to_exitcode(status)
+        return self._process.wait()
 
     def close(self) -> None:
-        if self.pid:
-            wait_until_blocked(self.pid)
-            os.kill(self.pid, signal.SIGTERM)
-            os.waitpid(self.pid, 0)
+        if self._process.poll() is None:
+            # The fork server reaps a process that exits meanwhile.
+            with suppress(FileNotFoundError, ProcessLookupError):
+                wait_until_blocked(self.pid)
+            self._process.terminate()
+            self._process.wait()
         os.close(self.descriptor)
 
 
