@@ -92,8 +92,3 @@ def private_dht(host: Host, log: Path, count: int = 20) -> Iterator[tuple[Proces
         yield nodes, ports[0]
     finally:
         nodes.kill()
-
-
-def python_path() -> str:
-    """Return a PYTHONPATH with which subprocesses find libtorrent, even if it is outside the virtual environment."""
-    return ":".join(path for path in sys.path if path)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
-import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -15,8 +14,9 @@ import pytest
 
 from peer.paths import staging_name
 from testkit.cli_users import Person
+from testkit.forked_cli import fork_or_spawn
 from testkit.peers.devices import Devices
-from testkit.torrents import Aria2, missing, python_path
+from testkit.torrents import Aria2, missing
 from testkit.waiting import until
 from trimaran.errors import DeniedError
 from trimaran_cli.commands.files.get import get as get_command
@@ -66,7 +66,7 @@ async def test_a_magnet_download_is_shared_with_a_group_and_reaches_another_memb
 
     # It is there already, so it is only verified.
     await asyncio.to_thread(
-        Person(settings.home, python_path()).answer,
+        Person(settings.home).answer,
         *("get", magnet, "--group", "boats", "--output", str(downloads), "--seed"),
         *("--trackers", common.trackers, "--insecure"),
     )
@@ -77,10 +77,9 @@ async def test_a_magnet_download_is_shared_with_a_group_and_reaches_another_memb
 @needs_libtorrent
 async def test_an_interrupted_download_resumes(seeder: Aria2, tmp_path: Path) -> None:
     """This needs neither an account nor trackers."""
-    person = Person(tmp_path / "home", python_path())
+    person = Person(tmp_path / "home")
     command = [sys.executable, "-m", "trimaran", "get", seeder.seeded[FILM].magnet, "--json"]
-    environment = os.environ | {"TRIMARAN_HOME": str(person.home), "PYTHONPATH": python_path()}
-    with subprocess.Popen([*command, "--limit-download", "5M"], cwd=tmp_path, env=environment) as first:
+    with fork_or_spawn([*command, "--limit-download", "5M"], cwd=tmp_path, env=person.environment) as first:
 
         def has_begun() -> bool:
             return any(path.stat().st_blocks > 8000 for path in tmp_path.glob(f".trimaran-*.part/{FILM}"))
@@ -98,7 +97,7 @@ async def test_an_interrupted_download_resumes(seeder: Aria2, tmp_path: Path) ->
 
 @needs_libtorrent
 def test_existing_files_are_preserved(seeder: Aria2, tmp_path: Path) -> None:
-    person = Person(tmp_path / "home", python_path())
+    person = Person(tmp_path / "home")
     (tmp_path / FILM).write_bytes(b"mine")
     torrent = seeder.seeded[FILM].torrent
     assert person.rejection("get", str(torrent))[0] == 5
@@ -113,7 +112,7 @@ def test_existing_files_are_preserved(seeder: Aria2, tmp_path: Path) -> None:
 
 @needs_libtorrent
 def test_an_unsafe_name_is_downloaded_only_into_a_folder_of_its_own(seeder: Aria2, tmp_path: Path) -> None:
-    person = Person(tmp_path / "home", python_path())
+    person = Person(tmp_path / "home")
     (tmp_path / "notes").write_text("mine")
     magnet = f"{seeder.seeded[STARTUP_FILE].magnet}&dn=debian.iso"
     assert "unsafe" in person.rejection("get", magnet)[1]
@@ -140,5 +139,5 @@ def test_a_hidden_folder_of_another_user_is_rejected(seeder: Aria2, tmp_path: Pa
     (tmp_path / ".bashrc").write_bytes(b"mine")
     (part / FILM).symlink_to(tmp_path / ".bashrc")
     os.chown(part, 65534, 65534)
-    assert "another user" in Person(tmp_path / "home", python_path()).rejection("get", magnet)[1]
+    assert "another user" in Person(tmp_path / "home").rejection("get", magnet)[1]
     assert (tmp_path / ".bashrc").read_bytes() == b"mine"
