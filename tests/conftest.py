@@ -69,6 +69,7 @@ ONE_WORKER = (
     "tests/trimaran/test_pipes.py",
     "tests/trimaran/test_programs.py",
     "tests/trimaran_cli/scenarios/",
+    "tests/trimaran_cli/test_shell_completion.py",
 )
 
 
