@@ -21,7 +21,9 @@ def own_page_port(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture
-async def browser() -> AsyncIterator[Browser]:
+async def browser(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Browser]:
+    # Each check reads the kernel's table of all sockets. test_http_api.py covers it, and real daemons still run it.
+    monkeypatch.setattr("peer.web.site.is_same_user", lambda *_: True)
     # The headless shell is Chromium without the browser's own user interface, and needs half the CPU time.
     chromium = shutil.which("chromium-headless-shell") or shutil.which("chromium")
     if chromium is None:
