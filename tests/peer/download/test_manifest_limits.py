@@ -53,10 +53,12 @@ def test_each_implied_directory_is_counted_once() -> None:
     assert sorted(iter_with_ancestors(paths)) == sorted(with_ancestors(paths))
 
 
-def test_link_targets_count_toward_the_limit() -> None:
+def test_link_targets_count_toward_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("peer.manifest.EXPANDED_BYTES_MAX", 3 * MIB)
+    Manifest.of("folder", [], links=[LinkEntry(str(number), "short") for number in range(1000)])
     target = "/".join([WIDE_NAME] * 4)
     with pytest.raises(ManifestError):
-        Manifest.of("folder", [], links=[LinkEntry(str(number), target) for number in range(110_000)])
+        Manifest.of("folder", [], links=[LinkEntry(str(number), target) for number in range(1000)])
 
 
 def test_a_node_modules_tree_is_accepted() -> None:
