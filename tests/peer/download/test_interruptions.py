@@ -105,7 +105,7 @@ async def test_replaced_staged_files_are_fetched_again(devices: Devices, tmp_pat
     staged.symlink_to(tmp_path / "victim")
     (tmp_path / "victim").write_bytes(b"v" * (1 << 20))
     await ben.restart()
-    await ben.get("boats/boat", tmp_path / "there")
+    await ben.get("boats/boat", tmp_path / "there", down_bytes_per_second=0)
     for number in range(8):
         assert (tmp_path / f"there/boat/{number}.bin").read_bytes() == (root / f"{number}.bin").read_bytes()
     assert (tmp_path / "victim").read_bytes() == b"v" * (1 << 20)
@@ -129,7 +129,7 @@ async def test_corrupt_pieces_of_a_paused_download_are_fetched_again(
     with part.open("r+b") as file:
         file.write(b"rotten__" * (4 << 17))  # It is not known which files hold the first pieces.
     assert (await ben.verify("boats/hull.bin")).state is State.PAUSED
-    await ben.get("boats/hull.bin", tmp_path / "there")
+    await ben.get("boats/hull.bin", tmp_path / "there", down_bytes_per_second=0)
     assert (tmp_path / "there/hull.bin").read_bytes() == source.read_bytes()
 
 
@@ -153,7 +153,7 @@ async def stop_before_the_record(ben: Device, there: Path, monkeypatch: pytest.M
     with monkeypatch.context() as patched:
         patched.setattr(Index, "apply_row_changes", reject)
         with pytest.raises(TrimaranError):
-            await ben.get("boats/hull.bin", there)
+            await ben.get("boats/hull.bin", there, down_bytes_per_second=0)
     assert (there / "hull.bin").exists()
 
 
@@ -180,7 +180,7 @@ async def test_a_download_resumes_when_its_manifest_or_staging_folder_is_missing
     for path in (there if gone == "part" else devices.directory / "ben/manifests").iterdir():
         remove_tree(path)
     await ben.start()
-    await ben.get("boats/hull.bin", there)
+    await ben.get("boats/hull.bin", there, down_bytes_per_second=0)
     assert list(there.iterdir()) == [there / "hull.bin"]
     assert (there / "hull.bin").read_bytes() == source.read_bytes()
 
@@ -197,7 +197,7 @@ async def test_an_unfinished_download_in_a_shared_folder_is_not_shared(
     cleo = await devices.add("cleo")
     await cleo.get("boats/folder", tmp_path / "cleos")
     assert [path.name for path in (tmp_path / "cleos/folder").iterdir()] == ["notes"]
-    await ben.get("boats/hull.bin", there)
+    await ben.get("boats/hull.bin", there, down_bytes_per_second=0)
     assert (await ben.verify("boats/folder")).state is State.COMPLETE
 
 

@@ -227,7 +227,7 @@ async def test_a_download_is_paused_resumed_and_cancelled(devices: Devices, tmp_
     rows = await ben.transfers.list()
     assert rows[0].state is State.PAUSED
     assert 0 < rows[0].done_bytes < 8 << 20
-    report = await ben.get("boats/hull.bin", tmp_path / "there")
+    report = await ben.get("boats/hull.bin", tmp_path / "there", down_bytes_per_second=0)
     assert report.received_bytes + rows[0].done_bytes == 8 << 20
     other = asyncio.create_task(ben.get("boats/hull.bin", tmp_path / "again", down_bytes_per_second=1 << 20))
     await asyncio.gather(other, return_exceptions=True)
