@@ -5,6 +5,7 @@ from __future__ import annotations
 import subprocess
 import sys
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -28,7 +29,7 @@ def network() -> Iterator[Network]:
 
 
 def arrives(network: Network, source: str, target: str) -> bool:
-    command = [*network.prefix(source), sys.executable, "-c", KNOCK, network.hosts[target]]
+    command = [*network.prefix(source), sys.executable, "-S", "-c", KNOCK, network.hosts[target]]
     return subprocess.run(command, check=False).returncode == 0
 
 
@@ -52,5 +53,6 @@ def test_the_two_directions_are_independent(network: Network) -> None:
 def test_a_lossy_link_drops_some_packets(network: Network) -> None:
     link = PacketLink(network, "n1", "n2")
     link.set(loss_chance=0.5)
-    came = [arrives(network, "n1", "n2") for _ in range(20)]
+    with ThreadPoolExecutor(5) as threads:  # Each lost packet costs a timeout.
+        came = list(threads.map(lambda _: arrives(network, "n1", "n2"), range(20)))
     assert link.fault_hits > 0 and any(came)
