@@ -55,7 +55,7 @@ async def report(tallies: dict[str, AttackStats]) -> None:
 
 
 async def main(target: Target) -> None:
-    tallies = {attack.__name__: AttackStats() for attack in ATTACKS}
+    tallies = {name: AttackStats() for name in target.attacks}
     async with (
         TrackerClient(target.trackers, ca=Path(target.ca)) as client,
         aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=0)) as http,
@@ -64,7 +64,8 @@ async def main(target: Target) -> None:
         context = Context(target, client.with_timeout(DEADLINE_SECONDS), http)
         tasks.create_task(report(tallies))
         for attack in ATTACKS:
-            tasks.create_task(repeat(attack(context), tallies[attack.__name__]))
+            if attack.__name__ in tallies:
+                tasks.create_task(repeat(attack(context), tallies[attack.__name__]))
 
 
 if __name__ == "__main__":

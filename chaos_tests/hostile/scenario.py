@@ -13,7 +13,7 @@ import sys
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
@@ -25,9 +25,13 @@ from benchmarks import results
 from chaos_tests.hostile.attacker import AttackStats
 from chaos_tests.hostile.attacks import (
     ATTACKS,
+    Attack,
     AuditLogFlood,
     ExpandingManifests,
+    FileListFlood,
     IncompressibleManifests,
+    LargeRenames,
+    LateRejection,
     Target,
 )
 from chaos_tests.hostile.device import Credentials, Device
@@ -51,12 +55,15 @@ class Size:
     flood_files: int
     rename_devices: int
     audit_entries: int  # How many entries `AuditLogFlood` must write before the failover.
+    attacks: tuple[type[Attack], ...] = ATTACKS
 
 
 FULL: Final = Size(
     phase_seconds=30, flood_files=5_000, rename_devices=64, audit_entries=AUDIT_LOG_ENTRIES_MAX
 )
 SHORT: Final = Size(phase_seconds=0, flood_files=200, rename_devices=4, audit_entries=1)
+# The attacks that cost little CPU time. Each of the others also has a regression test of its own.
+SMOKE: Final = replace(SHORT, attacks=(LateRejection, LargeRenames, AuditLogFlood, FileListFlood))
 
 
 class Scenario:
@@ -64,7 +71,7 @@ class Scenario:
         self._folder, self._size, self._trackers, self._users = folder, size, trackers, users
         self._attacker: Process | None = None
         self._phases: dict[str, tuple[float, float]] = {}  # (start, end) in monotonic seconds.
-        self._tallies = {attack.__name__: AttackStats() for attack in ATTACKS}
+        self._tallies = {attack.__name__: AttackStats() for attack in size.attacks}
         self._usage: dict[str, dict[str, Any]] = {}  # By process.
 
     async def run(self) -> None:
@@ -105,6 +112,7 @@ class Scenario:
             member_login=str(device.login.file),
             key_secret=secret,
             seeder=self._users.seeder,
+            attacks=list(self._tallies),
             flood_files=self._size.flood_files,
             rename_devices=self._size.rename_devices,
         )
@@ -130,7 +138,8 @@ class Scenario:
         needed = {AuditLogFlood.__name__: self._size.audit_entries}
         await self._until_attacks("hit", lambda name, tally: tally.hits >= needed.get(name, 1))
         await self._baseline()
-        await self._check_manifests()
+        if {ExpandingManifests, IncompressibleManifests} <= set(self._size.attacks):
+            await self._check_manifests()
 
     async def _failover(self) -> None:
         """Kill the leader. Restart it when each operation has completed without it, and wait until it is ready."""

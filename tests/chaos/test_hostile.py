@@ -11,5 +11,14 @@ from chaos_tests.hostile import scenario
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
-async def test_honest_users_keep_working_under_attack_while_the_leader_is_killed(tmp_path: Path) -> None:
-    await scenario.run(tmp_path, scenario.SHORT)
+@pytest.mark.parametrize(
+    "size",
+    [
+        pytest.param(scenario.SMOKE, id="smoke"),
+        pytest.param(scenario.SHORT, id="short", marks=pytest.mark.long),
+    ],
+)
+async def test_honest_users_keep_working_under_attack_while_the_leader_is_killed(
+    tmp_path: Path, size: scenario.Size
+) -> None:
+    await scenario.run(tmp_path, size)
