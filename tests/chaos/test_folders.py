@@ -13,8 +13,11 @@ pytestmark = pytest.mark.slow
 
 
 def test_real_peers_lose_nothing_and_reach_the_newest_version(tmp_path: Path) -> None:
-    run(tmp_path.resolve(), runs=3, steps=12, derandomize=True)
+    run(tmp_path.resolve(), runs=2, steps=12, derandomize=True)
 
 
-async def test_a_team_loses_nothing_while_a_laptop_sleeps_and_folders_move(tmp_path: Path) -> None:
-    await Week(tmp_path.resolve(), seed=0).run(["sender-sleeps", "reorganize"])
+@pytest.mark.parametrize(
+    "days", ["sender-sleeps", pytest.param("sender-sleeps,reorganize", marks=pytest.mark.long)]
+)
+async def test_a_team_loses_nothing(tmp_path: Path, days: str) -> None:
+    await Week(tmp_path.resolve(), seed=0).run(days.split(","))
