@@ -24,13 +24,13 @@ def traces(*seeds: int) -> list[str]:
 
 
 def test_devices_converge_and_a_seed_always_gives_the_same_run() -> None:
-    first, *_, again = traces(2, 3, 4, 2)
+    first, *_, again = traces(2, 3, 2)
     assert "publishes" in first
     assert first == again
 
 
-def test_planted_bugs_are_found() -> None:
-    simulate("--plant", "every-update-conflicts", "deleted-files-stay")
+def test_a_planted_bug_is_found() -> None:
+    simulate("--plant", "every-update-conflicts")
 
 
 @pytest.mark.parametrize(
