@@ -133,15 +133,15 @@ def test_readme_lists_the_known_failing_seeds() -> None:
     ] == []
 
 
-def test_run_is_deterministic_for_any_hash_seed() -> None:
+@pytest.mark.parametrize("seed", ["3", pytest.param("0", marks=pytest.mark.long)])
+def test_run_is_deterministic_for_any_hash_seed(seed: str) -> None:
     digests = set()
     for hash_seed in ("1", "2"):
-        for seed in ("3", "0"):
-            command = [sys.executable, "-m", "chaos_tests.simulation", "--seed", seed, "--seconds", "6"]
-            environment = dict(os.environ, PYTHONHASHSEED=hash_seed)
-            done = subprocess.run(command, env=environment, capture_output=True, text=True, check=True)
-            digests.add((seed, done.stdout.splitlines()[0]))
-    assert len(digests) == 2, digests
+        command = [sys.executable, "-m", "chaos_tests.simulation", "--seed", seed, "--seconds", "6"]
+        environment = dict(os.environ, PYTHONHASHSEED=hash_seed)
+        done = subprocess.run(command, env=environment, capture_output=True, text=True, check=True)
+        digests.add(done.stdout.splitlines()[0])
+    assert len(digests) == 1, digests
 
 
 def test_unbounded_message_loop_is_reported_as_a_violation() -> None:
