@@ -24,6 +24,7 @@ import fsspec
 import pytest
 from fsspec.implementations.local import LocalFileSystem
 from fsspec.tests import abstract
+from fsspec.tests.abstract.common import GLOB_EDGE_CASES_TESTS
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -165,6 +166,20 @@ class TestGet(abstract.AbstractGetTests, abstract.AbstractFixtures):
     @pytest.fixture
     def fs_path(self) -> str:
         return "crew/tree/cases"
+
+    # Each case downloads its files four times, and fsspec itself expands the patterns. CI runs every fifth case.
+    @pytest.mark.parametrize(
+        "case",
+        [
+            pytest.param(
+                case, id="-".join(map(str, case[:3])), marks=[pytest.mark.long] if number % 5 else []
+            )
+            for number, case in enumerate(GLOB_EDGE_CASES_TESTS["argvalues"])
+        ],
+    )
+    def test_get_glob_edge_cases(self, case: tuple[object, ...], request: pytest.FixtureRequest) -> None:
+        fixtures = ("fs", "fs_join", "fs_glob_edge_cases_files", "local_fs", "local_join", "local_target")
+        super().test_get_glob_edge_cases(*case, **{name: request.getfixturevalue(name) for name in fixtures})
 
 
 def test_groups_shares_and_paths_are_listed(fs: Any, ana: Person) -> None:
