@@ -9,7 +9,7 @@ import asyncio
 import itertools
 import os
 import shutil
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
 from contextlib import AsyncExitStack
 from datetime import UTC, datetime, timedelta
 from functools import partial
@@ -25,6 +25,7 @@ from peer.home.identity import load_sign_in
 from testkit.logins import log_in
 from testkit.peers.piece_requester import PieceRequester
 from testkit.peers.processes import PASSWORD
+from testkit.unsynced import without_fsync
 from testkit.waiting import until
 from trimaran_cli.client import CommandClient
 from trimaran_cli.commands.status import status_rows
@@ -36,6 +37,12 @@ SAMPLE = list(zip(ACTIONS, itertools.cycle(("off", "signed out", "off", "running
 ENFORCED_BY_PEERS = {"token", "key's token", "serving", "public link"}
 # These wait for an event even on a peer that has just started.
 EVENT_DRIVEN = {"web UI token", "relay connection"}
+
+
+@pytest.fixture(autouse=True)
+def no_fsync() -> Iterator[None]:
+    with without_fsync():
+        yield
 
 
 @pytest.fixture
