@@ -377,14 +377,15 @@ async def test_share_a_folder_then_search_and_download_parts_of_it(
     await page.get_by_role("dialog").get_by_role("region", name="Versions").wait_for()
 
 
-async def test_a_folder_of_100_000_files_is_scrolled_and_searched_a_page_at_a_time(
-    devices: Devices, browser: Browser, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("files", [10_000, pytest.param(100_000, marks=pytest.mark.long)])
+async def test_a_large_folder_is_scrolled_and_searched_a_page_at_a_time(
+    devices: Devices, browser: Browser, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, files: int
 ) -> None:
     ana = await devices.add("ana")
     await ana.share(make_file(tmp_path, "route.gpx", 100), "boats")
     engine = ana.internals.engine
     key = engine.agent.credentials.require_group("boats")
-    manifest = Manifest.of("folder", (FileEntry(f"f{n:06}.jpg", 1, bytes(32)) for n in range(100_000)))
+    manifest = Manifest.of("folder", (FileEntry(f"f{n:06}.jpg", 1, bytes(32)) for n in range(files)))
     await publish_manifest(engine.agent, engine.store, engine.offers, key, "many", manifest, parent_id=0)
     engine.store.fetched.append((key, manifest.id))  # The manifest is local, but no peer has the files.
     page = await browser.open(await ana.ui())
@@ -399,18 +400,19 @@ async def test_a_folder_of_100_000_files_is_scrolled_and_searched_a_page_at_a_ti
     await page.get_by_role("link", name="many").click()
     await button(page, "List").click()
     await button(page, "f000000.jpg").press("End")
-    await page.locator(".name:focus", has_text="f099999.jpg").wait_for()
-    await page.locator(".scroller").evaluate("(list) => { list.scrollTop = 50_000 * 36; }")
-    await button(page, "f050005.jpg").wait_for()
+    await page.locator(".name:focus", has_text=f"f{files - 1:06}.jpg").wait_for()
+    await page.locator(".scroller").evaluate("(list, row) => { list.scrollTop = row * 36; }", files // 2)
+    middle = f"f{files // 2 + 5:06}.jpg"
+    await button(page, middle).wait_for()
     assert await page.evaluate(COUNT_VISIBLE_ROWS) >= 14
     assert await page.get_by_role("row").count() < 50
     await page.get_by_label("Select all").click()
-    await page.get_by_label("Select f050005.jpg").click()
-    await page.get_by_text("99,999 selected").wait_for()
+    await page.get_by_label(f"Select {middle}").click()
+    await page.get_by_text(f"{files - 1:,} selected").wait_for()
     await page.route("**/ui.get", lambda route: route.fulfill(json={"result": None}))
     async with page.expect_request("**/ui.get") as sent:
         await button(page, "Download").click()
-    assert (await sent.value).post_data_json["only"] == ["/**", "!/f050005.jpg"]
+    assert (await sent.value).post_data_json["only"] == ["/**", f"!/{middle}"]
 
     # The UI stays responsive even with more stalled searches than the browser has connections.
     held, ended, real = [], [], browsing.list_shared
@@ -419,7 +421,7 @@ async def test_a_folder_of_100_000_files_is_scrolled_and_searched_a_page_at_a_ti
         if arguments.search.startswith("slow"):
             held.append(arguments.search)
             await may_respond.wait()
-        elif arguments.search == "F07777" and not may_respond.is_set():
+        elif arguments.search == "F00777" and not may_respond.is_set():
             raise UnavailableError("It is still on its way.", code="still-fetching")
         return await real(host, arguments)
 
@@ -430,13 +432,13 @@ async def test_a_folder_of_100_000_files_is_scrolled_and_searched_a_page_at_a_ti
         await page.get_by_label("Search", exact=True).fill(f"slow{number}")
         await until(lambda: f"slow{number}" in held, 30)  # noqa: B023
     await page.evaluate(CALL_DURING_SLOW_REQUESTS)
-    await page.get_by_label("Search", exact=True).fill("F07777")
+    await page.get_by_label("Search", exact=True).fill("F00777")
     await page.get_by_text("Fetching the list…").wait_for()
     await until(lambda: len(ended) >= 6)
     may_respond.set()
     await page.get_by_text("10 found").wait_for()
     await button(page, "Name").click()
-    await wait_until_first_row(page, "f077779.jpg")
+    await wait_until_first_row(page, "f007779.jpg")
     print(f"The longest task of the page took {await page.evaluate('longestMs'):.0f} ms.")
     assert len([response for response in responses if response.ok]) < 15
     assert max(int(response.headers["content-length"]) for response in responses) < 50_000
