@@ -29,6 +29,8 @@ CLEAN = {
     if not name.startswith("TRIMARAN_")
     and name not in ("COLUMNS", "LINES", "PYTHONUNBUFFERED")  # A test runner may set these.
 }
+# Most tests register several users, so trackers use the cheapest parameters that Argon2 accepts.
+CLEAN |= {"TRIMARAN_SERVICE_HASH_MEMORY_KIB": "8", "TRIMARAN_SERVICE_HASH_PASSES": "1"}
 
 
 @dataclass(frozen=True)
