@@ -30,7 +30,7 @@ class CommonOptions(HomeOptions):
         default_factory=dict, hash=False
     )
     json: bool = False
-    quiet: Annotated[bool, Parameter(name=["--quiet", "-q"])] = False
+    quiet: Annotated[bool, Parameter(alias="-q")] = False
 
     @property
     def output(self) -> Output:

@@ -18,9 +18,6 @@ from trimaran.daemon.connection import has_daemon
 from trimaran.errors import usage_error
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 
-Shell = Annotated[
-    Literal["bash", "zsh", "fish"] | None, Parameter(help="The shell. Defaults to the current one.")
-]
 Program = Annotated[App, Parameter(parse=False)]
 NAMES_SECONDS_MAX = 5  # The longest time for which a press of Tab may block.
 NAMES_MAX = 1000
@@ -89,8 +86,12 @@ complete -c trimaran -n '__fish_seen_subcommand_from share get' -s g -l group -r
 }
 
 
-def install_completion(*, shell: Shell = None, program: Program) -> None:
-    """Install shell completion for commands, options, groups and shares."""
+def install_completion(*, shell: Literal["bash", "zsh", "fish"] | None = None, program: Program) -> None:
+    """Install shell completion for commands, options, groups and shares.
+
+    Args:
+        shell: The shell. Defaults to the current one.
+    """
     chosen = shell or _current_shell()
     path = program.install_completion(shell=chosen)
     path.write_text(path.read_text() + _SCRIPT_SUFFIXES.get(chosen, "").replace("PLACES", _NAME_POSITIONS))

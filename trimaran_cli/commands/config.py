@@ -2,23 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Annotated
-
-from cyclopts import Parameter
-
 from trimaran.settings import SETTINGS, environment_variable
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 
 
-def config(
-    key: Annotated[str | None, Parameter(help="A setting, like limit_upload.")] = None,
-    value: Annotated[
-        str | None, Parameter(help="Its new value. An empty value restores the default.")
-    ] = None,
-    /,
-    *,
-    common: CommonOptions = DEFAULTS,
-) -> None:
+def config(key: str | None = None, value: str | None = None, /, *, common: CommonOptions = DEFAULTS) -> None:
     """Show the settings and their sources, or change one.
 
     A change is saved in `config.toml` in the home, and applies to a running daemon. An environment variable, like
@@ -28,6 +16,10 @@ def config(
 
         trimaran config
         trimaran config limit_upload 2M
+
+    Args:
+        key: A setting, like limit_upload.
+        value: Its new value. An empty value restores the default.
     """
     out, key = common.output, key and key.replace("-", "_")
     if key in SETTINGS and value:

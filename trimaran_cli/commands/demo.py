@@ -20,19 +20,10 @@ from trimaran_cli.demo.scenario import Scenario
 
 async def demo(
     *,
-    file: Annotated[
-        str, Parameter(name=["--file", "-f"], metavar="PATH", help="Share this file or folder.")
-    ] = "",
-    keep: Annotated[bool, Parameter(help="Keep the demo's folder with all logs and files.")] = False,
-    kill: Annotated[
-        bool,
-        Parameter(
-            name="--kill",
-            negative="--no-kill",
-            help="Kill the leader, a seeder and a sharer (default).",
-        ),
-    ] = True,
-    picture: Annotated[str, Parameter(metavar="SVG", help="Also save the output as an SVG image.")] = "",
+    file: Annotated[str, Parameter(alias="-f", metavar="PATH")] = "",
+    keep: bool = False,
+    kill: Annotated[bool, Parameter(negative="--no-kill")] = True,
+    picture: Annotated[str, Parameter(metavar="SVG")] = "",
     common: CommonOptions = DEFAULTS,
 ) -> None:
     """Watch a download survive the loss of a tracker and a seeder, on this device.
@@ -44,6 +35,12 @@ async def demo(
     For example:
 
         trimaran demo --file holiday.mkv
+
+    Args:
+        file: Share this file or folder.
+        keep: Keep the demo's folder with all logs and files.
+        kill: Kill the leader, a seeder and a sharer (default).
+        picture: Also save the output as an SVG image.
     """
     folder = Path(tempfile.mkdtemp(prefix="trimaran-demo-"))
     out = common.output

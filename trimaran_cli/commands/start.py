@@ -16,10 +16,9 @@ from trimaran.home import BACKGROUND_LOG, has_tracker
 from trimaran.reports import StartResult
 from trimaran_cli.commands.common.arguments import (
     AccountName,
-    Advertise,
     BasePort,
     DownloadLimit,
-    Listen,
+    HostPort,
     MapPort,
     UploadLimit,
 )
@@ -31,16 +30,14 @@ from trimaran_cli.output import Output
 def start(
     *,
     name: AccountName = None,
-    foreground: Annotated[
-        bool, Parameter(help="Run the daemon in this process until Ctrl-C, for containers and services.")
-    ] = False,
-    listen: Listen = "",
-    advertise: Advertise = "",
+    foreground: bool = False,
+    listen: HostPort = "",
+    advertise: Annotated[str, Parameter(metavar="URL,URL")] = "",
     limit_upload: UploadLimit = "",
     limit_download: DownloadLimit = "",
     base_port: BasePort = 0,
     map_port: MapPort = False,
-    at_login: Annotated[bool, Parameter(help="Also start the daemon at each login.")] = False,
+    at_login: bool = False,
     common: CommonOptions = DEFAULTS,
 ) -> Awaitable[None] | None:
     """Keep the daemon running until `trimaran stop`.
@@ -56,6 +53,12 @@ def start(
 
         trimaran start
         trimaran start --foreground --listen 0.0.0.0:7300
+
+    Args:
+        foreground: Run the daemon in this process until Ctrl-C, for containers and services.
+        listen: Listen for peer connections on this address.
+        advertise: The addresses at which other peers can reach this device.
+        at_login: Also start the daemon at each login.
     """
     out = common.output
     options = common.with_flags(

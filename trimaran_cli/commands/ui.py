@@ -13,9 +13,7 @@ from trimaran_cli.common_options import DEFAULTS, CommonOptions
 
 
 def ui(
-    *,
-    print_only: Annotated[bool, Parameter(name="--print", help="Only print the address.")] = False,
-    common: CommonOptions = DEFAULTS,
+    *, print_only: Annotated[bool, Parameter(name="--print")] = False, common: CommonOptions = DEFAULTS
 ) -> None:
     """Open the web UI in a browser.
 
@@ -25,6 +23,9 @@ def ui(
     For example:
 
         trimaran ui
+
+    Args:
+        print_only: Only print the address.
     """
     address = common.client.ui()
     common.output.result({"address": address}, f"Web UI: {address}")

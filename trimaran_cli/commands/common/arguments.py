@@ -1,7 +1,7 @@
 """Annotated parameter types and validators that several commands share.
 
-Cyclopts builds the options and their help from these annotations, and reports a validator's ValueError as a
-usage error.
+Cyclopts takes the help of a parameter from its annotation, or else from the `Args` section of the command's
+docstring. It reports a validator's ValueError as a usage error.
 """
 
 from __future__ import annotations
@@ -50,14 +50,18 @@ def _as_path(_type: Any, tokens: Sequence[Token]) -> Path:
 
 
 LocalPath = Annotated[Path, Parameter(converter=_as_path)]  # Shells complete file names for this type.
+NonEmpty = Annotated[str, Parameter(validator=check_not_empty)]
+SharedPath = Annotated[str, Parameter(name="GROUP/NAME")]
+Folder = Annotated[str, Parameter(name="DIR")]
+Patterns = Annotated[tuple[str, ...], Parameter(metavar="PATTERN")]
+Duration = Annotated[str, Parameter(metavar="TIME")]
+Size = Annotated[str, Parameter(metavar="SIZE")]
+HostPort = Annotated[str, Parameter(metavar="HOST:PORT")]
+
+# These parameters have the same help in every command.
 GroupName = Annotated[str, Parameter(help="The group's name.", validator=check_name)]
 UserName = Annotated[str, Parameter(help="The user's name.", validator=check_name)]
-SharedName = Annotated[str, Parameter(name="GROUP/NAME", help="The share.")]
-
-Listen = Annotated[str, Parameter(metavar="HOST:PORT", help="Listen for peer connections on this address.")]
-Advertise = Annotated[
-    str, Parameter(metavar="URL,URL", help="The addresses at which other peers can reach this device.")
-]
+SharedName = Annotated[SharedPath, Parameter(help="The share.")]
 MapPort = Annotated[
     bool,
     Parameter(help="Ask the router to forward a port to this device (NAT-PMP or UPnP)."),
@@ -77,18 +81,15 @@ AccountName = Annotated[
 ]
 BasePort = Annotated[int, Parameter(help="The port of a new tracker (the first free one from 7000 on).")]
 Exclude = Annotated[
-    tuple[str, ...],
-    Parameter(metavar="PATTERN", help="Ignore these files of a folder, as in a .gitignore. May be repeated."),
+    Patterns, Parameter(help="Ignore these files of a folder, as in a .gitignore. May be repeated.")
 ]
 AllowSecret = Annotated[
-    tuple[str, ...],
-    Parameter(metavar="PATTERN", help="Send these files although they look secret. May be repeated."),
+    Patterns, Parameter(help="Send these files although they look secret. May be repeated.")
 ]
 WaitTimeout = Annotated[
-    str, Parameter(metavar="TIME", help="Give up waiting after this time, like 30m, with exit code 7.")
+    Duration, Parameter(help="Give up waiting after this time, like 30m, with exit code 7.")
 ]
-
-Yes = Annotated[bool, Parameter(name=["--yes", "-y"], help="Skip the confirmation.")]
+Yes = Annotated[bool, Parameter(alias="-y", help="Skip the confirmation.")]
 PasswordFromStdin = Annotated[bool, Parameter(help="Read the password from the first line of stdin.")]
 
 DataDir = Annotated[
@@ -97,8 +98,8 @@ DataDir = Annotated[
         metavar="DIR", env_var="TRIMARAN_DATA_DIR", help="The node's data folder, with its state and keys."
     ),
 ]
-NodeHttp = Annotated[str, Parameter(metavar="HOST:PORT", help="The node's HTTP address, for clients.")]
-NodeRaft = Annotated[str, Parameter(metavar="HOST:PORT", help="The node's Raft address, for other nodes.")]
+NodeHttp = Annotated[HostPort, Parameter(help="The node's HTTP address, for clients.")]
+NodeRaft = Annotated[HostPort, Parameter(help="The node's Raft address, for other nodes.")]
 OperatorFolder = Annotated[
     str,
     Parameter(

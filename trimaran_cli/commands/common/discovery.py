@@ -9,24 +9,21 @@ from cyclopts import Group, Parameter
 
 from trimaran.reports import Discovery
 
-_GROUP = Group("Peer discovery for send links", sort_key=70)
 
-
-@Parameter(name="*")
+@Parameter(name="*", group=Group("Peer discovery for send links", sort_key=70))
 @dataclass(frozen=True, kw_only=True)
 class DiscoveryOptions:
-    lan: Annotated[bool, Parameter(group=_GROUP, help="Also discover peers on the local network.")] = False
-    dht: Annotated[
-        bool, Parameter(group=_GROUP, help="Also discover peers through the public BitTorrent DHT.")
-    ] = False
-    dht_nodes: Annotated[
-        str,
-        Parameter(
-            group=_GROUP,
-            metavar="HOST:PORT,...",
-            help="Bootstrap the DHT from these nodes instead of the default ones.",
-        ),
-    ] = ""
+    """The options from which a command builds its `Discovery`.
+
+    Args:
+        lan: Also discover peers on the local network.
+        dht: Also discover peers through the public BitTorrent DHT.
+        dht_nodes: Bootstrap the DHT from these nodes instead of the default ones.
+    """
+
+    lan: bool = False
+    dht: bool = False
+    dht_nodes: Annotated[str, Parameter(metavar="HOST:PORT,...")] = ""
 
     @property
     def to_discovery(self) -> Discovery:

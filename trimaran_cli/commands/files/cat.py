@@ -37,15 +37,7 @@ STDOUT = Path("/dev/stdout")  # `expand_stdio_dashes` substitutes this path for 
 
 
 def cat(
-    *shared: Annotated[
-        str,
-        Parameter(
-            name="GROUP/NAME",
-            required=True,
-            help="One or more shared files. GROUP/NAME@3 is a version, and GROUP/FOLDER/PATH a file in a folder. Or a link "
-            "from `trimaran send`.",
-        ),
-    ],
+    *shared: Annotated[str, Parameter(name="GROUP/NAME", required=True)],
     discovery: DiscoveryOptions = NO_DISCOVERY_OPTIONS,
     common: CommonOptions = DEFAULTS,
 ) -> None:
@@ -59,6 +51,9 @@ def cat(
     For example:
 
         trimaran cat crew/dataset/train.csv
+
+    Args:
+        shared: One or more shared files. GROUP/NAME@3 is a version, and GROUP/FOLDER/PATH a file in a folder. Or a link from `trimaran send`.
     """
     # In a pipeline, a progress bar would interfere with programs such as `less` that write to the terminal.
     is_to_file = stat.S_ISREG(os.fstat(sys.stdout.fileno()).st_mode)

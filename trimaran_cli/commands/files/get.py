@@ -26,7 +26,7 @@ from trimaran.values import (
     strip_scheme,
 )
 from trimaran_cli.client import CommandClient
-from trimaran_cli.commands.common.arguments import DownloadLimit, LocalPath, check_name
+from trimaran_cli.commands.common.arguments import DownloadLimit, LocalPath, Patterns, check_name
 from trimaran_cli.commands.common.discovery import NO_DISCOVERY_OPTIONS, DiscoveryOptions
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.output import Output, peer_label
@@ -38,47 +38,14 @@ CALLS_MAX = 200  # The limit on concurrent downloads. Each needs a thread and a 
 
 
 def get(
-    *shared: Annotated[
-        str,
-        Parameter(
-            name="GROUP/NAME",
-            required=True,
-            help="One or more shared files or folders. GROUP/FOLDER/PATH is one file in a folder. Or a magnet link, or a "
-            "torrent file.",
-        ),
-    ],
-    output: Annotated[
-        LocalPath,
-        Parameter(
-            name=["--output", "-o"],
-            metavar="DIR",
-            help="Download into this folder. With `-`, write to stdout, as `trimaran cat` does.",
-        ),
-    ] = Path(),
-    group: Annotated[
-        str | None,
-        Parameter(
-            name=["--group", "-g"],
-            help="Share a downloaded torrent with this group.",
-            validator=check_name,
-        ),
-    ] = None,
-    include: Annotated[
-        tuple[str, ...],
-        Parameter(
-            metavar="PATTERN",
-            help="Download only these files of a folder, as in a .gitignore. May be repeated.",
-        ),
-    ] = (),
+    *shared: Annotated[str, Parameter(name="GROUP/NAME", required=True)],
+    output: Annotated[LocalPath, Parameter(alias="-o", metavar="DIR")] = Path(),
+    group: Annotated[str | None, Parameter(alias="-g", validator=check_name)] = None,
+    include: Patterns = (),
     limit_download: DownloadLimit = "",
-    seed: Annotated[
-        bool, Parameter(help="Keep seeding afterwards: until `stop`, or for a send link until Ctrl-C.")
-    ] = False,
-    replace: Annotated[
-        bool,
-        Parameter(help="Update an existing copy. Local changes go to the trash."),
-    ] = False,
-    checksum: Annotated[bool, Parameter(help="Print the SHA-256 of the whole file, too.")] = False,
+    seed: bool = False,
+    replace: bool = False,
+    checksum: bool = False,
     discovery: DiscoveryOptions = NO_DISCOVERY_OPTIONS,
     common: CommonOptions = DEFAULTS,
 ) -> int:
@@ -97,6 +64,15 @@ def get(
         trimaran get crew/model.safetensors
         trimaran get crew/dataset@3 --include 'train/*.parquet' --output data
         trimaran get crew/dataset --replace
+
+    Args:
+        shared: One or more shared files or folders. GROUP/FOLDER/PATH is one file in a folder. Or a magnet link, or a torrent file.
+        output: Download into this folder. With `-`, write to stdout, as `trimaran cat` does.
+        group: Share a downloaded torrent with this group.
+        include: Download only these files of a folder, as in a .gitignore. May be repeated.
+        seed: Keep seeding afterwards: until `stop`, or for a send link until Ctrl-C.
+        replace: Update an existing copy. Local changes go to the trash.
+        checksum: Print the SHA-256 of the whole file, too.
     """
     out = common.output
     rate = parse_rate(limit_download) if limit_download else None

@@ -12,7 +12,7 @@ from trimaran.formatting import format_names, format_size, format_time
 from trimaran.hints import command_line
 from trimaran.reports import Difference, Done
 from trimaran.values import parse_path_in_group, parse_shared_name, split_version
-from trimaran_cli.commands.common.arguments import SharedName, Yes
+from trimaran_cli.commands.common.arguments import SharedName, SharedPath, Yes
 from trimaran_cli.commands.common.prompts import confirm
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.output import Output
@@ -27,14 +27,7 @@ Orphaned = Annotated[
 ]
 
 
-def log(
-    shared: Annotated[
-        str, Parameter(name="GROUP/NAME", help="A share, or GROUP/NAME/PATH for one file or directory in it.")
-    ],
-    /,
-    *,
-    common: CommonOptions = DEFAULTS,
-) -> None:
+def log(shared: SharedPath, /, *, common: CommonOptions = DEFAULTS) -> None:
     """List the versions of a share or of one file, oldest first.
 
     AVAILABLE says whether a version can be restored now. With "maybe", online devices have parts of it.
@@ -47,6 +40,9 @@ def log(
 
         trimaran log crew/model
         trimaran log crew/campaign/brief.odt
+
+    Args:
+        shared: A share, or GROUP/NAME/PATH for one file or directory in it.
     """
     history = common.client.log(shared)
     rows = [
@@ -67,10 +63,8 @@ def log(
 
 
 def diff(
-    shared: Annotated[str, Parameter(name="GROUP/NAME@N", help="The earlier version.")],
-    other: Annotated[
-        str | None, Parameter(name="GROUP/NAME@M", help="The later version. Defaults to the current one.")
-    ] = None,
+    shared: Annotated[str, Parameter(name="GROUP/NAME@N")],
+    other: Annotated[str | None, Parameter(name="GROUP/NAME@M")] = None,
     /,
     *,
     common: CommonOptions = DEFAULTS,
@@ -83,6 +77,10 @@ def diff(
 
         trimaran diff crew/model@2
         trimaran diff crew/model@2 crew/model@5
+
+    Args:
+        shared: The earlier version.
+        other: The later version. Defaults to the current one.
     """
     found = common.client.diff(shared, other)
     rows = [
@@ -101,13 +99,7 @@ def _sizes(difference: Difference) -> str:
     return " -> ".join(dict.fromkeys(sizes))
 
 
-def mv(
-    shared: SharedName,
-    new_name: Annotated[str, Parameter(help="Its new name.")],
-    /,
-    *,
-    common: CommonOptions = DEFAULTS,
-) -> None:
+def mv(shared: SharedName, new_name: str, /, *, common: CommonOptions = DEFAULTS) -> None:
     """Rename a share within its group.
 
     Synced folders rename their working copies without a download. Public links to the share are revoked.
@@ -118,6 +110,9 @@ def mv(
     For example:
 
         trimaran mv crew/draft.odt report.odt
+
+    Args:
+        new_name: Its new name.
     """
     file = common.client.mv(shared, new_name)
     renamed = f"{file.group}/{file.name}"
@@ -135,7 +130,7 @@ def rm(
     shared: SharedName,
     /,
     *,
-    purge: Annotated[bool, Parameter(help="Also erase it from the replicas now (admins).")] = False,
+    purge: bool = False,
     file_id: FileId = None,
     orphaned: Orphaned = False,
     yes: Yes = False,
@@ -158,6 +153,9 @@ def rm(
         trimaran rm crew/model
         trimaran rm crew/model@3
         trimaran rm crew/leaked.env --purge
+
+    Args:
+        purge: Also erase it from the replicas now (admins).
     """
     _, _, path = parse_path_in_group(shared)
     version = None if path else split_version(parse_shared_name(shared)[1])[1]
@@ -195,13 +193,11 @@ def _delete_and_purge(client: Client, out: Output, shared: str) -> Done:
 
 
 def restore(
-    shared: Annotated[str, Parameter(name="GROUP/NAME", help="A deleted share, NAME@N or NAME@N/PATH.")],
+    shared: SharedPath,
     /,
     *,
-    previous: Annotated[bool, Parameter(help="Go back to the version before the current one.")] = False,
-    message: Annotated[
-        str, Parameter(name=["--message", "-m"], help="With @N or --previous: one line for the history.")
-    ] = "",
+    previous: bool = False,
+    message: Annotated[str, Parameter(alias="-m")] = "",
     file_id: FileId = None,
     orphaned: Orphaned = False,
     yes: Yes = False,
@@ -228,6 +224,11 @@ def restore(
         trimaran restore crew/model@3 -m "Version 4 fails on long inputs"
         trimaran restore crew/campaign@12/brief.odt
         trimaran restore crew/dataset
+
+    Args:
+        shared: A deleted share, NAME@N or NAME@N/PATH.
+        previous: Go back to the version before the current one.
+        message: With @N or --previous: one line for the history.
     """
     out = common.output
     if orphaned:

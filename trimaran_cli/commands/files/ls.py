@@ -27,17 +27,13 @@ def ls(
     path: Annotated[
         str | None,
         Parameter(
-            name="PATH",
-            help="GROUP, GROUP/NAME, or a folder within a share. Defaults to your only group.",
-            validator=lambda kind, given: check_name(kind, given and strip_scheme(given).partition("/")[0]),
+            validator=lambda kind, given: check_name(kind, given and strip_scheme(given).partition("/")[0])
         ),
     ] = None,
     /,
     *,
-    deleted: Annotated[
-        bool, Parameter(help="List a group's deleted shares, or a share's deleted files.")
-    ] = False,
-    peers: Annotated[bool, Parameter(help="Show which peers have the share GROUP/NAME.")] = False,
+    deleted: bool = False,
+    peers: bool = False,
     common: CommonOptions = DEFAULTS,
 ) -> None:
     """List the shares of a group, or the files in a share.
@@ -56,6 +52,11 @@ def ls(
         trimaran ls crew/dataset --peers
         trimaran ls crew --deleted
         trimaran ls crew/dataset --deleted
+
+    Args:
+        path: GROUP, GROUP/NAME, or a folder within a share. Defaults to your only group.
+        deleted: List a group's deleted shares, or a share's deleted files.
+        peers: Show which peers have the share GROUP/NAME.
     """
     path = strip_scheme(path or "").rstrip("/")
     is_share = "/" in path

@@ -9,7 +9,7 @@ from cyclopts import Parameter
 
 from trimaran.formatting import format_time
 from trimaran.reports import Rollout
-from trimaran_cli.commands.common.arguments import WaitTimeout, parse_wait_timeout
+from trimaran_cli.commands.common.arguments import SharedPath, WaitTimeout, parse_wait_timeout
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.output import Output
 
@@ -18,14 +18,12 @@ NOTE_SECONDS_MIN: Final = 2.0  # The minimum interval between two progress lines
 
 
 def rollout(
-    shared: Annotated[str, Parameter(name="GROUP/NAME", help="The share, or with @N one version of it.")],
+    shared: SharedPath,
     /,
     *,
-    key: Annotated[str, Parameter(metavar="NAME", help="Count only the devices of this access key.")] = "",
-    wait: Annotated[bool, Parameter(help="Wait until all devices have it, or one has failed.")] = False,
-    expect: Annotated[
-        int, Parameter(metavar="N", help="Also wait until at least this many devices are done.")
-    ] = 0,
+    key: Annotated[str, Parameter(metavar="NAME")] = "",
+    wait: bool = False,
+    expect: Annotated[int, Parameter(metavar="N")] = 0,
     timeout: WaitTimeout = "",
     common: CommonOptions = DEFAULTS,
 ) -> None:
@@ -43,6 +41,12 @@ def rollout(
     For example:
 
         trimaran rollout prod/model --key servers --wait --expect 4 --timeout 30m
+
+    Args:
+        shared: The share, or with @N one version of it.
+        key: Count only the devices of this access key.
+        wait: Wait until all devices have it, or one has failed.
+        expect: Also wait until at least this many devices are done.
     """
     timeout_seconds = parse_wait_timeout(timeout, wait=wait)
     out = common.output

@@ -58,14 +58,10 @@ def list_trash(below: Below = None, /, *, common: CommonOptions = DEFAULTS) -> N
 
 @app.command
 def restore(
-    what: Annotated[
-        Path, Parameter(name="ID|PATH", help="An id from the list, or the path of a file or folder.")
-    ],
+    what: Annotated[Path, Parameter(name="ID|PATH")],
     /,
     *,
-    output: Annotated[
-        Path | None, Parameter(name=["--output", "-o"], help="Put it into this folder, not where it was.")
-    ] = None,
+    output: Annotated[Path | None, Parameter(alias="-o")] = None,
     common: CommonOptions = DEFAULTS,
 ) -> None:
     """Move files out of the trash.
@@ -76,6 +72,10 @@ def restore(
     For example:
 
         trimaran trash restore ~/Trimaran/crew/plan.odt --output recovered
+
+    Args:
+        what: An id from the list, or the path of a file or folder.
+        output: Put it into this folder, not where it was.
     """
     found = common.client.trash.restore(what, output)
     out, restored = common.output, [item for item in found if not item.stays]

@@ -49,14 +49,7 @@ WATCH_INTERVAL_SECONDS = 0.5
 
 
 @app.command
-async def status(
-    *,
-    watch: Annotated[
-        bool, Parameter(help="Print it again whenever the leader, the quorum or a node changes.")
-    ] = False,
-    count: Annotated[int, Parameter(help="With --watch, exit after printing it this many times.")] = 0,
-    common: CommonOptions = DEFAULTS,
-) -> int:
+async def status(*, watch: bool = False, count: int = 0, common: CommonOptions = DEFAULTS) -> int:
     """Show the quorum, the leader and every node, and whether the cluster tolerates another failure.
 
     LAG is the number of committed log entries that a node has yet to apply. You need not be logged in. The exit code is 6 if there is no quorum.
@@ -65,6 +58,10 @@ async def status(
 
         trimaran cluster status
         trimaran cluster status --watch
+
+    Args:
+        watch: Print it again whenever the leader, the quorum or a node changes.
+        count: With --watch, exit after printing it this many times.
     """
     try:
         return await _poll_status(common, watch=watch, count=count)
@@ -121,11 +118,8 @@ def _explain_outage(error: TrackerError) -> Exception:
 
 @app.command
 async def config(
-    key: Annotated[
-        Literal["registration", Quota] | None,
-        Parameter(help="The setting to show or change. By default, show all."),
-    ] = None,
-    value: Annotated[str | None, Parameter(help="The new value.")] = None,
+    key: Literal["registration", Quota] | None = None,
+    value: str | None = None,
     /,
     *,
     operator: OperatorFolder = "",
@@ -141,6 +135,10 @@ async def config(
         trimaran cluster config
         trimaran cluster config registration invitation
         trimaran cluster config groups_per_user 10
+
+    Args:
+        key: The setting to show or change. By default, show all.
+        value: The new value.
     """
     async with operator_client(common, operator) as client:
         if key is not None and value is not None:
@@ -166,12 +164,7 @@ async def _change_setting(client: TrackerClient, key: Literal["registration", Qu
 
 
 @app.command
-async def log(
-    *,
-    limit: Annotated[int, Parameter(help="Show at most this many entries (100).")] = 100,
-    operator: OperatorFolder = "",
-    common: CommonOptions = DEFAULTS,
-) -> None:
+async def log(*, limit: int = 100, operator: OperatorFolder = "", common: CommonOptions = DEFAULTS) -> None:
     """Show the audit log of the operators, newest entry first.
 
     The cluster keeps 10,000 entries. An outcome is unknown if the node failed during the operation.
@@ -179,6 +172,9 @@ async def log(
     For example:
 
         trimaran cluster log --limit 20
+
+    Args:
+        limit: Show at most this many entries (100).
     """
     async with operator_client(common, operator) as client:
         entries = (await client.operators_log(limit=max(1, limit))).entries
@@ -202,12 +198,7 @@ async def log(
 
 @app.command
 async def remove(
-    node_id: Annotated[str, Parameter(help="The node's id, like n1.")],
-    /,
-    *,
-    operator: OperatorFolder = "",
-    yes: Yes = False,
-    common: CommonOptions = DEFAULTS,
+    node_id: str, /, *, operator: OperatorFolder = "", yes: Yes = False, common: CommonOptions = DEFAULTS
 ) -> None:
     """Permanently remove a node. It stops, and cannot rejoin with the same data directory.
 
@@ -216,6 +207,9 @@ async def remove(
     For example:
 
         trimaran cluster remove n3
+
+    Args:
+        node_id: The node's id, like n1.
     """
     confirm(f"Permanently remove the node {node_id}?", yes=yes)
     async with operator_client(common, operator) as client:
@@ -235,19 +229,16 @@ async def remove(
 
 @app.command
 async def move_leader(
-    node_id: Annotated[
-        str, Parameter(help="The new leader. By default, the node with the longest log.")
-    ] = "",
-    /,
-    *,
-    operator: OperatorFolder = "",
-    common: CommonOptions = DEFAULTS,
+    node_id: str = "", /, *, operator: OperatorFolder = "", common: CommonOptions = DEFAULTS
 ) -> None:
     """Transfer the Raft leadership to another node.
 
     For example:
 
         trimaran cluster move-leader n2
+
+    Args:
+        node_id: The new leader. By default, the node with the longest log.
     """
     async with operator_client(common, operator) as client:
         done = await client.transfer_leadership(node_id or None)
@@ -256,18 +247,11 @@ async def move_leader(
 
 @app.command
 async def snapshot(
-    file: Annotated[
-        str, Parameter(help="The new file, or a directory (DIR/) in which to save it under a timestamp.")
-    ],
+    file: str,
     /,
     *,
-    with_keys: Annotated[
-        bool, Parameter(help=f"Include the CA key, encrypted with the passphrase in {PASSPHRASE_VARIABLE}.")
-    ] = False,
-    keep: Annotated[
-        int,
-        Parameter(metavar="COUNT", help="Then delete all but this many of the cluster's snapshots there."),
-    ] = 0,
+    with_keys: bool = False,
+    keep: Annotated[int, Parameter(metavar="COUNT")] = 0,
     operator: OperatorFolder = "",
     common: CommonOptions = DEFAULTS,
 ) -> None:
@@ -279,6 +263,11 @@ async def snapshot(
     For example:
 
         trimaran cluster snapshot backups/ --with-keys --keep 30
+
+    Args:
+        file: The new file, or a directory (DIR/) in which to save it under a timestamp.
+        with_keys: Include the CA key, encrypted with the passphrase in TRIMARAN_SNAPSHOT_PASSPHRASE.
+        keep: Then delete all but this many of the cluster's snapshots there.
     """
     out = common.output
     folder = operator_folder(common, operator)
@@ -318,14 +307,7 @@ async def snapshot(
 
 @app.command
 async def rotate_ca(
-    *,
-    stolen: Annotated[
-        bool,
-        Parameter(help="The old key may be stolen: also revoke all access keys, which a thief can create."),
-    ] = False,
-    operator: OperatorFolder = "",
-    yes: Yes = False,
-    common: CommonOptions = DEFAULTS,
+    *, stolen: bool = False, operator: OperatorFolder = "", yes: Yes = False, common: CommonOptions = DEFAULTS
 ) -> None:
     """Replace the cluster's CA, so that a leaked key cannot be used to impersonate a tracker.
 
@@ -336,6 +318,9 @@ async def rotate_ca(
     For example:
 
         trimaran cluster rotate-ca
+
+    Args:
+        stolen: The old key may be stolen: also revoke all access keys, which a thief can create.
     """
     revoked = "all unused invites and all access keys" if stolen else "all unused invites"
     confirm(f"Replace the cluster's CA, and revoke {revoked}?", yes=yes)

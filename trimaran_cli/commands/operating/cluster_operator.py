@@ -35,13 +35,8 @@ app = App(name="operator", help="Add, list and revoke the operators of the clust
 async def add(
     *,
     data_dir: DataDir = "",
-    name: Annotated[str, Parameter(help="The operator's name in lists and logs (your login name).")] = "",
-    output: Annotated[
-        str,
-        Parameter(
-            name=["--output", "-o"], metavar="DIR", help="A new directory for the certificate and key."
-        ),
-    ] = "",
+    name: str = "",
+    output: Annotated[str, Parameter(alias="-o", metavar="DIR")] = "",
     common: CommonOptions = DEFAULTS,
 ) -> None:
     """Issue an operator certificate, authorized by any node's data directory. The cluster needs a quorum.
@@ -52,6 +47,10 @@ async def add(
     For example:
 
         trimaran cluster operator add --data-dir /var/lib/trimaran --name ben -o ben
+
+    Args:
+        name: The operator's name in lists and logs (your login name).
+        output: A new directory for the certificate and key.
     """
     name = name or login_name()
     if not data_dir and not has_tracker(common.home_folder):
@@ -103,18 +102,16 @@ def _state(operator: OperatorView) -> str:
 
 @app.command
 async def revoke(
-    name: Annotated[str, Parameter(help="The operator's name, or a prefix of the key.")],
-    /,
-    *,
-    operator: OperatorFolder = "",
-    yes: Yes = False,
-    common: CommonOptions = DEFAULTS,
+    name: str, /, *, operator: OperatorFolder = "", yes: Yes = False, common: CommonOptions = DEFAULTS
 ) -> None:
     """Permanently revoke an operator's certificate, and the unused invites that operators created.
 
     For example:
 
         trimaran cluster operator revoke ben
+
+    Args:
+        name: The operator's name, or a prefix of the key.
     """
     confirm(f"Permanently revoke the operator {name}?", yes=yes)
     async with operator_client(common, operator) as client:

@@ -26,7 +26,7 @@ from peer.embedded_tracker.node import record_data_folder, recorded_data_folder
 from trimaran.errors import ConflictError, UnavailableError, usage_error
 from trimaran.hints import command_line, option_words, shell_line
 from trimaran.home import expand_path, lock_holder
-from trimaran_cli.commands.common.arguments import DataDir, NodeHttp, NodeRaft
+from trimaran_cli.commands.common.arguments import DataDir, HostPort, NodeHttp, NodeRaft
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.operator_access import given_flags
 from trimaran_cli.output import Output
@@ -37,28 +37,23 @@ from .tracker_restore import restore
 app = App(name="tracker", help="Create a cluster of trackers, and run its nodes.")
 
 HttpListen = Annotated[
-    str, Parameter(metavar="HOST:PORT", help="Listen for HTTP on this address, if it differs from --http.")
+    HostPort, Parameter(help="Listen for HTTP on this address, if it differs from --http.")
 ]
 ExtraNames = Annotated[
     str,
     Parameter(metavar="HOST,HOST", help="Additional host names of this node, like that of a load balancer."),
 ]
 RaftListen = Annotated[
-    str, Parameter(metavar="HOST:PORT", help="Listen for Raft on this address, if it differs from --raft.")
+    HostPort, Parameter(help="Listen for Raft on this address, if it differs from --raft.")
 ]
 
 
 @app.command
 async def local(
     *,
-    data_dir: Annotated[
-        str,
-        Parameter(metavar="DIR", help="The directory for all nodes. An existing cluster in it is restarted."),
-    ],
-    nodes: Annotated[int, Parameter(help="The number of nodes (3).")] = 3,
-    base_port: Annotated[
-        int, Parameter(help="The first node's HTTP port (7000). Raft ports are 100 higher.")
-    ] = 7000,
+    data_dir: Annotated[str, Parameter(metavar="DIR")],
+    nodes: int = 3,
+    base_port: int = 7000,
     common: CommonOptions = DEFAULTS,
 ) -> None:
     """Run a whole cluster on this machine until Ctrl-C, with one process for each node.
@@ -69,6 +64,11 @@ async def local(
     For example:
 
         trimaran tracker local --data-dir trackers
+
+    Args:
+        data_dir: The directory for all nodes. An existing cluster in it is restarted.
+        nodes: The number of nodes (3).
+        base_port: The first node's HTTP port (7000). Raft ports are 100 higher.
     """
     out = common.output
     folder = expand_path(data_dir)
@@ -117,17 +117,10 @@ async def local(
 async def init(
     *,
     data_dir: DataDir,
-    node_id: Annotated[str, Parameter(help="The node's id, like n1. An invite may name it.")] = "",
+    node_id: str = "",
     http: NodeHttp = "",
     raft: NodeRaft = "",
-    join: Annotated[
-        str,
-        Parameter(
-            metavar="FILE",
-            allow_leading_hyphen=True,
-            help="Join a cluster with this tracker invite, or the one in this file; - is stdin.",
-        ),
-    ] = "",
+    join: Annotated[str, Parameter(metavar="FILE", allow_leading_hyphen=True)] = "",
     http_listen: HttpListen = "",
     raft_listen: RaftListen = "",
     name: ExtraNames = "",
@@ -140,6 +133,10 @@ async def init(
     For example:
 
         trimaran tracker init --data-dir /var/lib/trimaran --node-id n1 --http host1:7000 --raft host1:7100
+
+    Args:
+        node_id: The node's id, like n1. An invite may name it.
+        join: Join a cluster with this tracker invite, or the one in this file; - is stdin.
     """
     flags = given_flags(
         node_id=node_id,
@@ -179,14 +176,8 @@ def run(
     http_listen: HttpListen = "",
     raft_listen: RaftListen = "",
     name: ExtraNames = "",
-    peers: Annotated[
-        str,
-        Parameter(
-            metavar="NODE=HOST:PORT,...",
-            help="New --raft addresses of other nodes, if all have moved and cannot find each other.",
-        ),
-    ] = "",
-    log_level: Annotated[str, Parameter(help="debug, info (default), warning or error.")] = "",
+    peers: Annotated[str, Parameter(metavar="NODE=HOST:PORT,...")] = "",
+    log_level: str = "",
     common: CommonOptions = DEFAULTS,
 ) -> None:
     """Run a node until Ctrl-C or SIGTERM. It prints one line when it is ready.
@@ -197,6 +188,10 @@ def run(
     For example:
 
         trimaran tracker run --data-dir /var/lib/trimaran
+
+    Args:
+        peers: New --raft addresses of other nodes, if all have moved and cannot find each other.
+        log_level: debug, info (default), warning or error.
     """
     flags = given_flags(
         http=http,

@@ -42,14 +42,7 @@ _CONNECT_SECONDS: Final = 3.0
 
 
 async def doctor(
-    path: Annotated[
-        str,
-        Parameter(
-            name="DIR|SNAPSHOT",
-            env_var="TRIMARAN_DATA_DIR",
-            help="A node's data directory (by default the one created on this device), a snapshot, or a directory of snapshots.",
-        ),
-    ] = "",
+    path: Annotated[str, Parameter(name="DIR|SNAPSHOT", env_var="TRIMARAN_DATA_DIR")] = "",
     /,
     *,
     common: CommonOptions = DEFAULTS,
@@ -66,6 +59,9 @@ async def doctor(
 
         trimaran tracker doctor /var/lib/trimaran
         trimaran tracker doctor /var/lib/trimaran-snapshots
+
+    Args:
+        path: A node's data directory (by default the one created on this device), a snapshot, or a directory of snapshots.
     """
     target = expand_path(path) if path else recorded_data_folder(common.home_folder)
     # A path without `node.toml` is a snapshot, or a directory of snapshots.

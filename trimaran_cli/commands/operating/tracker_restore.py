@@ -36,31 +36,16 @@ from trimaran_cli.output import Output
 
 
 async def restore(
-    source: Annotated[
-        str,
-        Parameter(
-            name="DIR|SNAPSHOT",
-            help="A stopped node's data directory (by default this home's tracker), a snapshot, or a directory of snapshots.",
-        ),
-    ] = "",
+    source: Annotated[str, Parameter(name="DIR|SNAPSHOT")] = "",
     /,
     *,
     data_dir: DataDir = "",
-    node_id: Annotated[str, Parameter(help="For a snapshot: the id of the new node (n1).")] = "",
+    node_id: str = "",
     http: NodeHttp = "",
     raft: NodeRaft = "",
-    ca_key: Annotated[
-        str,
-        Parameter(metavar="FILE", help="For a snapshot without keys: a copy of the old cluster's ca/ca.key."),
-    ] = "",
-    new_ca: Annotated[
-        bool,
-        Parameter(help="For a snapshot: create a new CA, because the old key is lost or stolen."),
-    ] = False,
-    revoke: Annotated[
-        tuple[str, ...],
-        Parameter(metavar="ENTRY", help="Do not restore this entry of the access list. May be repeated."),
-    ] = (),
+    ca_key: Annotated[str, Parameter(metavar="FILE")] = "",
+    new_ca: bool = False,
+    revoke: Annotated[tuple[str, ...], Parameter(metavar="ENTRY")] = (),
     yes: Yes = False,
     common: CommonOptions = DEFAULTS,
 ) -> None:
@@ -83,6 +68,13 @@ async def restore(
 
         trimaran tracker restore /var/lib/trimaran --revoke member:crew/ben
         trimaran tracker restore backups --data-dir /var/lib/trimaran --http host1:7000 --raft host1:7100
+
+    Args:
+        source: A stopped node's data directory (by default this home's tracker), a snapshot, or a directory of snapshots.
+        node_id: For a snapshot: the id of the new node (n1).
+        ca_key: For a snapshot without keys: a copy of the old cluster's ca/ca.key.
+        new_ca: For a snapshot: create a new CA, because the old key is lost or stolen.
+        revoke: Do not restore this entry of the access list. May be repeated.
     """
     home, out = common.home_folder, common.output
     # `--quiet` must not hide a list that the operator has to confirm.
