@@ -21,13 +21,7 @@ def register(
     /,
     *,
     password_stdin: PasswordFromStdin = False,
-    invite: Annotated[
-        str,
-        Parameter(
-            env_var="TRIMARAN_INVITE",
-            help="The invite, if the cluster requires one. Other users of this device can see a command line.",
-        ),
-    ] = "",
+    invite: Annotated[str, Parameter(env_var="TRIMARAN_INVITE")] = "",
     common: CommonOptions = DEFAULTS,
 ) -> None:
     """Create an account, and log in on this device.
@@ -37,6 +31,9 @@ def register(
     For example:
 
         trimaran register ana --trackers https://a:7000,https://b:7000 --ca ca.pem
+
+    Args:
+        invite: The invite, if the cluster requires one. Other users of this device can see a command line.
     """
     out = common.output
     peer_settings(common)  # Fail before the password prompt if no tracker is configured.

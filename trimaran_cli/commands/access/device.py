@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import Annotated
 
-from cyclopts import App, Parameter
+from cyclopts import App
 
 from trimaran.errors import TrimaranError, UnfinishedError
 from trimaran.formatting import format_time
@@ -47,13 +46,7 @@ def list_devices(*, common: CommonOptions = DEFAULTS) -> None:
 
 
 @app.command
-def remove(
-    device: Annotated[str, Parameter(help="The device's name or peer id.")],
-    /,
-    *,
-    yes: Yes = False,
-    common: CommonOptions = DEFAULTS,
-) -> None:
+def remove(device: str, /, *, yes: Yes = False, common: CommonOptions = DEFAULTS) -> None:
     """Remove a device that you no longer use. For one that is lost or stolen, use `device lost`.
 
     Its login and transfers are revoked at once. So are your device invites, and homes that were copied from the device,
@@ -62,6 +55,9 @@ def remove(
     For example:
 
         trimaran device remove laptop
+
+    Args:
+        device: The device's name or peer id.
     """
     out = common.output
     # `removed` is the device's row from before the removal, `added` the devices that it may have added, and
@@ -104,13 +100,7 @@ def remove(
 
 
 @app.command
-def lost(
-    device: Annotated[str, Parameter(help="DEVICE, or USER/DEVICE for another user's (operators).")],
-    /,
-    *,
-    yes: Yes = False,
-    common: CommonOptions = DEFAULTS,
-) -> None:
+def lost(device: str, /, *, yes: Yes = False, common: CommonOptions = DEFAULTS) -> None:
     """Lock out a lost or stolen device, and print the invite for its replacement.
 
     The device's login and replicas are removed, and its user's access keys and unused invites are revoked. If it ran a tracker, that is removed too and the CA is rotated, which
@@ -120,6 +110,9 @@ def lost(
     For example:
 
         trimaran device lost ana/laptop
+
+    Args:
+        device: DEVICE, or USER/DEVICE for another user's (operators).
     """
     confirm(
         f"Permanently remove {device}, and revoke its user's invites and access keys? If it ran a tracker, everyone's are revoked.",

@@ -10,7 +10,7 @@ from trimaran.formatting import format_time
 from trimaran.hints import command_line
 from trimaran.reports import AccessKey, Impact
 from trimaran.values import parse_time
-from trimaran_cli.commands.common.arguments import GroupName, Yes, check_name
+from trimaran_cli.commands.common.arguments import Duration, GroupName, Yes, check_name
 from trimaran_cli.commands.common.impact import dry_run, revoking_keys
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 
@@ -27,11 +27,8 @@ def create(
     /,
     *,
     name: KeyName,
-    write: Annotated[bool, Parameter(help="Also allow sharing files, and replacing any file.")] = False,
-    expires: Annotated[
-        str | None,
-        Parameter(metavar="TIME", help="The key's lifetime, like 30d. By default it never expires."),
-    ] = None,
+    write: bool = False,
+    expires: Duration | None = None,
     common: CommonOptions = DEFAULTS,
 ) -> None:
     """Create an access key, with which devices download a group's files without an account (admins).
@@ -43,6 +40,10 @@ def create(
     For example:
 
         trimaran key create crew --name ci --expires 90d
+
+    Args:
+        write: Also allow sharing files, and replacing any file.
+        expires: The key's lifetime, like 30d. By default it never expires.
     """
     out = common.output
     seconds = None if expires is None else parse_time(expires, "--expires")

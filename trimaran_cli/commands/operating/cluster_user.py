@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Annotated
-
-from cyclopts import App, Parameter
+from cyclopts import App
 
 from cluster.api.invite_links import hash_secret
 from cluster.client.link_addresses import new_invite_link
 from trimaran.formatting import format_names, format_time
 from trimaran.hints import command_line
 from trimaran.values import parse_time
-from trimaran_cli.commands.common.arguments import OperatorFolder, PasswordFromStdin, UserName, Yes
+from trimaran_cli.commands.common.arguments import Duration, OperatorFolder, PasswordFromStdin, UserName, Yes
 from trimaran_cli.commands.common.passwords import new_password
 from trimaran_cli.commands.common.prompts import confirm
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
@@ -112,12 +110,8 @@ async def reset(
     user: UserName,
     /,
     *,
-    expires: Annotated[
-        str, Parameter(metavar="TIME", help="The invite's lifetime; at most a day (1d).")
-    ] = "1d",
-    set_password: Annotated[
-        bool, Parameter(help="Set a new password instead of creating an invite.")
-    ] = False,
+    expires: Duration = "1d",
+    set_password: bool = False,
     password_stdin: PasswordFromStdin = False,
     operator: OperatorFolder = "",
     yes: Yes = False,
@@ -133,6 +127,10 @@ async def reset(
 
         trimaran cluster user reset ben
         trimaran cluster user reset ben --set-password
+
+    Args:
+        expires: The invite's lifetime; at most a day (1d).
+        set_password: Set a new password instead of creating an invite.
     """
     out = common.output
     seconds = parse_time(expires, "--expires")
