@@ -55,7 +55,11 @@ _types_of = functools.cache(functools.partial(get_type_hints, include_extras=Tru
 
 
 async def dispatch(
-    host: Host, name: str, data: dict[str, Any], send_event: SendEvent, send_data: SendData | None = None
+    host: Host,
+    name: str,
+    data: dict[str, Any],
+    send_event: SendEvent = lambda callback, value: None,
+    send_data: SendData | None = None,
 ) -> Any:
     """Validate the arguments of an RPC method, run its handler, and return the result. Raises only `TrimaranError`."""
     try:

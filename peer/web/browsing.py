@@ -17,40 +17,16 @@ from pathlib import Path
 from typing import Annotated, Final
 
 from msgspec import Meta, Struct
-from msgspec.structs import asdict
 
-from peer.errors import translated_errors
 from peer.paths import is_utf8
-from peer.rpc.host import Host
+from peer.rpc.host import Count, Host
 from peer.rpc.shares import browse, versions, working_copies
-from state_machine.schema.operations import Body
 from trimaran.errors import NotFoundError
 from trimaran.reports import Difference, Entry, Kind, SortKey
 
 WAIT_SECONDS_MAX: Final = 5.0  # The wait for a manifest is short, because the user sees an empty list.
 LISTED_MAX: Final = 500  # Entries per response.
 READ_MAX: Final = 50_000  # Entries of a local folder that are scanned.
-
-
-class BrowseArguments(Body):
-    shared: str
-    recursive: bool = False
-    search: str = ""
-    sort: SortKey = "name"
-    descending: bool = False
-    offset: Annotated[int, Meta(ge=0)] = 0
-    limit: Annotated[int, Meta(ge=0, le=LISTED_MAX)] = LISTED_MAX
-
-
-class DiffArguments(Body):
-    shared: str
-    other: str | None = None
-
-
-class LocalArguments(Body):
-    path: str = ""  # Absolute, or relative to the user's home directory.
-    search: str = ""
-    with_files: bool = False
 
 
 class LocalEntry(Struct, frozen=True):
@@ -60,40 +36,45 @@ class LocalEntry(Struct, frozen=True):
 
 
 async def stat(host: Host, shared: str) -> Entry:
-    """Like the RPC method `files.stat`, but with a short wait for the manifest. Raises TrimaranError."""
-    with translated_errors():
-        return await (await browse.resolve_version(host, shared, WAIT_SECONDS_MAX)).stat()
+    """Like the RPC method `files.stat`, but with a short wait for the manifest."""
+    return await (await browse.resolve_version(host, shared, WAIT_SECONDS_MAX)).stat()
 
 
-async def diff(host: Host, arguments: DiffArguments) -> list[Difference]:
-    """Like the RPC method `client.diff`, but with a short wait for the manifests. Raises TrimaranError."""
-    with translated_errors():
-        return await versions.compare(host, arguments.shared, arguments.other, WAIT_SECONDS_MAX)
+async def diff(host: Host, shared: str, other: str | None = None) -> list[Difference]:
+    """Like the RPC method `client.diff`, but with a short wait for the manifests."""
+    return await versions.compare(host, shared, other, WAIT_SECONDS_MAX)
 
 
-async def list_shared(host: Host, arguments: BrowseArguments) -> object:
-    """Return one page of a shared folder as `{entries, total, marks}`. Raises TrimaranError.
+async def list_shared(
+    host: Host,
+    shared: str,
+    recursive: bool = False,
+    search: str = "",
+    sort: SortKey = "name",
+    descending: bool = False,
+    offset: Count = 0,
+    limit: Annotated[int, Meta(ge=0, le=LISTED_MAX)] = LISTED_MAX,
+) -> object:
+    """Return one page of a shared folder as `{entries, total, marks}`.
 
     `marks` is parallel to `entries`, and gives the local state of each entry.
     """
-    options = asdict(arguments)
-    with translated_errors():
-        listing = await (await browse.resolve_version(host, options.pop("shared"), WAIT_SECONDS_MAX)).browse(
-            **options
-        )
+    version = await browse.resolve_version(host, shared, WAIT_SECONDS_MAX)
+    listing = await version.browse(recursive, search, sort, descending, offset, limit)
     marks = await working_copies.local_states(host, listing.entries)
     return {"entries": listing.entries, "total": listing.total, "marks": marks}
 
 
-def list_local(arguments: LocalArguments) -> object:
+def list_local(path: str, search: str, with_files: bool) -> object:
     """List a local folder, without hidden entries. Blocks. Raises NotFoundError if it cannot be read.
 
+    `path` is absolute, or relative to the user's home directory.
     The result has `entries` (folders first), `above` (the breadcrumb from the root to this folder),
     `is_cut` (whether the listing is truncated) and `has_home` (whether the folder is or contains the home
     directory).
     """
-    home, search = Path.home(), arguments.search.casefold()
-    folder, found = home / arguments.path, []
+    home, search = Path.home(), search.casefold()
+    folder, found = home / path, []
     try:
         with os.scandir(folder) as names:
             scanned = list(itertools.islice(names, READ_MAX))
@@ -110,7 +91,7 @@ def list_local(arguments: LocalArguments) -> object:
         with suppress(OSError):
             if entry.is_dir():
                 found.append(LocalEntry(entry.name, entry.path, "folder"))
-            elif arguments.with_files and entry.is_file():
+            elif with_files and entry.is_file():
                 found.append(LocalEntry(entry.name, entry.path, "file"))
     found.sort(key=lambda entry: (entry.kind != "folder", entry.name.casefold()))
     above = [*reversed(folder.parents), folder]

@@ -54,7 +54,7 @@ class ClusterDocuments:
             groups = await call_daemon(load_home_options(home), lambda peer: peer.groups.list(own=True))
             self._store.put(key, [group.name for group in groups])
 
-    async def open_web_ui(self, home: str, operator_until: float) -> str:
+    async def open_web_ui(self, operator_until: float, home: str) -> str:
         """Return the URL of another cluster's web UI, with a login code. Raises TrimaranError."""
         if Path(home) not in self._other_homes():
             raise usage_error("This home has no such cluster.", "Reload the page.")

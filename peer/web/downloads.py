@@ -37,7 +37,6 @@ from peer.rpc.shares import conflicts, files, working_copies
 from peer.rpc.shares.spooling import group_folder
 from peer.web.documents import DocumentStore
 from peer.web.write_locations import check_share_path
-from state_machine.schema.operations import Body
 from trimaran.errors import ConflictError, ErrorDocument, NotFoundError, TrimaranError
 from trimaran.formatting import format_names
 from trimaran.reports import DownloadResult, Progress
@@ -49,23 +48,9 @@ POLL_SECONDS: Final = 0.5  # How often a job checks whether an earlier download 
 _SHOWN_BY_THE_TRANSFER: Final = frozenset({"cancelled", "unfinished", "peer-stopped"})
 
 
-class Get(Body):
-    """A request to download the share `GROUP/NAME`."""
-
-    shared: str
-    only: tuple[str, ...] = ()  # Patterns that select files of a folder. Empty means all files.
-
-
-class Agree(Body):
-    """The user's confirmation of a prompt."""
-
-    shared: str
-    consent: str  # Identifies the prompt that the user saw.
-
-
 class _Job(Struct, frozen=True):
-    only: tuple[str, ...]
-    synced_folder: Path | None  # The synced folder to download into, if any.
+    only: tuple[str, ...] = ()
+    synced_folder: Path | None = None  # The synced folder to download into, if any.
     consent: str = ""
 
 
@@ -92,26 +77,45 @@ class Downloads:
     async def stop(self) -> None:
         await cancel_and_wait(*self._tasks.values())
 
-    async def start(self, get: Get, synced_folder: Path | None = None) -> None:
-        """Queue a download, and return without waiting for it. Raises TrimaranError.
+    async def start(self, shared: str, only: tuple[str, ...] = ()) -> None:
+        """Queue a download of `GROUP/NAME`, and return without waiting for it. Raises TrimaranError.
 
-        The destination is the synced folder `synced_folder` if given, else an existing working copy, else the
+        The patterns in `only` select files of a folder. The destination is an existing working copy, or else the
         group's default folder. The job asks for confirmation before it replaces a user's file or writes an
         unsafe path.
         """
-        await self._enqueue(*parse_shared_name(get.shared), _Job(get.only, synced_folder))
+        await self._enqueue(*parse_shared_name(shared), _Job(only))
 
-    async def agree(self, reply: Agree) -> None:
-        """Queue the job that asked for confirmation again, with the user's consent. Raises TrimaranError."""
-        problems = self._problems.get(reply.shared)
+    async def start_in_synced_folder(self, shared: str) -> None:
+        """Like `start`, for a share that its group folder has blocked until the user confirms it.
+
+        Raises NotFoundError if the share is not blocked in that way.
+        """
+        group, name = parse_shared_name(shared)
+        report = await conflicts.group_folder(self._host, group)
+        if report is not None and report.mode != "mirror" and not report.command:
+            codes = {share.code for share in report.skipped if share.name == name}
+            codes |= {
+                issue.code for issue in report.ignored if issue.path.startswith(f"{report.folder}/{name}/")
+            }
+            if codes & {"pinned", "unsafe-path", "target-exists"}:
+                return await self._enqueue(group, name, _Job(synced_folder=Path(report.folder)))
+        raise NotFoundError(f"{name} has no conflict. Nothing was changed.", code="no-conflict")
+
+    async def agree(self, shared: str, consent: str) -> None:
+        """Queue the job that asked for confirmation again. `consent` identifies the prompt that the user saw.
+
+        Raises TrimaranError.
+        """
+        problems = self._problems.get(shared)
         if not problems or not problems[0].is_prompt:
             raise NotFoundError(
                 "This prompt has expired. Nothing was changed.", code="no-question", hint="Download it again."
             )
-        self.dismiss(reply.shared)
-        await self._enqueue(*parse_shared_name(reply.shared), replace(problems[0].job, consent=reply.consent))
+        self._set_problems(shared, problems[1:])
+        await self._enqueue(*parse_shared_name(shared), replace(problems[0].job, consent=consent))
 
-    def dismiss(self, shared: str) -> None:
+    async def dismiss(self, shared: str) -> None:
         """Remove the displayed error or prompt of a share, and display the next one."""
         self._set_problems(shared, self._problems.get(shared, [])[1:])
 

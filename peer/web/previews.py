@@ -93,7 +93,7 @@ class Previews:
         self._grants: dict[str, _Grant] = {}  # Keyed by URL path.
         self._active_responses = 0
 
-    async def grant(self, shared: str, token: str) -> Preview:
+    async def grant(self, token: str, shared: str) -> Preview:
         """Create a URL for `GROUP/NAME[@N][/PATH]` that expires with `token`. Raises TrimaranError.
 
         Beyond `GRANTS_MAX` URLs, the least recently used one is revoked.
@@ -107,7 +107,7 @@ class Previews:
             del self._grants[min(self._grants, key=lambda path: self._grants[path].used_at)]
         return Preview(address, _media_type(entry).partition("/")[0], entry)
 
-    def problem(self, address: str) -> ErrorDocument | None:
+    async def problem(self, address: str) -> ErrorDocument | None:
         """Return the last error of a preview URL, or None.
 
         The browser asks for it separately, because neither an aborted connection nor an `<img>` exposes an

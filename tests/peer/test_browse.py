@@ -146,7 +146,7 @@ async def test_the_web_ui_waits_neither_for_a_slow_peer_nor_for_another_share(
 
     async def on_page(name: str) -> str:
         try:
-            await browsing.list_shared(ben.internals.host, browsing.BrowseArguments(f"boats/{name}"))
+            await browsing.list_shared(ben.internals.host, f"boats/{name}")
         except TrimaranError as error:
             return error.code
         return "listed"
@@ -162,7 +162,7 @@ async def test_the_web_ui_waits_neither_for_a_slow_peer_nor_for_another_share(
     monkeypatch.setattr(fetcher, "TURN_SECONDS", 0.02)
     while len(asked) < 2:  # The first round was too short.
         assert await on_page("slow") == "still-fetching"
-    await fails("still-fetching", browsing.diff(ben.internals.host, browsing.DiffArguments("boats/slow@1")))
+    await fails("still-fetching", browsing.diff(ben.internals.host, "boats/slow@1"))
     is_sent.set()
     assert await in_the_end("slow") == "listed"
 

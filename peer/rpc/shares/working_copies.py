@@ -47,12 +47,6 @@ def without_replica_rows(host: Host, rows: Sequence[Transfer]) -> list[Transfer]
     return [row for row in rows if engine is None or not engine.replicas.contains(Path(row.path))]
 
 
-async def name_for(host: Host, group: str, path: Path) -> str:
-    """Return the name under which `share` would publish a path. For a working copy, it is the share's current name."""
-    _, name = await (await host.engine()).sync.shares.name_for(group, path)
-    return name
-
-
 async def local_states(host: Host, entries: Sequence[Entry]) -> list[Mark]:
     """Return the local state of each entry, according to the index. All entries must belong to one share."""
     engine = await host.engine()

@@ -6,6 +6,7 @@ With `TRIMARAN_PICTURES=1`, these tests take the documentation's screenshots.
 from __future__ import annotations
 
 import asyncio
+import functools
 import os
 import re
 from pathlib import Path
@@ -417,13 +418,14 @@ async def test_a_large_folder_is_scrolled_and_searched_a_page_at_a_time(
     # The UI stays responsive even with more stalled searches than the browser has connections.
     held, ended, real = [], [], browsing.list_shared
 
-    async def delayed_listing(host: Any, arguments: browsing.BrowseArguments) -> object:
-        if arguments.search.startswith("slow"):
-            held.append(arguments.search)
+    @functools.wraps(real)
+    async def delayed_listing(host: Any, search: str = "", **arguments: Any) -> object:
+        if search.startswith("slow"):
+            held.append(search)
             await may_respond.wait()
-        elif arguments.search == "F00777" and not may_respond.is_set():
+        elif search == "F00777" and not may_respond.is_set():
             raise UnavailableError("It is still on its way.", code="still-fetching")
-        return await real(host, arguments)
+        return await real(host, search=search, **arguments)
 
     may_respond = asyncio.Event()
     monkeypatch.setattr(browsing, "list_shared", delayed_listing)
