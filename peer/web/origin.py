@@ -14,12 +14,13 @@ import errno
 import platform
 import secrets
 import socket
-from collections.abc import Iterable
-from contextlib import ExitStack
+from collections.abc import AsyncIterator, Iterable
+from contextlib import ExitStack, asynccontextmanager
 from typing import Final
 
 from aiohttp import web
 
+from cluster.api.network.server_log import server_log
 from peer.web.connections import LimitedSite
 from trimaran.errors import ConflictError
 
@@ -35,7 +36,23 @@ def new_hostname() -> str:
     return f"trimaran-{secrets.token_hex(8)}.localhost"
 
 
-async def listen(runner: web.AppRunner, preferred_ports: Iterable[int] = ()) -> int:
+@asynccontextmanager
+async def serving(
+    app: web.Application, preferred_ports: Iterable[int] = (), *, shutdown_seconds: float
+) -> AsyncIterator[int]:
+    """Serve `app` inside the block, and yield its port. At the end, running requests get `shutdown_seconds` to finish."""
+    logger = server_log("trimaran.peer.web")
+    runner = web.AppRunner(
+        app, logger=logger, access_log=None, auto_decompress=False, shutdown_timeout=shutdown_seconds
+    )
+    await runner.setup()
+    try:
+        yield await _listen(runner, preferred_ports)
+    finally:
+        await runner.cleanup()
+
+
+async def _listen(runner: web.AppRunner, preferred_ports: Iterable[int]) -> int:
     """Listen on the first free preferred port, or else on an ephemeral port, and return the port.
 
     Raises ConflictError if no port is free.

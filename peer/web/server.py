@@ -19,6 +19,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
+from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -37,18 +38,9 @@ from peer.web.clusters import ClusterDocuments
 from peer.web.documents import DocumentStore
 from peer.web.downloads import Downloads
 from peer.web.groups import GroupDocuments
-from peer.web.origin import listen, new_hostname
+from peer.web.origin import new_hostname, serving
 from peer.web.previews import Previews
-from peer.web.site import (
-    HEADERS,
-    PREVIEWS,
-    bearer_token,
-    create_app,
-    create_runner,
-    json_body,
-    json_response,
-    reject,
-)
+from peer.web.site import HEADERS, PREVIEWS, bearer_token, create_app, json_body, json_response, reject
 from peer.web.transfers import poll_synced_folders, poll_transfers
 from peer.web.write_locations import check_directory
 from trimaran.hints import command_line
@@ -69,7 +61,7 @@ class WebUiServer:
         self._host = host
         self._access = WebUiAuth()
         self._streams: set[web.RequestHandler] = set()  # The connections of the event streams.
-        self._origin = ""
+        self._origin = ""  # Empty while the server is not running.
         self._start_lock = asyncio.Lock()
         self._store = DocumentStore()
         other_clusters = ClusterDocuments(self._store, host)
@@ -84,7 +76,7 @@ class WebUiServer:
             other_clusters.run_updates,
         )
         self._reader_tasks: list[asyncio.Task[None]] = []  # Empty unless a tab is open.
-        self._runner: web.AppRunner | None = None
+        self._serving = AsyncExitStack()
 
     @property
     def has_tabs(self) -> bool:
@@ -95,7 +87,7 @@ class WebUiServer:
     async def open(self, operator_until: float | None) -> str:
         """Start the server if necessary, and return its URL with a new login code. Raises TrimaranError."""
         async with self._start_lock:
-            if self._runner is None:
+            if not self._origin:
                 await self._start()
         return f"{self._origin}/#{self._access.new_code(operator_until)}"
 
@@ -111,14 +103,9 @@ class WebUiServer:
             "/api/files/{group:[^/]+}/{name:[^/]+}", self._save_upload
         )  # The default pattern excludes braces.
         app.router.add_get(PREVIEWS + "{secret}", self._previews.serve)
-        runner = create_runner(app, shutdown_seconds=0.1)
-        await runner.setup()
-        try:
-            port = await listen(runner, range(PORT_FIRST, PORT_FIRST + PORTS))
-        except BaseException:
-            await runner.cleanup()
-            raise
-        self._runner, self._origin = runner, f"http://{hostname}:{port}"
+        ports = range(PORT_FIRST, PORT_FIRST + PORTS)
+        port = await self._serving.enter_async_context(serving(app, ports, shutdown_seconds=0.1))
+        self._origin = f"http://{hostname}:{port}"
 
     def revoke_access(self) -> None:
         """Revoke all codes and tokens, and disconnect the tabs. Call it when the user's session ends."""
@@ -131,9 +118,8 @@ class WebUiServer:
         tasks = list(self._reader_tasks)
         self._stop_readers()
         await asyncio.gather(*tasks, return_exceptions=True)
-        runner, self._runner = self._runner, None
-        if runner is not None:
-            await runner.cleanup()
+        self._origin = ""
+        await self._serving.aclose()
 
     # --- authentication -------------------------------------------------------------------------
 

@@ -24,7 +24,6 @@ import msgspec
 import orjson
 from aiohttp import web
 
-from cluster.api.network.server_log import server_log
 from peer.web.access import is_same_user
 from peer.web.connections import CONNECTIONS, Connections
 from trimaran.errors import ErrorDocument, Exit, TrimaranError
@@ -106,14 +105,6 @@ def create_app(index_file: str, hostname: str, is_valid: Callable[[str], bool]) 
     app[CONNECTIONS] = connections
     app.router.add_get("/{file:[a-z._]{0,64}}", send_file)
     return app
-
-
-def create_runner(app: web.Application, *, shutdown_seconds: float) -> web.AppRunner:
-    """Return a runner for `app`. On shutdown, running requests get `shutdown_seconds` to finish."""
-    logger = server_log("trimaran.peer.web")
-    return web.AppRunner(
-        app, logger=logger, access_log=None, auto_decompress=False, shutdown_timeout=shutdown_seconds
-    )
 
 
 async def _is_from_same_user(request: web.Request) -> bool:

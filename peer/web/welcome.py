@@ -14,8 +14,8 @@ from collections.abc import Awaitable, Callable
 
 from aiohttp import web
 
-from peer.web.origin import listen, new_hostname
-from peer.web.site import create_app, create_runner, json_body, json_response
+from peer.web.origin import new_hostname, serving
+from peer.web.site import create_app, json_body, json_response
 
 
 async def welcome(
@@ -47,11 +47,6 @@ async def welcome(
         "welcome.html", hostname, lambda token: token.isascii() and secrets.compare_digest(token, code)
     )
     app.router.add_post("/api/begin", handle_begin)
-    runner = create_runner(app, shutdown_seconds=2.0)
-    await runner.setup()
-    try:
-        port = await listen(runner)
+    async with serving(app, shutdown_seconds=2.0) as port:
         on_address(f"http://{hostname}:{port}/#{code}")
         await is_done.wait()
-    finally:
-        await runner.cleanup()
