@@ -10,15 +10,17 @@ from __future__ import annotations
 
 import os
 import re
+import shutil
 import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
+from itertools import zip_longest
 
 import msgspec
 import orjson
-from rich.cells import cell_len
+from rich.cells import cell_len, chop_cells
 
 from state_machine.schema.names import is_key_user
 from trimaran.errors import ErrorDocument, TrimaranError
@@ -27,7 +29,7 @@ from trimaran.reports import DownloadSource, SwarmPeer
 
 _WRAPPED_COLUMNS = frozenset({"NAME", "PATH", "ADDRESS"})  # These columns wrap if the terminal is too narrow.
 _WRAPPED_WIDTH_MIN = 16
-_UNLIMITED_WIDTH = 4096
+_COLUMN_GAP = "  "
 _NUMBER = re.compile(r"\d+(\.\d+)?( ?([KMGT]i)?B(/s)?|%)?")
 _recorded: ContextVar[list[TrimaranError]] = ContextVar("recorded")
 
@@ -94,9 +96,10 @@ class Output:
         if not cells:
             self.note(empty)
             return
-        numeric = [all(_NUMBER.fullmatch(row[index]) for row in cells) for index in range(len(heads))]
-        fit = _fitted_lines if sys.stdout.isatty() else _aligned_lines
-        _write_lines(fit(heads, cells, numeric))
+        head_line, *lines = _table_lines(heads, cells)
+        if sys.stdout.isatty() and os.environ.get("TERM") != "dumb":
+            head_line = f"\x1b[1m{head_line}\x1b[0m"
+        _write_lines([head_line, *lines])
 
     def error(self, error: TrimaranError) -> None:
         """Print an error on stderr, as one JSON document or as a message with its details and hint."""
@@ -155,46 +158,29 @@ def _json_line(document: object) -> bytes:
     return orjson.dumps(msgspec.to_builtins(document), option=orjson.OPT_APPEND_NEWLINE)
 
 
-def _aligned_lines(heads: Sequence[str], rows: Sequence[Sequence[str]], numeric: Sequence[bool]) -> list[str]:
-    """Format a table of unlimited width, for pipes and files. Rich would take seconds for thousands of rows."""
-    widths = [max(map(cell_len, column)) for column in zip(heads, *rows, strict=True)]
-    lines = []
+def _table_lines(heads: Sequence[str], rows: Sequence[Sequence[str]]) -> Iterator[str]:
+    """Format a table, with numbers aligned to the right. Rich would take seconds for thousands of rows."""
+    numeric = [all(map(_NUMBER.fullmatch, column)) for column in zip(*rows, strict=True)]
+    widths = _column_widths(heads, rows)
     for row in (heads, *rows):
-        columns = []
-        for cell, width, is_numeric in zip(row, widths, numeric, strict=True):
-            padding = " " * (width - cell_len(cell))
-            columns.append(padding + cell if is_numeric else cell + padding)
-        lines.append("  ".join(columns).rstrip())
-    return lines
+        wrapped = [
+            chop_cells(cell, width) if cell_len(cell) > width else [cell]
+            for cell, width in zip(row, widths, strict=True)
+        ]
+        for line in zip_longest(*wrapped, fillvalue=""):
+            columns = []
+            for cell, width, is_numeric in zip(line, widths, numeric, strict=True):
+                padding = " " * (width - cell_len(cell))
+                columns.append(padding + cell if is_numeric else cell + padding)
+            yield _COLUMN_GAP.join(columns).rstrip()
 
 
-def _fitted_lines(heads: Sequence[str], rows: Sequence[Sequence[str]], numeric: Sequence[bool]) -> list[str]:
-    """Format a table for the terminal's width, wrapping names and paths if necessary."""
-    from rich.console import Console  # noqa: PLC0415 - slow to load, and pipes need none of it
-    from rich.table import Table  # noqa: PLC0415
-    from rich.text import Text  # noqa: PLC0415
-
-    table = Table(box=None, pad_edge=False, padding=(0, 2, 0, 0), header_style="bold")
-    for head, is_numeric in zip(heads, numeric, strict=True):
-        table.add_column(head, justify="right" if is_numeric else "left", no_wrap=True, overflow="ellipsis")
-    for row in rows:
-        table.add_row(*(Text(cell) for cell in row))
-    # Rich ignores a changed width on dumb terminals unless a height is given.
-    console = Console(height=25, highlight=False)
-    # Measure the table on a very wide console, to learn its width without wrapping.
-    terminal_width, console.width = console.width, _UNLIMITED_WIDTH
-    needed_width = max(20, console.measure(table).maximum)
-    console.width = min(terminal_width, needed_width)
-    excess_width = needed_width - terminal_width
-    # In a table that is too wide, a wrappable column gives up the whole excess, down to a minimum width. The
-    # console is then sized to the table, so the other columns are not cut even if the table still does not
-    # fit. The arithmetic assumes one wrappable column. Without any, Rich truncates the cells.
-    for column, head, cells in zip(table.columns, heads, zip(*rows, strict=True), strict=True):
-        if excess_width > 0 and head in _WRAPPED_COLUMNS:
-            longest = max(map(cell_len, cells))
-            column.width = min(longest, max(_WRAPPED_WIDTH_MIN, longest - excess_width))
-            column.no_wrap, column.overflow = False, "fold"
-            console.width = needed_width - longest + column.width
-    with console.capture() as captured:
-        console.print(table)
-    return [line.rstrip() for line in captured.get().splitlines()]
+def _column_widths(heads: Sequence[str], rows: Sequence[Sequence[str]]) -> list[int]:
+    """Return the width of each column. On a terminal, a column that can wrap shrinks to make the table fit."""
+    widths = [max(map(cell_len, column)) for column in zip(heads, *rows, strict=True)]
+    for index, head in enumerate(heads):
+        if head in _WRAPPED_COLUMNS and sys.stdout.isatty():
+            other_columns = sum(widths) - widths[index] + len(_COLUMN_GAP) * (len(widths) - 1)
+            available = shutil.get_terminal_size().columns - other_columns
+            widths[index] = min(widths[index], max(_WRAPPED_WIDTH_MIN, available))
+    return widths

@@ -71,7 +71,8 @@ def test_reasons_are_printed_below_and_rows_fit_the_terminal(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
-    monkeypatch.setenv("TERM", "dumb")  # 80 columns, no styles
+    monkeypatch.setenv("TERM", "dumb")  # This turns styles off.
+    monkeypatch.setenv("COLUMNS", "80")
     long = "what we filmed on the long way around the second cape.mkv"
     gone = f"/home/ana/Videos/{'of the voyage/' * 9}{long} is gone"
     rows = [
