@@ -16,9 +16,10 @@ from rich.panel import Panel
 from rich.table import Table
 from rich.text import Text
 
+from trimaran.errors import TrimaranError
 from trimaran.formatting import printable
 from trimaran.hints import shell_line
-from trimaran_cli.output import recorded_errors
+from trimaran_cli.output import Output, recorded_errors
 from trimaran_cli.signals import signal_handlers
 
 from .choices import FIRST_RUN_MENU, SIGNED_IN_MENU, SIGNED_OUT_MENU, Menu, more_choices
@@ -82,7 +83,10 @@ def _loop(console: Console, background: MenuSession, dispatch: Dispatch) -> None
             if choices[number - 1] is more_choices:
                 shown, wants_more = None, True
                 continue
-            _run_command(console, questions, choices[number - 1](questions), dispatch)
+            try:
+                _run_command(console, questions, choices[number - 1](questions), dispatch)
+            except TrimaranError as error:  # A prompt could not fetch its list.
+                Output().error(error)
         except GoBackError:
             continue
 
