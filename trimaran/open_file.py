@@ -6,8 +6,8 @@ and a fork. Sequential reads increase the size of each fetch.
 `io.BufferedReader` is unsuitable. It fetches the tail of a large read in a second call, which looks sequential and
 triggers read-ahead, and it loses buffered bytes on an error.
 
-The daemon fetches and verifies the bytes. `Files.read_bytes` either raises or returns the whole range up to the end
-of the file, and the read loops here rely on that to terminate.
+The daemon fetches and verifies the bytes. `read_range` is `Files.read_bytes`, which either raises or returns the whole
+range up to the end of the file. The read loops here rely on that to terminate.
 """
 
 from __future__ import annotations
@@ -16,10 +16,10 @@ import errno
 import io
 import os
 import sys
+from collections.abc import Callable
 from typing import Final
 
 from trimaran.reports import Entry
-from trimaran.rpc.files import Files
 
 FETCH_BYTES_MIN: Final = 64 << 10
 AHEAD_BYTES_MAX: Final = 4 << 20
@@ -34,10 +34,10 @@ class OpenFile(io.BufferedIOBase):
 
     mode = "rb"
 
-    def __init__(self, files: Files, entry: Entry) -> None:
+    def __init__(self, read_range: Callable[[Entry, int, int], bytes], entry: Entry) -> None:
         self.entry = entry
         self.name = entry.shared
-        self._files = files
+        self._read_range = read_range
         self._position = 0
         self._buffer = b""  # The result of the latest fetch.
         self._buffer_start = 0
@@ -111,6 +111,6 @@ class OpenFile(io.BufferedIOBase):
                 self._run_start = start
             # A call costs milliseconds, so the block grows with the length of the sequential run.
             size_bytes = max(FETCH_BYTES_MIN, min((start - self._run_start) // 2, AHEAD_BYTES_MAX))
-            self._buffer = self._files.read_bytes(self.entry, start, max(end, start + size_bytes))
+            self._buffer = self._read_range(self.entry, start, max(end, start + size_bytes))
             self._buffer_start = start
         return start - self._buffer_start
