@@ -10,7 +10,7 @@ from typing import Annotated
 
 from cyclopts import Parameter
 
-from trimaran.errors import IntegrityError
+from trimaran.errors import IntegrityError, NotFoundError
 from trimaran.home import expand_path
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.demo.narrator import Narrator
@@ -42,13 +42,17 @@ async def demo(
         kill: Kill the leader, a seeder and a sharer (default).
         picture: Also save the output as an SVG image.
     """
+    path = expand_path(file) if file else None
+    if path is not None and not path.exists():
+        raise NotFoundError(f"There is no {path}.", code="no-such-path", hint="Check --file.")
     folder = Path(tempfile.mkdtemp(prefix="trimaran-demo-"))
     out = common.output
     narrator = Narrator(out, record=bool(picture))
     network = Network(folder)
     try:
+        await network.start()
         story = Scenario(network, narrator, out, kill)
-        document = await story.run(expand_path(file) if file else None)
+        document = await asyncio.wrap_future(network.threads.submit(story.run, path))
         narrator.say("Stopping all trackers and peers.")
     finally:
         await network.stop()

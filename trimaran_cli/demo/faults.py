@@ -5,9 +5,9 @@ ana and ben are the demo's two seeders, so the download survives both kills.
 
 from __future__ import annotations
 
-import asyncio
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
+from concurrent.futures import Future
 from typing import Any
 
 from trimaran.reports import Progress, SwarmSnapshot
@@ -20,7 +20,7 @@ LEADER_DIES_AT, SEEDER_DIES_AT = 0.30, 0.55  # These are fractions of the downlo
 
 
 class FaultInjector:
-    """Triggers each kill once the download reaches its threshold. Use it only on the event loop's thread."""
+    """Triggers each kill once the download reaches its threshold. Each kill runs in its own thread."""
 
     def __init__(self, network: Network, narrator: Narrator, display: ProgressDisplay) -> None:
         self._network = network
@@ -28,11 +28,11 @@ class FaultInjector:
         self._display = display
         self._swarm: SwarmSnapshot | None = None  # The latest one.
         # The kills that have not started yet, in ascending order of their fractions.
-        self._planned: list[tuple[float, Callable[[], Awaitable[None]]]] = [
+        self._planned: list[tuple[float, Callable[[], None]]] = [
             (LEADER_DIES_AT, self._kill_leader),
             (SEEDER_DIES_AT, self._kill_seeder),
         ]
-        self._tasks: list[asyncio.Future[None]] = []
+        self._started: list[Future[None]] = []
         self.report: dict[str, Any] = {}  # What was killed, for the `--json` output.
 
     def on_progress(self, progress: Progress) -> None:
@@ -44,17 +44,14 @@ class FaultInjector:
             if progress.done_bytes < fraction * progress.size_bytes:
                 break
             del self._planned[0]
-            self._tasks.append(asyncio.ensure_future(kill()))
+            self._started.append(self._network.threads.submit(kill))
 
-    async def finish(self) -> None:
+    def finish(self) -> None:
         """Wait until all started kills are done and reported."""
-        await asyncio.gather(*self._tasks)
+        for kill in self._started:
+            kill.result()
         if self._planned:
             self._tell("The file was complete before all processes were killed.", style="yellow")
-
-    def cancel(self) -> None:
-        for task in self._tasks:
-            task.cancel()
 
     def _tell(self, line: str, *, style: str = "", swarm: SwarmSnapshot | None = None) -> None:
         """Print a line, and optionally a still of the swarm, above the live view."""
@@ -63,19 +60,19 @@ class FaultInjector:
             if swarm is not None:
                 self._narrator.show(swarm)
 
-    async def _kill_leader(self) -> None:
-        old_leader = await self._network.kill_leader()
+    def _kill_leader(self) -> None:
+        old_leader = self._network.kill_leader()
         killed_at = time.monotonic()
         self.report["leader_killed"] = old_leader
         self._tell(f"kill -9 of {old_leader}, the leader. The download continues.", style="red")
-        status = await self._network.wait_for_election(old_leader)
+        status = self._network.wait_for_election(old_leader)
         seconds = time.monotonic() - killed_at
         self.report |= {"new_leader": status.leader, "new_leader_seconds": seconds}
         self._tell(
             f"After {seconds:.1f} s {status.leader} is the new leader, in term {status.term}.", style="green"
         )
 
-    async def _kill_seeder(self) -> None:
+    def _kill_seeder(self) -> None:
         self._tell("cho fetches the rarest pieces first: those that dan lacks.", swarm=self._swarm)
         self._network.kill_peer("ben")
         self.report["seeder_killed"] = "ben"

@@ -6,15 +6,13 @@ if the download completes, or if bytes keep arriving for more than `LAST_BYTE_SE
 
 from __future__ import annotations
 
-import asyncio
 import time
 
 from trimaran.errors import TrimaranError
-from trimaran.reports import Progress
 
 from .files import make_random_file
 from .narrator import Narrator
-from .network import Network
+from .network import BackgroundDownload, Network
 
 FILE_BYTES = 48 << 20
 FILE_BYTES_PER_SECOND = 4 << 20
@@ -23,40 +21,26 @@ LAST_BYTE_SECONDS_MAX = 5.0
 ERROR_SECONDS_MAX = 10.0
 
 
-async def remove_member_during_download(network: Network, narrator: Narrator, group: str) -> float:
+def remove_member_during_download(network: Network, narrator: Narrator, group: str) -> float:
     """Remove cho from the group during a download from ana. Return the seconds from the removal to cho's last byte."""
     file = network.folder / "secret.bin"
-    await asyncio.to_thread(make_random_file, file, FILE_BYTES)
-    await network.share("ana", group, file, lambda _: None)
-    has_begun = asyncio.Event()
-    received_bytes = 0
-    last_byte_at = 0.0
-
-    def on_progress(progress: Progress) -> None:
-        nonlocal received_bytes, last_byte_at
-        if progress.done_bytes > received_bytes:
-            received_bytes, last_byte_at = progress.done_bytes, time.monotonic()
-        if progress.done_bytes >= REMOVED_AT_BYTES:
-            has_begun.set()
-
-    download = asyncio.create_task(
-        network.get("cho", group, file.name, on_progress, bytes_per_second=FILE_BYTES_PER_SECOND)
+    make_random_file(file, FILE_BYTES)
+    ana = network.clients["ana"]
+    ana.share(file, group)
+    download = BackgroundDownload(
+        network, "cho", f"{group}/{file.name}", REMOVED_AT_BYTES, FILE_BYTES_PER_SECOND
     )
-    beginning = asyncio.create_task(has_begun.wait())
-    await asyncio.wait({download, beginning}, return_when=asyncio.FIRST_COMPLETED)
-    beginning.cancel()
-    await network.call("ana", lambda ana: ana.members.remove(group, "cho"))
+    ana.members.remove(group, "cho")
     removed_at = time.monotonic()
     narrator.say("ana removes cho from the group while cho downloads another file from ana.")
     try:
-        async with asyncio.timeout(ERROR_SECONDS_MAX):
-            await download
+        download.future.result(ERROR_SECONDS_MAX)
         message = ""  # The download has completed, which is a failure of this step.
     except TrimaranError as error:
         message = error.message
     except TimeoutError:
         message = "No peer sends the file any more."
-    seconds = max(0.0, last_byte_at - removed_at)
+    seconds = max(0.0, download.last_byte_at - removed_at)
     if not message or seconds > LAST_BYTE_SECONDS_MAX:
         raise TrimaranError(
             "ana's peer kept sending to a user who is no longer a member.",
@@ -64,7 +48,7 @@ async def remove_member_during_download(network: Network, narrator: Narrator, gr
             hint="Run the demo again with --keep, and report its folder.",
         )
     narrator.say(
-        f"cho's last byte arrived {seconds:.1f} s later, at {received_bytes / FILE_BYTES:.0%} of the file. "
+        f"cho's last byte arrived {seconds:.1f} s later, at {download.received_bytes / FILE_BYTES:.0%} of the file. "
         "The error that cho gets:",
         message,
     )
