@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any, cast
 
+import msgspec
 import pytest
 
 from cluster.api.types import NodeView, Status, StatusResponse
@@ -13,7 +14,6 @@ from trimaran_cli.commands.operating.cluster_status import (
     ClusterStatus,
     fetch_status,
     print_status,
-    status_document,
 )
 from trimaran_cli.output import Output
 
@@ -75,7 +75,7 @@ class Nodes:
 
 
 async def document(count: int, **reasons: str) -> Any:
-    return status_document(await Nodes(count, **reasons).shown())
+    return msgspec.to_builtins(await Nodes(count, **reasons).shown())
 
 
 async def test_each_node_reports_its_version_and_readiness(capsys: pytest.CaptureFixture[str]) -> None:
@@ -89,7 +89,7 @@ async def test_each_node_reports_its_version_and_readiness(capsys: pytest.Captur
     assert rows[1][2:] == ["follower", "1.2", "7", "0", "NOT READY"]
     assert rows[2][2:] == ["unknown", "-", "-", "-", "UNREACHABLE"]
 
-    result = cast(Any, status_document(status))["nodes"]
+    result = msgspec.to_builtins(status)["nodes"]
     assert (result[1]["role"], result[1]["reachable"], result[1]["applied"]) == ("follower", True, 7)
     assert (result[1]["ready"], result[1]["reason"], result[1]["version"]) == (False, "disk full", "1.2")
     assert result[2] == {
@@ -104,6 +104,9 @@ async def test_each_node_reports_its_version_and_readiness(capsys: pytest.Captur
         "ready": False,
         "reason": "no connection",
         "version": None,
+        "is_voter": True,
+        "clock_ahead_ms": 0,
+        "cut_off_from": (),
     }
 
 
@@ -130,7 +133,7 @@ async def test_the_status_says_whether_one_more_node_may_fail(
 async def test_the_lag_is_relative_to_the_highest_commit_index() -> None:
     nodes = Nodes(3, n3="down")
     nodes.indexes["n2"] = 3
-    assert [node["lag"] for node in cast(Any, status_document(await nodes.shown()))["nodes"]] == [0, 4, None]
+    assert [node["lag"] for node in msgspec.to_builtins(await nodes.shown())["nodes"]] == [0, 4, None]
 
 
 async def test_a_leader_without_a_quorum_is_no_leader() -> None:
@@ -142,15 +145,15 @@ async def test_a_leader_without_a_quorum_is_no_leader() -> None:
 async def test_a_quorum_that_a_minority_claims_needs_a_read_barrier(passes_barrier: bool) -> None:
     nodes = Nodes(3, n2="down", n3="down")
     nodes.claims_quorum, nodes.passes_barrier = True, passes_barrier
-    assert status_document(await nodes.shown())["quorum"] is passes_barrier
+    assert msgspec.to_builtins(await nodes.shown())["quorum"] is passes_barrier
 
 
 async def test_nodes_with_different_data_are_noticed(capsys: pytest.CaptureFixture[str]) -> None:
     nodes = Nodes(3)
-    assert status_document(await nodes.shown())["equal_states"] is True
+    assert msgspec.to_builtins(await nodes.shown())["equal_states"] is True
     nodes.digests["n3"] = 6
     status = await nodes.shown()
-    assert status_document(status)["equal_states"] is False
+    assert msgspec.to_builtins(status)["equal_states"] is False
     print_status(Output(), status)
     assert "n3 does NOT hold the same data" in capsys.readouterr().out
 

@@ -39,7 +39,7 @@ from trimaran_cli.operator_access import (
 )
 
 from . import cluster_operator, cluster_user
-from .cluster_status import fetch_status, print_status, status_document
+from .cluster_status import fetch_status, print_status
 
 app = App(name="cluster", help="Show the state of the cluster, and manage it as an operator.")
 app.command(cluster_user.app)
@@ -88,18 +88,18 @@ async def _poll_status(common: CommonOptions, *, watch: bool, count: int) -> int
                     out.note(f"No node is reachable: {error.message}")
                 last_seen = error.code
             else:
-                nodes = [(node.view.id, node.role, node.unready_reason) for node in current.nodes]
-                seen = current.has_quorum, current.leader, current.latest.term, nodes
+                nodes = [(node.id, node.role, node.reason) for node in current.nodes]
+                seen = current.quorum, current.leader, current.term, nodes
                 # A terminal is redrawn in place, so it can also follow the log indexes.
                 if seen != last_seen or out.is_terminal:
                     if watch:
                         out.clear_screen()
-                    out.result(status_document(current), functools.partial(print_status, out, current))
+                    out.result(current, functools.partial(print_status, out, current))
                 printed += seen != last_seen
                 last_seen = seen
                 # The default `count` of 0 is never reached, so the watch runs until Ctrl-C.
                 if not watch or printed == count:
-                    return Exit.DONE if current.has_quorum else Exit.CLUSTER_UNAVAILABLE
+                    return Exit.DONE if current.quorum else Exit.CLUSTER_UNAVAILABLE
             await asyncio.sleep(WATCH_INTERVAL_SECONDS)
 
 

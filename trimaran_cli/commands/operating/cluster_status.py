@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 from collections import Counter, defaultdict
 from collections.abc import Iterable
-from dataclasses import dataclass, field
 
 from msgspec.structs import replace
 
@@ -17,65 +16,47 @@ from cluster.api.types import NodeView, Status, StatusResponse
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
 from trimaran.hints import command_line
+from trimaran.structs import FrozenStruct, convert_struct
 from trimaran_cli.output import Output
 
 FIRST_RESPONSE_SECONDS_MIN = 5.0
 REPLACE = f"Replace it: `{command_line('cluster remove', 'NODE')}`, then `{command_line('invite create', tracker=True)}`"
 
 
-@dataclass(frozen=True, slots=True)
-class NodeStatus:
-    """One node's status. `view` comes from the node itself or, if it is unreachable, from another node."""
+class NodeStatus(FrozenStruct):
+    """One node's status, as the node itself reports it. The defaults are those of an unreachable node."""
 
-    view: NodeView
-    unready_reason: str  # Empty if the node can serve all requests.
-    version: str | None = None  # None if the node is unreachable.
-    clock_ahead_ms: int = 0  # As the node reports it. Negative if its clock is behind, and 0 if unreachable.
+    id: str
+    address: str
+    raft: str
+    is_voter: bool  # A new node is a learner, which does not count towards a quorum, until it has caught up.
+    reason: str  # Why the node is not ready. Empty if it can serve all requests.
+    reachable: bool = False
+    ready: bool = False
+    role: str | None = None
+    version: str | None = None
+    applied: int | None = None
+    committed: int | None = None
+    lag: int | None = None  # The number of committed log entries that the node has yet to apply.
+    clock_ahead_ms: int = 0  # Negative if its clock is behind.
     cut_off_from: tuple[str, ...] = ()  # The nodes to which this node has no connection.
 
-    @property
-    def is_reachable(self) -> bool:
-        return self.version is not None
 
-    @property
-    def role(self) -> str | None:
-        """The node's Raft role, or None if it is unreachable."""
-        return self.view.role if self.is_reachable else None
+class ClusterStatus(FrozenStruct):
+    """The output of `cluster status --json`. The fields from `node` on come from that most up-to-date node."""
 
-
-@dataclass(frozen=True, slots=True)
-class ClusterStatus:
-    latest: StatusResponse  # The response of the most up-to-date node.
+    quorum: bool
+    tolerates_one_failure: bool  # Whether the quorum survives if one more node fails, whichever it is.
+    equal_states: bool
+    diverged: list[str]  # The nodes whose state digest differs from the most common one.
     nodes: list[NodeStatus]
-    # The nodes whose state digest differs from the most common one.
-    different: list[str] = field(default_factory=list)
-
-    @property
-    def has_quorum(self) -> bool:
-        return self.latest.quorum
-
-    @property
-    def leader(self) -> str | None:
-        """The leader's id. None without a quorum, because the last leader can no longer commit anything."""
-        return self.latest.leader if self.has_quorum else None
-
-    @property
-    def voters(self) -> list[NodeStatus]:
-        """The nodes that count towards a quorum. A new node is a learner until it has caught up."""
-        return [node for node in self.nodes if node.view.role != "learner"]
-
-    @property
-    def tolerates_one_failure(self) -> bool:
-        """Whether the cluster keeps a quorum if one more node fails, whichever it is."""
-        ready = sum(not node.unready_reason for node in self.voters)
-        majority = len(self.voters) // 2 + 1
-        return self.has_quorum and ready - 1 >= majority
-
-    def lag_of(self, node: NodeStatus) -> int | None:
-        """Return how many committed log entries a node has yet to apply, or None if it is unreachable."""
-        if not node.is_reachable:
-            return None
-        return max(other.view.committed for other in self.nodes if other.is_reachable) - node.view.applied
+    node: str
+    leader: str | None  # None without a quorum, because the last leader can no longer commit anything.
+    term: int
+    revision: int
+    cluster_id: str
+    version: str
+    cluster_version: int
 
 
 async def fetch_status(client: TrackerClient, *, node_seconds_max: float) -> ClusterStatus:
@@ -114,10 +95,18 @@ async def fetch_status(client: TrackerClient, *, node_seconds_max: float) -> Clu
             await client.with_timeout(node_seconds_max).send(Status(linearizable=True))
         except TrackerError:
             latest = replace(latest, quorum=False)
-    return ClusterStatus(
+    committed = max((view.committed for response in responses.values() for view in response.nodes), default=0)
+    nodes = [_node_status(node, responses.get(node.id), failures, committed) for node in latest.nodes]
+    ready_voters = sum(node.ready and node.is_voter for node in nodes)
+    diverged = _diverged_nodes(responses.values())
+    return convert_struct(
         latest,
-        [_node_status(node, responses.get(node.id), failures) for node in latest.nodes],
-        different=_diverged_nodes(responses.values()),
+        ClusterStatus,
+        nodes=nodes,
+        leader=latest.leader if latest.quorum else None,
+        tolerates_one_failure=latest.quorum and ready_voters - 1 > len(voters) // 2,
+        equal_states=not diverged,
+        diverged=diverged,
     )
 
 
@@ -137,88 +126,67 @@ def _diverged_nodes(responses: Iterable[StatusResponse]) -> list[str]:
     return sorted(different)
 
 
-def _node_status(node: NodeView, response: StatusResponse | None, failures: dict[str, str]) -> NodeStatus:
+def _node_status(
+    node: NodeView, response: StatusResponse | None, failures: dict[str, str], committed: int
+) -> NodeStatus:
+    """Return a node's status. `node` is the view of another node, and `committed` the cluster's commit index."""
+    is_voter = node.role != "learner"
     if response is None:
-        return NodeStatus(node, unready_reason=failures[node.id])
+        return NodeStatus(
+            id=node.id, address=node.address, raft=node.raft, is_voter=is_voter, reason=failures[node.id]
+        )
     own_view = next((view for view in response.nodes if view.id == node.id), node)
-    cut_off_from = tuple(view.id for view in response.nodes if not view.reachable)
-    return NodeStatus(own_view, response.reason, response.version, response.clock_ahead_ms, cut_off_from)
-
-
-def status_document(status: ClusterStatus) -> dict[str, object]:
-    latest = status.latest
-    return {
-        "quorum": status.has_quorum,
-        "tolerates_one_failure": status.tolerates_one_failure,
-        "equal_states": not status.different,
-        "leader": status.leader,
-        "term": latest.term,
-        "revision": latest.revision,
-        "nodes": [_node_document(node, status.lag_of(node)) for node in status.nodes],
-        "node": latest.node,
-        "cluster_id": latest.cluster_id,
-        "version": latest.version,
-        "cluster_version": latest.cluster_version,
-    }
-
-
-def _node_document(node: NodeStatus, lag: int | None) -> dict[str, object]:
-    """Return a node's `--json` form. The log indexes of an unreachable node are stale, so they are null."""
-    view = node.view
-    return {
-        "id": view.id,
-        "address": view.address,
-        "raft": view.raft,
-        "role": node.role,
-        "reachable": node.is_reachable,
-        "applied": view.applied if node.is_reachable else None,
-        "committed": view.committed if node.is_reachable else None,
-        "lag": lag,
-        "ready": not node.unready_reason,
-        "reason": node.unready_reason,
-        "version": node.version,
-    }
+    return convert_struct(
+        own_view,
+        NodeStatus,
+        is_voter=is_voter,
+        reason=response.reason,
+        reachable=True,
+        ready=not response.reason,
+        version=response.version,
+        lag=committed - own_view.applied,
+        clock_ahead_ms=response.clock_ahead_ms,
+        cut_off_from=[view.id for view in response.nodes if not view.reachable],
+    )
 
 
 def print_status(out: Output, status: ClusterStatus) -> None:
     quorum = (
         "has a quorum"
-        if status.has_quorum
+        if status.quorum
         else "has NO quorum: nothing can be changed until more nodes are ready"
     )
-    latest = status.latest
     out.lines(
-        f"The cluster {quorum}. Leader {status.leader or '-'}, term {latest.term}, revision {latest.revision}.",
+        f"The cluster {quorum}. Leader {status.leader or '-'}, term {status.term}, revision {status.revision}.",
         f"One more node may fail: {'yes' if status.tolerates_one_failure else 'NO'}.{_advice(status)}",
     )
-    if status.different:
-        names = ", ".join(status.different)
+    if status.diverged:
+        names = ", ".join(status.diverged)
         out.lines(f"{names} does NOT hold the same data as the other nodes. {REPLACE}")
     out.table(
         ("NODE", "ADDRESS", "ROLE", "VERSION", "APPLIED", "LAG", "STATE"),
-        [_node_row(node, status.lag_of(node)) for node in status.nodes],
+        map(_node_row, status.nodes),
         empty="The cluster has no nodes.",
     )
     # The reasons are too long for a column on an 80-column terminal.
-    out.lines(*(f"{node.view.id}: {node.unready_reason}" for node in status.nodes if node.unready_reason))
+    out.lines(*(f"{node.id}: {node.reason}" for node in status.nodes if node.reason))
 
 
-def _node_row(node: NodeStatus, lag: int | None) -> tuple[object, ...]:
-    view = node.view
-    if not node.is_reachable:
-        return view.id, view.address, "unknown", "-", "-", "-", "UNREACHABLE"
-    state = "NOT READY" if node.unready_reason else "ready"
-    return view.id, view.address, view.role, node.version, view.applied, lag, state
+def _node_row(node: NodeStatus) -> tuple[object, ...]:
+    if not node.reachable:
+        return node.id, node.address, "unknown", "-", "-", "-", "UNREACHABLE"
+    state = "ready" if node.ready else "NOT READY"
+    return node.id, node.address, node.role, node.version, node.applied, node.lag, state
 
 
 def _advice(status: ClusterStatus) -> str:
-    if not status.has_quorum:
+    if not status.quorum:
         return (
             " Start the other nodes. If a majority is permanently lost, not just offline, read: "
             f"{command_line('tracker restore', help=True)}"
         )
-    if len({node.version for node in status.nodes if node.is_reachable}) > 1:
+    if len({node.version for node in status.nodes if node.reachable}) > 1:
         return " The nodes run different versions. Upgrade the older ones."
-    if len(status.voters) == 2:
+    if sum(node.is_voter for node in status.nodes) == 2:
         return f" A cluster of two nodes stops when either of them fails. Add a third: {command_line('invite create', tracker=True)}"
     return ""

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterator
 from datetime import UTC, datetime
+from itertools import compress
 from pathlib import Path
 from typing import Annotated, Final
 
@@ -150,8 +151,8 @@ async def _check_cluster(common: CommonOptions, config: NodeConfig, now: datetim
 
 
 def _check_status(status: ClusterStatus) -> Iterator[Finding]:
-    unready = [f"{node.view.id}: {node.unready_reason}" for node in status.nodes if node.unready_reason]
-    if not status.has_quorum:
+    unready = [f"{node.id}: {node.reason}" for node in status.nodes if node.reason]
+    if not status.quorum:
         state = Severity.BROKEN
     else:
         state = Severity.WARNING if unready or not status.tolerates_one_failure else Severity.OK
@@ -159,25 +160,25 @@ def _check_status(status: ClusterStatus) -> Iterator[Finding]:
     found = "; ".join(unready) or all_ready
     if status.tolerates_one_failure:
         found += "; one more may fail"
-    advice = "Repair or replace the failed nodes." if unready or not status.has_quorum else ""
+    advice = "Repair or replace the failed nodes." if unready or not status.quorum else ""
     if len(status.nodes) < 3:
         advice = f"{advice} Run three or five nodes, so that one may fail.".strip()
-    if any(node.unready_reason == FORMER_CA for node in status.nodes):
+    if any(node.reason == FORMER_CA for node in status.nodes):
         state, advice = Severity.BROKEN, REPLACE
     yield Finding("nodes", state, found, advice)
 
     wrong = max(status.nodes, key=lambda node: abs(node.clock_ahead_ms))
     if abs(wrong.clock_ahead_ms) > _CLOCK_MS:
-        found = f"the clock of {wrong.view.id} is wrong by {abs(wrong.clock_ahead_ms) / 1000:.0f} s"
+        found = f"the clock of {wrong.id} is wrong by {abs(wrong.clock_ahead_ms) / 1000:.0f} s"
         yield Finding("clocks", Severity.BROKEN, found, "Synchronize it with NTP.")
-    elif unreachable := [node.view.id for node in status.nodes if not node.is_reachable]:
+    elif unreachable := [node.id for node in status.nodes if not node.reachable]:
         advice = f"A node whose clock is far off rejects certificates. See: {command_line('cluster status')}"
         yield Finding("clocks", Severity.WARNING, f"unknown for {', '.join(unreachable)}", advice)
     else:
         yield Finding("clocks", Severity.OK, f"they differ by less than {_CLOCK_MS // 1000} s")
 
-    if status.different:
-        found = f"{', '.join(status.different)} does not hold the same data as the other nodes"
+    if status.diverged:
+        found = f"{', '.join(status.diverged)} does not hold the same data as the other nodes"
         yield Finding("equal data", Severity.BROKEN, found, REPLACE)
     else:
         yield Finding("equal data", Severity.OK, "no difference was found")
@@ -196,18 +197,13 @@ async def _check_addresses(status: ClusterStatus) -> Finding:
         writer.transport.abort()
         return False
 
-    views = [node.view for node in status.nodes]
-    raft_failures = await asyncio.gather(*(is_unreachable(view.raft) for view in views))
-    broken = [
-        f"{node.view.address} is unreachable from here" for node in status.nodes if not node.is_reachable
-    ]
+    raft_addresses = [node.raft for node in status.nodes]
+    raft_failures = await asyncio.gather(*map(is_unreachable, raft_addresses))
+    unreachable = [node.address for node in status.nodes if not node.reachable]
+    unreachable += compress(raft_addresses, raft_failures)
+    broken = [f"{address} is unreachable from here" for address in unreachable]
     broken += [
-        f"{view.raft} is unreachable from here"
-        for view, failed in zip(views, raft_failures, strict=True)
-        if failed
-    ]
-    broken += [
-        f"{node.view.id} has no connection to {other}" for node in status.nodes for other in node.cut_off_from
+        f"{node.id} has no connection to {other}" for node in status.nodes for other in node.cut_off_from
     ]
     if not broken:
         return Finding("addresses", Severity.OK, "all nodes reach each other")
