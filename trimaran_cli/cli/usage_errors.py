@@ -9,7 +9,6 @@ from cyclopts import CycloptsError, MissingArgumentError, UnknownCommandError, U
 from trimaran.errors import TrimaranError, usage_error
 
 from .arguments import command_first
-from .command_tree import build_app
 from .suggestions import SUGGESTIONS
 
 
@@ -21,22 +20,7 @@ def parser_error(error: CycloptsError, arguments: Sequence[str]) -> TrimaranErro
         name = " ".join(words[:count])
         if name in SUGGESTIONS:
             message = f'Unknown command "{name}". Did you mean "{SUGGESTIONS[name]}"?'
-    return usage_error(message, " ".join(["See: trimaran", *_command_in(words), "--help"]))
-
-
-def _command_in(words: Sequence[str]) -> list[str]:
-    """Return the leading words that name an existing command."""
-    app = build_app()
-    command: list[str] = []
-    for word in words:
-        if word.startswith("-"):
-            break
-        try:
-            app = app[word]
-        except KeyError:
-            break
-        command.append(word)
-    return command
+    return usage_error(message, " ".join(["See: trimaran", *(error.command_chain or ()), "--help"]))
 
 
 def _message(error: CycloptsError) -> str:
