@@ -21,7 +21,7 @@ import asyncio
 import random
 import time
 from collections import Counter
-from collections.abc import Awaitable, Callable, Container
+from collections.abc import Awaitable, Callable, Container, Iterable
 from contextlib import suppress
 from typing import Any, Final
 
@@ -37,7 +37,7 @@ from peer.rpc.shares.permissions import Describe, with_permissions
 from peer.web.documents import DocumentStore
 from state_machine.schema.names import is_key_user
 from trimaran.errors import DeniedError, ErrorDocument, NotFoundError, TrimaranError
-from trimaran.reports import Change, Trackers
+from trimaran.reports import Change, SharedFile, Trackers
 
 STATUS_SECONDS: Final = 2.0  # The polling interval for the cluster status, short enough to follow a failover.
 RETRY_SECONDS: Final = 0.5
@@ -86,14 +86,8 @@ class GroupDocuments:
             return
         known, user = await offline.load_cached_state(self._host), (await accounts.saved(self._host)).user
         for group in known.groups():
-            self._describers[group.name] = with_permissions(user or "", group.role)
-            listed = {file.name: self._describers[file.group](file) for file in known.files(group.name)}
-            self._store.put(
-                f"group/{group.name}",
-                msgspec.to_builtins(group)
-                | {"members": [], "requests": [], "is_key": is_key_user(user or "")},
-            )
-            self._store.replace_all(f"file/{group.name}/", listed)
+            document = msgspec.to_builtins(group) | {"members": [], "requests": []}
+            self._publish_group(group.name, document, user or "", known.files(group.name))
             self._store.put("account", {"user": user, "as_of": known.permissions.heard_at_ms(group.name)})
         self._queue_change(_FULL_REFRESH)  # Replace the cached state when a tracker responds.
 
@@ -180,17 +174,19 @@ class GroupDocuments:
             "members": membership.members,
             "requests": membership.requests,
             "changes": self._change_counts[name],
+            "newest": newest and f"{newest.name}@{newest.version}",
         }
         user = (await accounts.saved(self._host)).user or ""
-        group["is_key"] = is_key_user(user)
         if group["role"] in ("owner", "admin", "member"):
             group |= await groups.config(self._host, name, None)
-        self._describers[name] = with_permissions(user, group["role"], group.get("editors"))
-        self._store.put(f"group/{name}", group | {"newest": newest and f"{newest.name}@{newest.version}"})
-        self._store.replace_all(
-            f"file/{name}/",
-            {file.name: self._describers[file.group](file) for file in listed},
-        )
+        self._publish_group(name, group, user, listed)
+
+    def _publish_group(
+        self, name: str, group: dict[str, Any], user: str, listed: Iterable[t.FileView | SharedFile]
+    ) -> None:
+        describe = self._describers[name] = with_permissions(user, group["role"], group.get("editors"))
+        self._store.put(f"group/{name}", group | {"is_key": is_key_user(user)})
+        self._store.replace_all(f"file/{name}/", {file.name: describe(file) for file in listed})
 
     async def _read_file(self, shared: str) -> None:
         try:

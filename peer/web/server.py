@@ -28,6 +28,7 @@ import msgspec
 import orjson
 from aiohttp import web
 
+from cluster.api.tasks import cancel_and_wait
 from peer.rpc.errors import user_error
 from peer.rpc.folders import default_parent
 from peer.rpc.host import Host
@@ -115,9 +116,8 @@ class WebUiServer:
 
     async def stop(self) -> None:
         await self._actions.downloads.stop()
-        tasks = list(self._reader_tasks)
-        self._stop_readers()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_and_wait(*self._reader_tasks)
+        self._reader_tasks.clear()
         self._origin = ""
         await self._serving.aclose()
 
@@ -181,12 +181,9 @@ class WebUiServer:
             self._streams.discard(request.protocol)
             self._store.close_tab(tab)
             if not self._store.has_tabs:
-                self._stop_readers()
-
-    def _stop_readers(self) -> None:
-        for task in self._reader_tasks:
-            task.cancel()
-        self._reader_tasks.clear()
+                for task in self._reader_tasks:
+                    task.cancel()
+                self._reader_tasks.clear()
 
 
 async def _run_reader(reader: Reader) -> None:
