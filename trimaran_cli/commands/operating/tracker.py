@@ -206,11 +206,8 @@ def run(
     ClusterIdentity.load(DataFolder(folder))  # Report an empty directory, instead of its missing settings.
     config = load_config(folder, flags=flags, environment=os.environ)
 
-    def report_ready(_node: RunningNode) -> None:
-        common.output.result(
-            _node_document(config) | {"pid": os.getpid()},
-            f"The node {config.node_id} serves {config.http} (process {os.getpid()}).",
-        )
+    def report_ready(node: RunningNode) -> None:
+        common.output.result(node.document(), f"The node {node.id} serves {node.http} (process {node.pid}).")
 
     run_node(config, report_ready)
 
