@@ -196,7 +196,7 @@ class Receiver:
             if job.is_two_way and (
                 vacated := await asyncio.to_thread(self._merger.vacated_paths, job, manifest)
             ):
-                await self._scanner.scan(job.live, vacated, may_hash=False)
+                await self._scanner.scan(job.live, vacated)
             while True:
                 async with job.live.lock:
                     work = await download.check_files(partial(self._merger.plan, job, manifest))
