@@ -1,6 +1,6 @@
 """Measures repeated downloads by the same running peers, and optionally the utilization of each link.
 
-    python -m benchmarks.rounds [--mib 32] [--leechers 32] [--rate 5000000] [--rounds 3] [--tls] [--links]
+    python -m benchmarks.rounds [--mib 32] [--leechers 32] [--rate 5000000] [--rounds 3] [--links]
 
 Use this to compare two revisions of the code, by running it alternately in two checkouts. It reuses the peers,
 because starting them takes ten times as long as a download, and a machine's speed can drift within minutes.
@@ -25,7 +25,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from benchmarks.contenders.contender import Work
-from benchmarks.contenders.trimaran import Trimaran, TrimaranInsecure
+from benchmarks.contenders.trimaran import Trimaran
 from benchmarks.swarm import MIB, warm_memory
 from testkit import network_namespaces
 from testkit.network_namespaces import Host
@@ -104,10 +104,8 @@ def main() -> int:
     parser.add_argument("--leechers", type=int, default=32)
     parser.add_argument("--rate", type=int, default=0, help="bytes per second")
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--tls", action="store_true")
     parser.add_argument("--links", action="store_true")
     options = parser.parse_args()
-    kind = Trimaran if options.tls else TrimaranInsecure
     durations = []
     with (
         tempfile.TemporaryDirectory(prefix="trimaran-rounds-") as base,
@@ -116,7 +114,7 @@ def main() -> int:
         folder, (hosts, bridge) = Path(base), found
         source = folder / "source-0"
         work = Work(source, options.mib * MIB, folder, hosts[:1], hosts[1:], bridge)
-        contender = kind(work)
+        contender = Trimaran(work)
         try:
             for number in range(options.rounds):
                 source = folder / f"source-{number}"

@@ -78,7 +78,7 @@ class NodeInfo:
     node_id: str
     raft: str  # The HOST:PORT that other nodes connect to.
     http: str  # The URL that clients connect to.
-    key_fingerprint: str  # Hex SHA-256 of the certificate's SubjectPublicKeyInfo; "" without TLS.
+    key_fingerprint: str  # Hex SHA-256 of the certificate's SubjectPublicKeyInfo.
 
 
 class Role(StrEnum):

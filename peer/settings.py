@@ -65,7 +65,6 @@ class PeerSettings(FrozenStruct):
     home: Path
     trackers: tuple[str, ...]  # URLs
     ca: Path | None = None  # The certificate of the cluster's CA.
-    insecure: bool = False  # Use plain HTTP, without certificates.
     is_send_link: bool = False  # The home is the temporary one of a send link, whose peers have no accounts.
     listen: str = ANY_ADDRESS
     # The URLs at which other peers reach this peer. If empty, the local addresses that route to the trackers are
@@ -96,18 +95,17 @@ def peer_settings(options: HomeOptions) -> PeerSettings:
             "No tracker is configured.",
             f"To use an invite, run `{command_line('join')}`. For an existing cluster, pass --trackers URL,URL,URL once (or set TRIMARAN_TRACKERS). To create a cluster: {command_line('start')}",
         )
-    plain = [url for url in trackers if url.startswith("http:")]
-    if plain and not options.insecure:
-        raise usage_error(f"{plain[0]} is not encrypted.", "Use https, or allow plain HTTP with --insecure.")
+    for url in trackers:
+        if url.startswith("http:"):
+            raise usage_error(f"{url} is not encrypted.", "Use https.")
     entries = options.entries()
     values = {key: entry.parse() for key, entry in entries.items()}
     return PeerSettings(
         home=options.home_folder,
         trackers=trackers,
         ca=options.ca_file,
-        insecure=options.insecure,
         listen=values["listen"] or ANY_ADDRESS,
-        advertise=peer_addresses(entries["advertise"].value, insecure=options.insecure),
+        advertise=peer_addresses(entries["advertise"].value),
         up_bytes_per_second=values["limit_upload"],
         down_bytes_per_second=values["limit_download"],
         history_bytes=values["history_size"],
@@ -122,15 +120,14 @@ def peer_settings(options: HomeOptions) -> PeerSettings:
     )
 
 
-def peer_addresses(text: str, *, insecure: bool) -> tuple[str, ...]:
+def peer_addresses(text: str) -> tuple[str, ...]:
     """Parse the setting `advertise`. Raises `UsageError` for a URL to which other peers would not connect."""
-    urls = parse_urls(text, insecure=insecure)
+    urls = parse_urls(text)
     for url in urls:
         try:
-            host_and_port(url, is_encrypted=not insecure)
+            host_and_port(url)
         except ValueError:
-            scheme = "http" if insecure else "https"
             raise usage_error(
-                f"Other peers cannot use the address {url}.", f"Write it like {scheme}://host:7300."
+                f"Other peers cannot use the address {url}.", "Write it like https://host:7300."
             ) from None
     return urls

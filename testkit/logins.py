@@ -6,7 +6,6 @@ import atexit
 import secrets
 import shutil
 import tempfile
-from base64 import b64encode
 from functools import cache
 from hashlib import sha384
 from pathlib import Path
@@ -14,8 +13,10 @@ from pathlib import Path
 from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePrivateKey
 
 from cluster.api import certificates
-from cluster.api.logins import CERTIFICATE_HEADER, Login, new_login, verify_login
+from cluster.api.logins import Login, new_login, verify_login
 from cluster.client.client import TrackerClient
+
+_peer_keys: dict[Login, EllipticCurvePrivateKey] = {}
 
 
 @cache
@@ -33,7 +34,8 @@ def peer_of(login: Login) -> str:
 
 
 @cache
-def _folder() -> Path:
+def key_folder() -> Path:
+    """Return a directory for keys and certificates, which lasts as long as this process."""
     folder = tempfile.mkdtemp(prefix="trimaran-logins-")
     atexit.register(shutil.rmtree, folder, ignore_errors=True)
     return Path(folder)
@@ -46,19 +48,17 @@ def make_login(
     access_key: tuple[str, str] | None = None,
 ) -> Login:
     """Return a login that is not enrolled yet, by default for a new peer key."""
-    file = _folder() / f"{secrets.token_hex(8)}.pem"
-    file.write_bytes(new_login(key or certificates.new_key(), name, access_key))
-    return Login.load(file)
+    file = key_folder() / f"{secrets.token_hex(8)}.pem"
+    key = key or certificates.new_key()
+    file.write_bytes(new_login(key, name, access_key))
+    login = Login.load(file)
+    _peer_keys[login] = key
+    return login
 
 
-def login_headers(login: Login) -> dict[str, str]:
-    """Return the header that presents a login to a tracker without TLS."""
-    return {CERTIFICATE_HEADER: f":{b64encode(login.der).decode()}:"}
-
-
-def header_line(login: Login) -> str:
-    """Return `login_headers` as a line of a raw request, without the line break."""
-    return f"{CERTIFICATE_HEADER}: {login_headers(login)[CERTIFICATE_HEADER]}"
+def peer_key_of(login: Login) -> EllipticCurvePrivateKey:
+    """Return the peer key of a login from `make_login`."""
+    return _peer_keys[login]
 
 
 async def log_in(

@@ -52,7 +52,6 @@ def absolute_path(text: str) -> str:
 SETTINGS: Final = {
     "trackers": Setting(parse_url_setting, "", "URLs of the cluster's trackers, separated by commas."),
     "ca": Setting(absolute_path, "", "The cluster's CA certificate, if not the home's own copy."),
-    "insecure": Setting(parse_boolean, "false", "Use plain HTTP, without certificates."),
     "listen": Setting(parse_address, "", "HOST:PORT on which the daemon accepts other peers."),
     "advertise": Setting(parse_url_setting, "", "URLs at which other peers reach this device."),
     "map_port": Setting(parse_boolean, "false", "Ask the router to forward ports (NAT-PMP or UPnP)."),
@@ -70,7 +69,7 @@ SETTINGS: Final = {
     "link_cert": Setting(absolute_path, "", "A TLS certificate for link_url, as PEM."),
     "link_key": Setting(absolute_path, "", "The private key of link_cert, as PEM."),
 }
-CLUSTER_KEYS: Final = frozenset({"trackers", "ca", "insecure"})
+CLUSTER_KEYS: Final = frozenset({"trackers", "ca"})
 PATH_KEYS: Final = frozenset(key for key, setting in SETTINGS.items() if setting.parse is absolute_path)
 KEY_VARIABLES = ("TRIMARAN_KEY", "TRIMARAN_KEY_FILE")
 _KEY_CHARS_MAX = 8192
@@ -112,8 +111,8 @@ def find_setting(key: str) -> Setting:
 class HomeOptions:
     """A home, its cluster, and the settings that override its `config.toml`. An empty string means "not given".
 
-    `trackers`, `ca` and `insecure` change their meaning. In new options they hold only what the user passed.
-    `resolved` moves those values into `overrides`, and fills the three fields with the effective values from
+    `trackers` and `ca` change their meaning. In new options they hold only what the user passed.
+    `resolved` moves those values into `overrides`, and fills the two fields with the effective values from
     all layers. Call it once: a second call would mistake the effective values for flags. To pick up later
     changes to `config.toml`, call `reloaded`. All other settings are read through `entries`.
     """
@@ -121,7 +120,6 @@ class HomeOptions:
     home: str = ""
     trackers: str = ""  # Comma-separated URLs.
     ca: str = ""
-    insecure: bool = False
     config: str = ""  # An additional settings file, whose values `resolved` puts into `overrides`.
     overrides: dict[str, ConfigEntry] = field(default_factory=dict, hash=False)
 
@@ -131,15 +129,15 @@ class HomeOptions:
 
     @property
     def tracker_urls(self) -> tuple[str, ...]:
-        return parse_urls(self.trackers, insecure=self.insecure)
+        return parse_urls(self.trackers)
 
     @property
     def ca_file(self) -> Path | None:
-        """The configured CA file, or else the home's own copy. None for plain HTTP, or to use the system's CAs."""
+        """The configured CA file, or else the home's own copy. None to use the system's CAs."""
         if self.ca:
             return expand_path(self.ca)
         saved = saved_ca_path(self.home_folder)
-        return saved if saved.exists() and not self.insecure else None
+        return saved if saved.exists() else None
 
     def with_trackers(self, *urls: str) -> Self:
         """Return these options with exactly these tracker URLs, in order and without duplicates."""
@@ -160,8 +158,7 @@ class HomeOptions:
     def reloaded(self) -> Self:
         """Return these options with the cluster that the settings name now. Raises `UsageError`."""
         entries = self.entries()
-        trackers, ca, insecure = entries["trackers"].value, entries["ca"].parse(), entries["insecure"].parse()
-        return replace(self, trackers=trackers, ca=ca, insecure=insecure)
+        return replace(self, trackers=entries["trackers"].value, ca=entries["ca"].parse())
 
     def resolved(self) -> Self:
         """Treat the fields as flags, and complete them from the environment and the files. Raises `UsageError`.
@@ -178,9 +175,7 @@ class HomeOptions:
                     key, absolute_path(text) if key in PATH_KEYS else text, "environment"
                 )
         options = replace(self, home=str(home), config=config, overrides=overrides)
-        options = options.with_flags(
-            trackers=self.trackers, ca=absolute_path(self.ca), insecure=self.insecure
-        )
+        options = options.with_flags(trackers=self.trackers, ca=absolute_path(self.ca))
         for entry in options.overrides.values():
             entry.parse()  # This raises for an invalid value.
             if entry.key in PATH_KEYS and entry.value:
@@ -200,12 +195,7 @@ def uses_cluster_of_home(options: HomeOptions) -> bool:
     belongs to the cluster, use `is_cluster_of_home`.
     """
     own = load_home_options(options.home_folder)
-    return (
-        options.tracker_urls == own.tracker_urls
-        and options.ca_file == own.ca_file
-        and options.insecure == own.insecure
-        and not options.config
-    )
+    return options.tracker_urls == own.tracker_urls and options.ca_file == own.ca_file and not options.config
 
 
 def is_cluster_of_home(options: HomeOptions) -> bool:
@@ -218,9 +208,7 @@ def is_cluster_of_home(options: HomeOptions) -> bool:
     own_certificates = [path.read_bytes() for path in ca_paths if path.exists()]
     if own_certificates:
         return options.ca_file is not None and options.ca_file.read_bytes() in own_certificates
-    # The saved URLs are parsed with the caller's `insecure`, so that both sides get the same default scheme.
-    saved_urls = replace(options, trackers=saved.trackers).tracker_urls
-    return not saved_urls or set(options.tracker_urls) <= set(saved_urls)
+    return not saved.tracker_urls or set(options.tracker_urls) <= set(saved.tracker_urls)
 
 
 def key_in_environment() -> str:

@@ -61,13 +61,13 @@ def parse_time(text: str, what: str) -> int:
     return seconds
 
 
-def parse_urls(text: str, *, insecure: bool = False) -> tuple[str, ...]:
+def parse_urls(text: str) -> tuple[str, ...]:
     """Parse `host:7000,https://other:7000/` into distinct URLs with a scheme and without trailing slashes."""
     urls: list[str] = []
     for part in (item.strip().rstrip("/") for item in text.split(",")):
         if not part:
             continue
-        url = part if "://" in part else f"{'http' if insecure else 'https'}://{part}"
+        url = part if "://" in part else f"https://{part}"
         try:
             split = urlsplit(url)
             is_valid = split.scheme in ("http", "https") and bool(split.hostname)

@@ -61,8 +61,7 @@ async def operator_client(
         if pins_own_node and node_certificate.exists():
             own_key = certificates.load_certificate(node_certificate).public_key()
             await client.pin([certificates.key_fingerprint(own_key)])
-        if certificate is not None:
-            await _renew_if_due(common, client, *certificate)
+        await _renew_if_due(common, client, *certificate)
         yield client
 
 
@@ -131,9 +130,8 @@ def with_cluster_of(common: CommonOptions, data_dir: Path) -> CommonOptions:
             config = load_config(folder)
         except ConfigError as error:
             raise usage_error(f"{folder} is not a node's data folder: {error}.") from error
-        ca = "" if config.insecure else str(config.folder.ca)
         # The other members let a command work while this node is down.
-        options = replace(common, ca=common.ca or ca, insecure=config.insecure)
+        options = replace(common, ca=common.ca or str(config.folder.ca))
         return options.with_trackers(config.http, *config.folder.member_urls())
     own = DataFolder(data_dir)  # An operator's directory without a node lists the trackers in a file.
     if own.trackers.exists():
@@ -142,15 +140,13 @@ def with_cluster_of(common: CommonOptions, data_dir: Path) -> CommonOptions:
     return common
 
 
-def _certificate(common: CommonOptions, data_dir: Path) -> tuple[Path, Path] | None:
-    """Return the paths of the operator's certificate and key, or None for a cluster without TLS."""
+def _certificate(common: CommonOptions, data_dir: Path) -> tuple[Path, Path]:
+    """Return the paths of the operator's certificate and key. Raises DeniedError if there is none."""
     # The output of `cluster operator add` has the files at its top, and a data directory in a subdirectory.
     for folder in (data_dir, data_dir / "operator"):
         certificate, key = folder / "operator.pem", folder / "operator.key"
         if certificate.exists() and key.exists():
             return certificate, key
-    if common.insecure:
-        return None
     raise DeniedError(
         f"There is no operator's certificate in {data_dir}.", code="operators-only", hint=_NEW_OPERATOR
     )

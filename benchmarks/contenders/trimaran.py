@@ -24,7 +24,6 @@ GROUP, NAME = "bench", "it"
 
 class Trimaran(Contender):
     name = "trimaran"
-    insecure = False
     shared_as = NAME
 
     @staticmethod
@@ -35,7 +34,6 @@ class Trimaran(Contender):
         work = self.work
         trackers = Trackers(
             work.folder / "trackers",
-            insecure=self.insecure,
             host=work.tracker.address,
             prefix=work.tracker.prefix,
         )
@@ -75,8 +73,7 @@ class Trimaran(Contender):
     async def _start_peer(self, peer: Peer, host: Host) -> None:
         if self.work.distance and peer.home == self.homes[0]:
             (port,) = free_ports(1)
-            scheme = "http" if self.insecure else "https"
-            advertised = f"{scheme}://{host.address}:{self.start_wan_emulator(host, port)}"
+            advertised = f"https://{host.address}:{self.start_wan_emulator(host, port)}"
             await peer.start("--listen", f"{host.address}:{port}", "--advertise", advertised)
         else:
             await peer.start("--listen", f"{host.address}:0")
@@ -137,8 +134,3 @@ class TrimaranCommands(Trimaran):
         run = super().go()
         run.notes["share_seconds"] = self._share_seconds
         return run
-
-
-class TrimaranInsecure(Trimaran):
-    name = "trimaran --insecure"
-    insecure = True

@@ -75,9 +75,7 @@ async def restored(cluster: TrackerCluster, rng: random.Random, effect: FaultEff
     file = cluster.folder / "saved.snapshot"
     async with _new_cluster(cluster, effect):
         async with operator.client(cluster) as client:
-            await save_snapshot(
-                client, file, ca=cluster.ca, ca_key=config.folder.ca_key, passphrase=PASSPHRASE
-            )
+            await save_snapshot(client, file, ca_key=config.folder.ca_key, passphrase=PASSPHRASE)
         await _kill_all(cluster)
         operator.empty_folder(cluster, config.node_id)
         flags = {name: str(getattr(config, name)) for name in ("node_id", "http", "http_listen", "raft")}

@@ -48,7 +48,6 @@ class HonestUsers:
     seeder: Seeder
 
     def __init__(self, folder: Path, trackers: Trackers, http: aiohttp.ClientSession) -> None:
-        assert trackers.ca is not None
         self._folder, self._ca, self._http = folder, trackers.ca, http
         self._anonymous = trackers.client()
         self.daemons = {

@@ -215,7 +215,7 @@ class Deployment:
     async def save_snapshot(self) -> None:
         ca_key = self.trackers[0].config.folder.ca_key
         async with self._operator() as operator:
-            await save_snapshot(operator, self._snapshot, ca=self.ca, ca_key=ca_key, passphrase=PASSPHRASE)
+            await save_snapshot(operator, self._snapshot, ca_key=ca_key, passphrase=PASSPHRASE)
 
     async def restore_snapshot(self) -> None:
         """Delete all trackers' data, and start a new cluster from the snapshot. The peers keep running."""

@@ -88,10 +88,10 @@ class Device:
         self.process = Process(self.name, self.address)
         DISKS[self.process] = self.disk
         self._killed: asyncio.Future[Any] = asyncio.Future()
-        self._daemon = Daemon(HomeOptions(home=str(self.home), trackers=tracker.URL, insecure=True))
+        self._daemon = Daemon(HomeOptions(home=str(self.home), trackers=tracker.URL))
         self._daemon.settings = replace(
             self._daemon.settings,
-            advertise=(f"http://{self.address}:{PORT}",),
+            advertise=(f"https://{self.address}:{PORT}",),
             compress="never",
             history_bytes=self.history_bytes,
             timings=TIMINGS,

@@ -16,6 +16,7 @@ import aiohappyeyeballs
 
 from peer.sharing.listener import LimitedServer
 
+from . import tls
 from .loop import LOOP, Process, current_process, patch
 
 PORT: Final = 7000  # Each host has one listener.
@@ -33,9 +34,16 @@ class Endpoint(asyncio.Transport):
 
     remote: Endpoint
 
-    def __init__(self, process: Process, protocol: Any, remote_address: str) -> None:
+    def __init__(
+        self, process: Process, protocol: Any, remote_address: str, remote_certificate: object = None
+    ) -> None:
         super().__init__(
-            {"peername": (remote_address, PORT), "sockname": (process.address, PORT), "socket": _SOCKET}
+            {
+                "peername": (remote_address, PORT),
+                "sockname": (process.address, PORT),
+                "socket": _SOCKET,
+                "ssl_object": remote_certificate,
+            }
         )
         self.process = process
         self.is_cut = False  # Whether incoming segments are dropped.
@@ -129,7 +137,14 @@ class Network:
         self._listeners[process.address] = process, make_protocol
 
     async def connect(
-        self, make_protocol: Callable[[], Any], host: str = "", port: int = 0, *, sock: str = "", **_: object
+        self,
+        make_protocol: Callable[[], Any],
+        host: str = "",
+        port: int = 0,
+        *,
+        sock: str = "",
+        ssl: object = None,
+        **_: object,
     ) -> tuple[Endpoint, Any]:
         """Implement `loop.create_connection`. aiohttp passes the address as `sock`. Raises OSError."""
         client, address = current_process.get(), host or sock
@@ -142,7 +157,7 @@ class Network:
         if not server.is_alive:
             raise OSError(errno.ECONNREFUSED, os.strerror(errno.ECONNREFUSED))
         protocol, handler = make_protocol(), server.context.copy().run(accept)
-        near, far = Endpoint(client, protocol, address), Endpoint(server, handler, client.address)
+        near, far = Endpoint(client, protocol, address), Endpoint(server, handler, client.address, ssl)
         near.remote, far.remote = far, near
         self.endpoints += near, far
         server.context.copy().run(handler.connection_made, far)
@@ -189,6 +204,7 @@ def install() -> None:
     def resolve(*_: object) -> None:
         raise socket.gaierror("the simulated network has no host names")
 
+    tls.install()
     patch(socket, getaddrinfo=resolve)
     patch(LOOP, create_connection=NETWORK.connect)
     patch(aiohappyeyeballs, start_connection=choose_address)

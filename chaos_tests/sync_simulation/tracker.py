@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, cast
 
 import msgspec
 
@@ -22,9 +22,10 @@ from testkit.trackers.memory_consensus import MemoryCluster
 
 from .loop import Process, patch
 from .network import NETWORK, PORT
+from .tls import Authority
 
 ADDRESS: Final = "192.0.2.100"
-URL: Final = f"http://{ADDRESS}:{PORT}"
+URL: Final = f"https://{ADDRESS}:{PORT}"
 _TOKEN_MS: Final = 7 * 86_400_000
 _RESTORE_MS: Final = 60_000  # Two real restores are at least this far apart. A run does not wait that long.
 
@@ -50,13 +51,12 @@ class Tracker:
         settings = ServiceSettings(
             cluster_id="simulation",
             data_dir=directory,
-            insecure=True,
             hash_memory_kib=8,
             hash_passes=1,
             heartbeat_seconds=1.0,
             relay_connections_max=0,
         )
-        service = Service(self.consensus, self._machine, settings)
+        service = Service(self.consensus, self._machine, settings, cast(Any, Authority()))
 
         def on_change(change: Any) -> None:
             for event in change.events:

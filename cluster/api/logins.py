@@ -40,8 +40,6 @@ from cluster.api.certificates import CertificateError
 from cluster.api.durable_files import write_durably
 from state_machine.schema.structs import FrozenStruct
 
-# Without TLS (`--insecure`), the client sends its certificate in this header (RFC 9440), and is believed.
-CERTIFICATE_HEADER: Final = "Client-Cert"
 _LOGIN_URI: Final = "trimaran:login:"
 _CERTIFICATE_BYTES_MAX: Final = 2_048
 _ECDSA: Final = ec.ECDSA(hashes.SHA256())

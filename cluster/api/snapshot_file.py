@@ -38,7 +38,7 @@ class SnapshotDescription(FrozenStruct):
     revision: int
     cluster_version: int  # The minimum cluster version that a release must support to read the state.
     version: str  # The Trimaran release that wrote the snapshot.
-    ca_pem: str = ""  # The cluster's CA certificate. Empty for an insecure cluster.
+    ca_pem: str  # The cluster's CA certificate.
     sealed_ca_key: str = ""  # The CA key, encrypted with a passphrase. Empty if it was not included.
 
 

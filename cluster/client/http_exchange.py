@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import math
 import os
-from base64 import b64encode
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
 from typing import Any, BinaryIO
@@ -24,7 +23,7 @@ import orjson
 from yarl import URL
 
 from cluster.api.certificates import DATE_ERRORS, CertificateError
-from cluster.api.logins import CERTIFICATE_HEADER, Login
+from cluster.api.logins import Login
 from cluster.api.types import Problem
 from cluster.client.idempotency import update_clock_offset
 from cluster.client.trusted_ca import TrustedCa
@@ -128,7 +127,7 @@ def exact_timeout(total_seconds: float, connect_seconds: float | None = None) ->
 class Exchange:
     """Sends requests over a shared aiohttp session, without retries."""
 
-    def __init__(self, http: aiohttp.ClientSession, trusted_ca: TrustedCa | None) -> None:
+    def __init__(self, http: aiohttp.ClientSession, trusted_ca: TrustedCa) -> None:
         self._http = http
         self._trusted_ca = trusted_ca
 
@@ -136,20 +135,18 @@ class Exchange:
         self, url: str, request: Request, timeout: aiohttp.ClientTimeout, accept: str = "application/json"
     ) -> AbstractAsyncContextManager[aiohttp.ClientResponse]:
         """Send `request` to the tracker at `url`, and provide its response. Redirects are never followed."""
-        headers, tls = request.headers(accept), self._trusted_ca
-        if request.login is not None and tls is not None and url.startswith("https:"):
+        tls = self._trusted_ca
+        if request.login is not None:
             try:
                 tls = tls.presenting(request.login)
             except CertificateError as error:
                 raise _UnusableLoginError(str(error)) from error
-        elif request.login is not None:
-            headers[CERTIFICATE_HEADER] = f":{b64encode(request.login.der).decode()}:"
         return self._http.request(
             request.route.method,
             URL(url + request.path, encoded=True),
             data=request.body,
-            headers=headers,
-            ssl=tls or True,
+            headers=request.headers(accept),
+            ssl=tls,
             timeout=timeout,
             allow_redirects=False,
         )

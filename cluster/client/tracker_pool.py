@@ -41,23 +41,19 @@ LEARN_SECONDS = 300.0
 LEARN_DEADLINE_SECONDS = 10.0
 
 
-def tracker_url(text: str, *, insecure: bool) -> str:
-    """Normalize a tracker address to `SCHEME://HOST:PORT`. Raises `Unavailable` if it is invalid or insecure."""
-    url = text if "://" in text else f"{'http' if insecure else 'https'}://{text}"
+def tracker_url(text: str) -> str:
+    """Normalize a tracker address to `https://HOST:PORT`. Raises `Unavailable` if it is invalid."""
+    url = text if "://" in text else f"https://{text}"
     parts = urlsplit(url.strip())
     try:
-        is_valid = parts.scheme in ("http", "https") and bool(parts.hostname) and parts.port != 0
+        is_valid = parts.scheme == "https" and bool(parts.hostname) and parts.port != 0
     except ValueError:
         is_valid = False
     if not is_valid:
         raise Unavailable(
             f"{text!r} is not a tracker's URL", code="bad-tracker-url", hint="like https://host:7000"
         )
-    if parts.scheme == "http" and not insecure:
-        raise Unavailable(
-            f"{text} is not encrypted", code="insecure-tracker", hint="use https, or allow it with --insecure"
-        )
-    return f"{parts.scheme}://{parts.netloc}"
+    return f"https://{parts.netloc}"
 
 
 class LifoConnector(aiohttp.TCPConnector):
@@ -85,7 +81,6 @@ class TrackerPool:
         trackers: Sequence[str],
         *,
         ca: Path | None,
-        insecure: bool,
         client_certificate: tuple[Path, Path] | None,
         discovered: Sequence[str],
         on_discovered: Callable[[list[str], StatusResponse], Awaitable[None]] | None,
@@ -99,23 +94,21 @@ class TrackerPool:
         all known URLs and that status, so that the caller can save them.
 
         `ca` is the CA file, which is overwritten after a CA rotation, or None for the system's CAs.
-        `insecure` allows plain HTTP. `client_certificate` is an operator's (certificate, key). `clock`
+        `client_certificate` is an operator's (certificate, key). `clock`
         returns monotonic seconds.
         """
-        urls = list(dict.fromkeys(tracker_url(url, insecure=insecure) for url in trackers))
+        urls = list(dict.fromkeys(map(tracker_url, trackers)))
         if not urls:
             raise Unavailable(
                 "no tracker is known",
                 code="no-trackers",
                 hint="name them with --trackers or TRIMARAN_TRACKERS",
             )
-        self._insecure = insecure
         self._on_discovered = on_discovered
         self._clock = clock
         self._candidates = Candidates(urls, jitter)
         self._set_discovered(discovered)
-        is_encrypted = any(url.startswith("https:") for url in urls)
-        self._trusted_ca = TrustedCa(ca, client_certificate) if is_encrypted else None
+        self._trusted_ca = TrustedCa(ca, client_certificate)
         self._http = aiohttp.ClientSession(
             connector=LifoConnector(
                 limit=0,
@@ -147,8 +140,7 @@ class TrackerPool:
         self._candidates.shuffle()
 
     async def pin(self, node_keys: Collection[str]) -> None:
-        if self._trusted_ca is not None:
-            await asyncio.to_thread(self._trusted_ca.pin, node_keys)
+        await asyncio.to_thread(self._trusted_ca.pin, node_keys)
 
     async def close(self) -> None:
         self._next_discovery_at = float("inf")
@@ -178,7 +170,7 @@ class TrackerPool:
 
     async def call_one(self, tracker: str, request: Request, deadline_seconds: float) -> object:
         """Return the response of one specific tracker, without retries. Raises `TrackerError`."""
-        url = tracker_url(tracker, insecure=self._insecure)
+        url = tracker_url(tracker)
         result = await self._exchange.send(
             url, request, connect_seconds=deadline_seconds, total_seconds=deadline_seconds
         )
@@ -199,7 +191,7 @@ class TrackerPool:
 
         Raises `TrackerError` when the stream ends.
         """
-        url = tracker_url(tracker, insecure=self._insecure)
+        url = tracker_url(tracker)
         timeout = aiohttp.ClientTimeout(sock_connect=silence_seconds, sock_read=silence_seconds)
         try:
             async with self._exchange.open(url, request, timeout) as response:
@@ -243,9 +235,8 @@ class TrackerPool:
         self._set_discovered([*response.addresses, *(node.address for node in response.nodes)])
         if self._on_discovered is not None:
             await self._on_discovered(self.urls, response)
-        # Adopt the new CA after a rotation. With `insecure`, the response may have come over plain HTTP.
-        if self._trusted_ca is not None and not self._insecure:
-            await asyncio.to_thread(self._trusted_ca.switch_to, response.ca_pem)
+        # Adopt the new CA after a rotation.
+        await asyncio.to_thread(self._trusted_ca.switch_to, response.ca_pem)
 
     async def watch(
         self, request: Callable[[int], Request], since: int, silence_seconds: float
@@ -277,7 +268,7 @@ class TrackerPool:
         urls = []
         for address in addresses:
             with suppress(Unavailable):
-                urls.append(tracker_url(address, insecure=self._insecure))
+                urls.append(tracker_url(address))
         self._candidates.set_discovered(urls)
 
     async def _discover(self, login: Login | None) -> None:

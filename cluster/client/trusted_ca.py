@@ -113,7 +113,7 @@ class TrustedCa(ssl.SSLContext):
         """Switch to `ca_pem` and overwrite the CA file, if `ca_pem` is a successor of the trusted CA. Blocks."""
         trusted = self._inner.get_ca_certs(binary_form=True)
         # Only a file with a single CA is replaced. Overwriting a bundle would drop its other CAs.
-        if self._ca is None or not ca_pem or len(trusted) != 1:
+        if self._ca is None or len(trusted) != 1:
             return
         try:
             current = certificates.parse_certificate(ssl.DER_cert_to_PEM_cert(trusted[0]))

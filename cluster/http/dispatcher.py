@@ -320,7 +320,7 @@ class Dispatcher:
     async def _check_device(self, request: Request) -> None:
         """Authenticate and rate-limit a user or an access key. Raises `ProblemError`."""
         service, route = self._service, request.route
-        login = presented_login(request.http_request, service.settings)
+        login = presented_login(request.http_request)
         request.login = with_user(service.state, login)
         if not service.is_logged_in(request.login):
             await service.barrier()  # This node may not have applied the login yet.

@@ -91,7 +91,7 @@ class LimitedSite(AcceptorSite):
         self,
         runner: web.ServerRunner,
         listener: socket.socket,
-        tls: ssl.SSLContext | None,
+        tls: ssl.SSLContext,
         service: Service,
     ) -> None:
         super().__init__(
@@ -107,7 +107,7 @@ class LimitedSite(AcceptorSite):
         # This option makes the kernel close the connection if the client stops reading.
         if hasattr(socket, "TCP_USER_TIMEOUT"):
             client.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, self._unread_timeout_ms)
-        if self._tls is not None and await self._relay.receive(client, address):
+        if await self._relay.receive(client, address):
             return
         wait_for_turn = partial(self._pace.wait_for_turn, client, client_network(address))
         await accept_with_tls(

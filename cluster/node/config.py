@@ -30,7 +30,6 @@ from cluster.node.data_folder import DataFolder, check_data_format
 from cluster.node.errors import ConfigError
 from cluster.raft.settings import RaftSettings
 from cluster.service.settings import ServiceSettings
-from trimaran.values import BOOLEANS
 
 PREFIX = "TRIMARAN_"
 LOG_LEVELS = ("debug", "info", "warning", "error")
@@ -40,7 +39,6 @@ _NODE_ID = re.compile(r"[a-z0-9][a-z0-9-]{0,62}")
 # in `_build_config`, and a line in `render_node_toml`.
 _REQUIRED = ("node_id", "http", "raft")
 _DEFAULTS = {
-    "insecure": False,
     "log_level": "info",
     "http_listen": "",  # An empty listen address is derived from the advertised one by `default_listen`.
     "raft_listen": "",
@@ -52,9 +50,7 @@ _DEFAULTS = {
 HOME_COPY_CHECK_SECONDS = 2.0
 _TABLES = {"service": ServiceSettings, "raft_settings": RaftSettings}
 # Fields of the settings tables that the node fills in itself, and that operators cannot override.
-_SET_BY_NODE = frozenset(
-    {"cluster_id", "data_dir", "insecure", "version", "node", "founders", "may_create", "peers"}
-)
+_SET_BY_NODE = frozenset({"cluster_id", "data_dir", "version", "node", "founders", "may_create", "peers"})
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,7 +70,6 @@ class NodeConfig:
     node_id: str
     http: str  # The advertised URL of the HTTP API.
     raft: HostPort  # The advertised Raft address.
-    insecure: bool
     http_listen: HostPort
     raft_listen: HostPort
     log_level: str = "info"
@@ -88,7 +83,7 @@ class NodeConfig:
         return DataFolder(self.data_dir)
 
     def node_info(self, key_fingerprint: str) -> NodeInfo:
-        """Return this node's entry in the membership. The fingerprint is "" in an insecure cluster."""
+        """Return this node's entry in the membership."""
         return NodeInfo(self.node_id, str(self.raft), self.http, key_fingerprint)
 
     @property
@@ -134,7 +129,6 @@ def render_node_toml(config: NodeConfig) -> str:
         "node_id": config.node_id,
         "http": config.http,
         "raft": str(config.raft),
-        "insecure": config.insecure,
         "log_level": config.log_level,
     }
     if config.http_listen != default_listen(http_address(config.http)):
@@ -158,9 +152,7 @@ def changeable_settings(kind: type) -> dict[str, Any]:
 
 def service_settings(config: NodeConfig, cluster_id: str) -> ServiceSettings:
     """Build the settings of the tracker's service layer. Raises ValueError for an invalid override."""
-    return ServiceSettings(
-        cluster_id=cluster_id, data_dir=config.data_dir, insecure=config.insecure, **config.service
-    )
+    return ServiceSettings(cluster_id=cluster_id, data_dir=config.data_dir, **config.service)
 
 
 def raft_settings(
@@ -275,12 +267,8 @@ def _build_config(folder: DataFolder, sources: _Sources) -> NodeConfig:
             f"{source}: {node_id!r} is not a valid node id (a-z, 0-9 and -, at most 63, not starting with -)",
             field="node_id",
         )
-    value, source = sources.get("insecure")
-    insecure = BOOLEANS.get(str(value).lower() or "false")
-    if insecure is None:
-        raise ConfigError(f"{source}: {value!r} is neither true nor false", field="insecure")
     value, source = sources.get("http")
-    http = http_url(value, insecure=insecure, source=source)
+    http = http_url(value, source=source)
     value, source = sources.get("raft")
     raft = host_port(value, field="raft", source=source)
     value, source = sources.get("http_listen")
@@ -304,7 +292,6 @@ def _build_config(folder: DataFolder, sources: _Sources) -> NodeConfig:
         node_id=node_id,
         http=http,
         raft=raft,
-        insecure=insecure,
         http_listen=http_listen,
         raft_listen=raft_listen,
         log_level=log_level,
@@ -345,23 +332,19 @@ def host_port(value: Any, *, field: str, source: str) -> HostPort:
     return HostPort(host, int(port))
 
 
-def http_url(value: Any, *, insecure: bool, source: str) -> str:
+def http_url(value: Any, *, source: str) -> str:
     """Return the URL of a node's HTTP API, given `HOST:PORT` or a URL. Raises `ConfigError`."""
     text = str(value)
-    scheme = "http" if insecure else "https"
-    parts = urlsplit(text if "://" in text else f"{scheme}://{text}")
+    parts = urlsplit(text if "://" in text else f"https://{text}")
     try:
         is_valid = bool(parts.hostname) and bool(parts.port) and parts.path in ("", "/") and not parts.query
     except ValueError:
         is_valid = False
-    if not is_valid or parts.scheme not in ("http", "https"):
+    if not is_valid or parts.scheme != "https":
         raise ConfigError(
             f"{source}: {text!r} is not HOST:PORT or a URL like https://tracker1:7000", field="http"
         )
-    if parts.scheme != scheme:
-        advice = "add --insecure" if parts.scheme == "http" else "an insecure node uses plain http"
-        raise ConfigError(f"{source}: {text!r} has the wrong scheme: {advice}", field="http")
-    return f"{scheme}://{parts.netloc}"
+    return f"https://{parts.netloc}"
 
 
 def http_address(url: str) -> HostPort:

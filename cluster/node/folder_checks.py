@@ -56,11 +56,10 @@ class Finding:
     hint: str = ""
 
 
-def check_folder(folder: DataFolder, now: datetime, *, insecure: bool) -> Iterator[Finding]:
+def check_folder(folder: DataFolder, now: datetime) -> Iterator[Finding]:
     """Run all checks and yield their findings. Blocks for several fsyncs."""
-    if not insecure:
-        yield from _check_certificates(folder, now)
-        yield _check_keys(folder)
+    yield from _check_certificates(folder, now)
+    yield _check_keys(folder)
     yield _check_free_space(folder)
     yield _check_fsync_latency(folder.path)
 

@@ -151,7 +151,7 @@ class NodeAuthority:
         authority = tls.load_cluster_authority(self._folder)
         try:
             fingerprint = certificates.key_fingerprint(certificates.verify_csr(body.csr_pem))
-            http = http_url(body.http, insecure=False, source="http")
+            http = http_url(body.http, source="http")
             hosts = certificate_hosts(http, body.raft)
         except CertificateError as error:
             raise AuthorityError(str(error), field="csr_pem") from error

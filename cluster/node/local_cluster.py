@@ -44,7 +44,6 @@ def prepare(
     nodes: int,
     base_port: int,
     *,
-    insecure: bool,
     environment: Mapping[str, str] | None = None,
 ) -> list[NodeConfig]:
     """Return the configurations of the nodes in `data_dir`, creating their data folders on first use.
@@ -68,8 +67,8 @@ def prepare(
         )
     common = _common_settings(environment or {})
     if all(folder.cluster.exists() for folder in folders):
-        return _load_existing(folders, base_port, insecure=insecure, environment=common)
-    return _create(root, folders, base_port, insecure=insecure, environment=common)
+        return _load_existing(folders, base_port, common)
+    return _create(root, folders, base_port, common)
 
 
 def _common_settings(environment: Mapping[str, str]) -> dict[str, str]:
@@ -85,17 +84,16 @@ def _common_settings(environment: Mapping[str, str]) -> dict[str, str]:
     }
 
 
-def _flags(number: int, base_port: int, *, insecure: bool) -> dict[str, object]:
+def _flags(number: int, base_port: int) -> dict[str, object]:
     return {
         "node_id": f"n{number}",
         "http": f"{HOST}:{base_port + number - 1}",
         "raft": f"{HOST}:{base_port + RAFT_PORT_OFFSET + number - 1}",
-        "insecure": insecure,
     }
 
 
 def _create(
-    root: Path, folders: list[DataFolder], base_port: int, *, insecure: bool, environment: Mapping[str, str]
+    root: Path, folders: list[DataFolder], base_port: int, environment: Mapping[str, str]
 ) -> list[NodeConfig]:
     if any(folder.cluster.exists() for folder in folders):
         raise ConfigError(
@@ -103,16 +101,15 @@ def _create(
             field="nodes",
         )
     configs = [
-        parse_config(folder.path, flags=_flags(number, base_port, insecure=insecure), environment=environment)
+        parse_config(folder.path, flags=_flags(number, base_port), environment=environment)
         for number, folder in enumerate(folders, start=1)
     ]
     _require_free_ports(configs)
     make_key_directory(root)
     create_cluster(configs)
-    if not insecure:
-        first = folders[0]
-        write_durably(root / "ca.pem", first.ca.read_bytes())
-        shutil.copytree(first.operator.parent, root / "operator", dirs_exist_ok=True)
+    first = folders[0]
+    write_durably(root / "ca.pem", first.ca.read_bytes())
+    shutil.copytree(first.operator.parent, root / "operator", dirs_exist_ok=True)
     return configs
 
 
@@ -130,15 +127,15 @@ def _require_free_ports(configs: list[NodeConfig]) -> None:
 
 
 def _load_existing(
-    folders: list[DataFolder], base_port: int, *, insecure: bool, environment: Mapping[str, str]
+    folders: list[DataFolder], base_port: int, environment: Mapping[str, str]
 ) -> list[NodeConfig]:
     configs = [load_config(folder.path, environment=environment) for folder in folders]
     for number, config in enumerate(configs, start=1):
-        expected = parse_config(config.data_dir, flags=_flags(number, base_port, insecure=insecure))
+        expected = parse_config(config.data_dir, flags=_flags(number, base_port))
         if (config.http, config.raft) != (expected.http, expected.raft):
             raise ConfigError(
                 f"{config.data_dir} was created for {config.http} and Raft on {config.raft}; "
-                "start it with the same --base-port and --insecure, or give another folder",
+                "start it with the same --base-port, or give another folder",
                 field="base_port",
             )
     return configs
@@ -178,10 +175,9 @@ class LocalCluster:
         self.nodes: list[RunningNode] = []
 
     @property
-    def ca(self) -> Path | None:
-        """The path of the CA certificate in the parent of the data folders. None without TLS."""
-        config = self._configs[0]
-        return None if config.insecure else config.data_dir.parent / "ca.pem"
+    def ca(self) -> Path:
+        """The path of the CA certificate in the parent of the data folders."""
+        return self._configs[0].data_dir.parent / "ca.pem"
 
     async def start(self, *, with_quorum: bool = True) -> None:
         """Start all nodes and wait until they serve. Raises `NodeError`.
@@ -227,7 +223,7 @@ class LocalCluster:
         # Use loopback for an embedded tracker, which must also start without a network.
         is_embedded = config.folder.owner.exists()
         url = f"https://{HOST}:{config.http_listen.port}" if is_embedded else node.http
-        async with TrackerClient([url], ca=self.ca, insecure=config.insecure) as client:
+        async with TrackerClient([url], ca=self.ca) as client:
             while True:
                 status = await client.probe(url, 2.0)
                 if status and status.ready:

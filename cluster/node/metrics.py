@@ -33,7 +33,7 @@ class FolderMetrics(Collector):
             ("node", self._folder.certificate),
             ("peer-authority", self._folder.peer_authority),
         ):
-            with suppress(CertificateError):  # An insecure node has no certificates.
+            with suppress(CertificateError):  # `tracker doctor` reports an unreadable certificate.
                 expiries[name] = certificates.load_certificate(path).not_valid_after_utc.timestamp()
         description = "Expiry time of each certificate in the data directory"
         yield gauge_by("certificate", "trimaran_certificate_expiry_timestamp_seconds", description, expiries)

@@ -7,7 +7,7 @@ Shutdown on SIGTERM or SIGINT is graceful. The node first transfers leadership w
 It then closes the event streams, so that their clients reconnect to another node, finishes the requests in
 flight, and finally stops Raft.
 
-`Service` is the layer between HTTP and Raft. `authority` issues certificates, and is None with `--insecure`. An
+`Service` is the layer between HTTP and Raft. `authority` issues certificates. An
 embedded tracker runs on a user's device: `load_tracker_owner` names that user, and `AddressMonitor` follows the
 device's changing addresses.
 """
@@ -133,14 +133,12 @@ async def open_node(config: NodeConfig, on_fatal: Callable[[str], None]) -> Asyn
         client_tls=credentials.raft_client,
     )
     consensus.on_fatal(on_fatal)
-    authority = None
-    if not config.insecure:
-        authority = NodeAuthority(
-            folder,
-            names=config.names,
-            cluster_id=cluster.cluster_id,
-            consensus=consensus,
-        )
+    authority = NodeAuthority(
+        folder,
+        names=config.names,
+        cluster_id=cluster.cluster_id,
+        consensus=consensus,
+    )
     service = Service(
         consensus,
         machine,
@@ -182,18 +180,18 @@ async def open_node(config: NodeConfig, on_fatal: Callable[[str], None]) -> Asyn
         await service.start()
         await _close_registration(folder, service)
         await runner.setup()
-        if authority is not None:
-            service.ca_rotation = renewal = CertificateRenewal(
-                config, credentials.contexts, authority.reload, clock_error=service.clock_error
-            )
-            # This check registers the data folder's operator, and warns about expiring operator certificates.
-            operators = OperatorsCheck(folder, config.node_id, service)
-            if is_roaming(config):  # An embedded tracker that follows the IP addresses of its device.
-                moves = AddressMonitor(config, service, authority, renewal)
-                await moves.refresh_addresses()
-                config = moves.config
-                background_tasks.append(asyncio.create_task(moves.monitor_addresses()))
-            background_tasks += [asyncio.create_task(check.run()) for check in (renewal, operators)]
+        contexts = credentials.https, credentials.raft_server, credentials.raft_client
+        service.ca_rotation = renewal = CertificateRenewal(
+            config, contexts, authority.reload, clock_error=service.clock_error
+        )
+        # This check registers the data folder's operator, and warns about expiring operator certificates.
+        operators = OperatorsCheck(folder, config.node_id, service)
+        if is_roaming(config):  # An embedded tracker that follows the IP addresses of its device.
+            moves = AddressMonitor(config, service, authority, renewal)
+            await moves.refresh_addresses()
+            config = moves.config
+            background_tasks.append(asyncio.create_task(moves.monitor_addresses()))
+        background_tasks += [asyncio.create_task(check.run()) for check in (renewal, operators)]
         background_tasks.append(asyncio.create_task(_propose_addresses(credentials.node, moves, consensus)))
         site = LimitedSite(runner, listener, credentials.https, service)
         await site.start()
@@ -290,18 +288,12 @@ def _listen(address: HostPort) -> socket.socket:
 
 @dataclass(frozen=True, slots=True)
 class _Credentials:
-    """The node's membership entry and its TLS contexts. The contexts are None with `--insecure`."""
+    """The node's membership entry and its TLS contexts."""
 
     node: NodeInfo
-    https: ssl.SSLContext | None = None
-    raft_server: ssl.SSLContext | None = None
-    raft_client: ssl.SSLContext | None = None
-
-    @property
-    def contexts(self) -> list[ssl.SSLContext]:
-        return [
-            context for context in (self.https, self.raft_server, self.raft_client) if context is not None
-        ]
+    https: ssl.SSLContext
+    raft_server: ssl.SSLContext
+    raft_client: ssl.SSLContext
 
     @classmethod
     def load(cls, config: NodeConfig) -> _Credentials:
@@ -310,8 +302,6 @@ class _Credentials:
         If the certificate lacks one of the configured hosts, it is first reissued and saved, if possible.
         """
         folder = config.folder
-        if config.insecure:
-            return cls(config.node_info(key_fingerprint=""))
         try:
             if not tls.covers_hosts(certificates.load_certificate(folder.certificate), config.http_hosts):
                 try:

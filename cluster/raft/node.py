@@ -245,8 +245,8 @@ class _RealEnvironment:
         settings: RaftSettings,
         data_dir: Path,
         listen: tuple[str, int],
-        server_tls: ssl.SSLContext | None,
-        client_tls: ssl.SSLContext | None,
+        server_tls: ssl.SSLContext,
+        client_tls: ssl.SSLContext,
     ) -> None:
         self._folder = FolderDisk(data_dir)
         loop = asyncio.get_running_loop()
@@ -289,14 +289,13 @@ def open_node(
     *,
     data_dir: Path,
     listen: tuple[str, int] | None = None,
-    server_tls: ssl.SSLContext | None = None,
-    client_tls: ssl.SSLContext | None = None,
+    server_tls: ssl.SSLContext,
+    client_tls: ssl.SSLContext,
 ) -> RaftNode:
     """Create a node with a real data folder and TCP transport. Nothing is opened until `start`.
 
     `data_dir` is reserved for Raft, and `start` creates it if necessary. `listen` is the (host, port) for
-    connections from other nodes, and defaults to the node's address in `settings`. Without TLS contexts
-    (`--insecure`), connections are neither encrypted nor authenticated.
+    connections from other nodes, and defaults to the node's address in `settings`.
     """
     if listen is None:
         host, _, port = settings.node.raft.rpartition(":")

@@ -45,8 +45,7 @@ OpenAPI 3.1 description at `/openapi.json`.
 curl --fail --cacert "$TRIMARAN_HOME/ca.pem" --cert "$TRIMARAN_HOME/login.pem" "$TRACKER/v1/logins/current"
 ```
 
-With `--insecure`, the certificate is sent in the header `Client-Cert` (RFC 9440) instead. Membership is checked before existence,
-so a non-member gets the same 403 for every resource of a group.
+Membership is checked before existence, so a non-member gets the same 403 for every resource of a group.
 
 **Writes** with "yes" in the *key* column need an `Idempotency-Key` header with a new UUIDv7. A retry with the same key, at any
 node, returns the original response and is never executed twice. Reusing a key for a different request fails with

@@ -38,7 +38,6 @@ HEAD = """# Tracker settings
 | `raft` | `TRIMARAN_RAFT` | | host:port for other nodes |
 | `http_listen` | `TRIMARAN_HTTP_LISTEN` | from `http` | host:port to listen on; if `http` has a host name, all interfaces |
 | `raft_listen` | `TRIMARAN_RAFT_LISTEN` | from `raft` | host:port to listen on for other nodes |
-| `insecure` | `TRIMARAN_INSECURE` | `false` | no TLS, for tests only; the same on all nodes |
 | `name` | `TRIMARAN_NAME` | | additional host names for the certificate, such as a load balancer's, separated by commas |
 | `peers` | `TRIMARAN_PEERS` | | new `raft` addresses, if all nodes have moved: `n1=host1:7100,n2=host2:7100` |
 | `log_level` | `TRIMARAN_LOG_LEVEL` | `info` | `debug`, `info`, `warning` or `error` |
@@ -47,9 +46,7 @@ The remaining settings rarely need changing. Put them under `[service]` or `[raf
 `TRIMARAN_SERVICE_LEASE_SECONDS=60`.
 """
 # The node sets these fields itself, so they are not documented.
-MANAGED = frozenset(
-    {"cluster_id", "data_dir", "insecure", "version", "node", "founders", "may_create", "peers"}
-)
+MANAGED = frozenset({"cluster_id", "data_dir", "version", "node", "founders", "may_create", "peers"})
 
 
 def page() -> str:

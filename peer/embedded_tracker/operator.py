@@ -72,10 +72,6 @@ async def issue_operator_certificate(
     The certificate and a new key are written to `output`, or else to the node's directory.
     """
     config = load_config(node_folder)
-    if config.insecure:
-        raise usage_error(
-            "This cluster has no certificates: every program on a node's machine is an operator."
-        )
     node = config.folder
     folder = output or node.operator.parent
     if output is not None and (output / node.operator.name).exists():

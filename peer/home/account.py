@@ -82,7 +82,6 @@ async def tracker_client(
     async with TrackerClient(
         settings.trackers,
         ca=settings.ca,
-        insecure=settings.insecure,
         client_certificate=certificate,
         discovered=discovered_trackers(settings.home, settings.trackers),
     ) as client:

@@ -1,7 +1,6 @@
 """The identity of a device: its private key, its certificate and its login.
 
 `Identity` stores all three in the home, builds the engine's mutual TLS contexts, and computes when a renewal is due.
-With `insecure`, there is no TLS and no certificate.
 
 A home that turns out to be a clone of another stages a new identity in `Home.next_identity`.
 """
@@ -65,10 +64,9 @@ class Identity:
     The methods that change `sign_in` hold a lock and may run in any thread. TLS contexts belong to the event loop.
     """
 
-    def __init__(self, home: Home, ca: Path | None, *, insecure: bool) -> None:
+    def __init__(self, home: Home, ca: Path | None) -> None:
         self._home = home
         self._ca = ca
-        self.insecure = insecure
         try:
             self.key = certificates.load_or_make_key(home.key_file)
         except certificates.CertificateError as problem:
@@ -104,13 +102,13 @@ class Identity:
     # --- certificate ----------------------------------------------------------------------------
 
     def certificate_request(self) -> str:
-        """Return a certificate signing request in PEM format, or "" without TLS."""
-        return "" if self.insecure else certificates.make_peer_csr(self.key)
+        """Return a certificate signing request in PEM format."""
+        return certificates.make_peer_csr(self.key)
 
     @property
     def has_certificate(self) -> bool:
-        """Whether there is a valid certificate, or none is needed."""
-        return self.insecure or (self._certificate is not None and _seconds_left(self._certificate) > 0)
+        """Whether there is a valid certificate."""
+        return self._certificate is not None and _seconds_left(self._certificate) > 0
 
     def _load_certificate(self) -> x509.Certificate | None:
         """Return the home's certificate even if it has expired, or None if there is none for the home's key."""
@@ -124,8 +122,6 @@ class Identity:
 
     def renewal_in_seconds(self) -> float:
         """Return the time until a new certificate should be requested; 0 means now."""
-        if self.insecure:
-            return float("inf")
         certificate = self._certificate
         if certificate is None:
             return 0.0
@@ -136,8 +132,6 @@ class Identity:
 
     async def set_certificate(self, certificate_pem: str) -> None:
         """Save a new certificate, and use it for new connections. Raises OSError and CertificateError."""
-        if self.insecure or not certificate_pem:
-            return
         await asyncio.to_thread(
             write_durably, self._home.certificate_file, certificate_pem.encode(), mode=0o644
         )
@@ -151,9 +145,9 @@ class Identity:
 
     # --- TLS contexts ---------------------------------------------------------------------------
 
-    def server_context(self) -> ssl.SSLContext | None:
-        """Return the context for incoming connections, or None without TLS. Raises as `client_context` does."""
-        return None if self.insecure else self._context(certificates.peer_server_context)
+    def server_context(self) -> ssl.SSLContext:
+        """Return the context for incoming connections. Raises as `client_context` does."""
+        return self._context(certificates.peer_server_context)
 
     def client_context(self) -> ssl.SSLContext:
         """Return the TLS context for connections to other peers. Raises `TrimaranError` without a certificate."""

@@ -40,8 +40,7 @@ def save_trackers(options: HomeOptions) -> Path | None:
     ca, saved_ca = options.ca_file, saved_ca_path(options.home_folder)
     if ca is not None and ca != saved_ca:
         write_durably(saved_ca, ca.read_bytes())
-    insecure = {"insecure": True} if options.insecure else {}
-    return save_settings(options.home_folder, trackers=list(options.tracker_urls), **insecure)
+    return save_settings(options.home_folder, trackers=list(options.tracker_urls))
 
 
 def replace_trackers(options: HomeOptions) -> None:

@@ -71,7 +71,7 @@ class AccountSession:
         self.database = StateDatabase(home.state_file)
         try:
             adopt_next_identity(home)  # If a new device key was staged, switch to it before loading the key.
-            self.identity = Identity(home, settings.ca, insecure=settings.insecure)
+            self.identity = Identity(home, settings.ca)
         except BaseException:
             self.database.close()
             raise
@@ -86,7 +86,6 @@ class AccountSession:
                 self._client = TrackerClient(
                     self._settings.trackers,
                     ca=self._settings.ca,
-                    insecure=self._settings.insecure,
                     discovered=discovered_trackers(self._home.folder, self._settings.trackers),
                     on_discovered=self._save_trackers,
                 )

@@ -99,8 +99,7 @@ class Engine:
         self.piece_threads = ThreadPoolExecutor(threads, thread_name_prefix="pieces")
         self.file_threads = FileThreads(threads)
         self.scan_threads = FileThreads(threads)
-        tls = None if identity.insecure else identity.client_context
-        self.peer_client = PeerClient(tls=tls)
+        self.peer_client = PeerClient(tls=identity.client_context)
         self.connections = SwarmConnections(
             peer_id=self.peer_id,
             swarms=self.swarms,
@@ -108,7 +107,7 @@ class Engine:
             # These are lambdas because the agent is created below.
             token=lambda group: self.agent.credentials.token(group),
             addresses=lambda: self.agent.announcer.addresses,
-            tls=tls,
+            tls=identity.client_context,
             publisher=self._publisher,
         )
         self._tasks = tasks = TaskSet()
@@ -253,16 +252,16 @@ class Engine:
 
     async def _find_addresses(self, host: str, port: int) -> None:
         """Give the announcer the addresses at which other peers can reach this peer."""
-        announcer, scheme = self.agent.announcer, "http" if self.identity.insecure else "https"
+        announcer = self.agent.announcer
         if self.settings.advertise:
             announcer.own_addresses = list(self.settings.advertise)
         else:
             await announcer.use_local_addresses(
-                LocalAddresses(scheme, host, port, lambda: self.client.trackers)
+                LocalAddresses("https", host, port, lambda: self.client.trackers)
             )
         if self.settings.map_port:
             self.port_mapping = PortMapping(
-                port, lambda address: announcer.set_mapped_address(address and f"{scheme}://{address}")
+                port, lambda address: announcer.set_mapped_address(address and f"https://{address}")
             )
             await self.port_mapping.renew()
             self.run_in_background(self.port_mapping.run())

@@ -130,7 +130,7 @@ class LocalSession(AccountSession):
     async def _use_settings(self, settings: PeerSettings, *, starts_engine: bool) -> None:
         async with self._engine_lock:
             await self._stop_engine()
-            self.identity = Identity(self._home, settings.ca, insecure=settings.insecure)
+            self.identity = Identity(self._home, settings.ca)
             client, self._client, self._settings = self._client, None, settings
             if client is not None:
                 await client.close()
@@ -148,7 +148,7 @@ class LocalSession(AccountSession):
             # The tokens are bound to the old key.
             await asyncio.to_thread(clear_saved_permissions, self.database)
             await asyncio.to_thread(adopt_next_identity, self._home)
-            self.identity = Identity(self._home, self._settings.ca, insecure=self._settings.insecure)
+            self.identity = Identity(self._home, self._settings.ca)
         await self.start_engine(resume=True)
 
     # --- trackers -------------------------------------------------------------------------------
@@ -159,8 +159,8 @@ class LocalSession(AccountSession):
         return self._user_client
 
     def _search_for_trackers(self, engine: Engine) -> None:
-        """Start the search that rediscovers trackers after their addresses change. It needs TLS to authenticate them."""
-        if self._user_client is None or self._settings.ca is None or self._settings.insecure:
+        """Start the search that rediscovers trackers after their addresses change."""
+        if self._user_client is None or self._settings.ca is None:
             return
         search = TrackerSearch(
             self._user_client, engine.agent, self.identity, self._home.folder, self._settings.ca

@@ -148,8 +148,7 @@ class LimitedServer(web.Server):
     def connection_made(self, handler: web.RequestHandler, transport: asyncio.Transport) -> None:
         """Give a new connection an unauthenticated slot. aiohttp calls this after the handshake."""
         super().connection_made(handler, transport)
-        if self.tls is not None:
-            self._peer_ids[handler] = remote_peer_id(transport.get_extra_info("ssl_object")) or ""
+        self._peer_ids[handler] = remote_peer_id(transport.get_extra_info("ssl_object")) or ""
         address, *_ = transport.get_extra_info("peername") or ("",)
         address = self._relayed.get(handler, address)
         self._networks[handler] = client_network(str(address))
@@ -167,9 +166,9 @@ class LimitedServer(web.Server):
         self._unauthenticated.release(handler)
         self._users.release(handler)
 
-    def remote_peer_id(self, connection: web.RequestHandler) -> str | None:
-        """Return the remote peer's id, "" if it has no peer certificate, or None without TLS."""
-        return self._peer_ids.get(connection, "") if self.tls is not None else None
+    def remote_peer_id(self, connection: web.RequestHandler) -> str:
+        """Return the remote peer's id, or "" if it has no peer certificate."""
+        return self._peer_ids.get(connection, "")
 
     def remote_network(self, connection: web.RequestHandler) -> str:
         """Return the `client_network` of the remote peer, even behind a relay, or "" if the connection is lost."""

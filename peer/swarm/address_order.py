@@ -18,7 +18,7 @@ HEAD_START_SECONDS: Final = 0.3  # The delay before the next address is probed.
 LAST_PROBE_SECONDS: Final = 2.0  # How long all probes may continue once the last one has started.
 
 
-async def answering_first(addresses: Sequence[str], *, is_encrypted: bool) -> list[str]:
+async def answering_first(addresses: Sequence[str]) -> list[str]:
     """Return all addresses, with the first to accept a connection moved to the front."""
     if len(addresses) < 2:
         return list(addresses)
@@ -28,7 +28,7 @@ async def answering_first(addresses: Sequence[str], *, is_encrypted: bool) -> li
         while waiting or not all(probe.done() for probe in probes):
             if waiting:
                 address = waiting.popleft()
-                probes[asyncio.create_task(_accepts(address, is_encrypted))] = address
+                probes[asyncio.create_task(_accepts(address))] = address
                 deadline = loop.time() + (HEAD_START_SECONDS if waiting else LAST_PROBE_SECONDS)
             elif loop.time() >= deadline:
                 break
@@ -43,9 +43,9 @@ async def answering_first(addresses: Sequence[str], *, is_encrypted: bool) -> li
             probe.cancel()
 
 
-async def _accepts(address: str, is_encrypted: bool) -> bool:
+async def _accepts(address: str) -> bool:
     try:
-        host, port = host_and_port(address, is_encrypted=is_encrypted)
+        host, port = host_and_port(address)
         transport, _ = await connect_to_host(
             host, lambda ip: asyncio.get_running_loop().create_connection(asyncio.Protocol, ip, port)
         )

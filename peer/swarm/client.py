@@ -240,9 +240,9 @@ def _parse_head(head: bytes) -> Response:
 
 
 class PeerClient:
-    """A connection pool for all peers. `tls` returns the client's TLS context, and is None for plain HTTP."""
+    """A connection pool for all peers. `tls` returns the client's TLS context."""
 
-    def __init__(self, *, tls: Callable[[], ssl.SSLContext] | None = None) -> None:
+    def __init__(self, *, tls: Callable[[], ssl.SSLContext]) -> None:
         self._tls = tls
         # Maps a peer id to its working address and when that was found.
         self._last_address: dict[str, tuple[str, float]] = {}
@@ -271,7 +271,7 @@ class PeerClient:
         if last_address in endpoint.addresses and now < found_at + REMEMBERED_SECONDS:
             addresses = sorted(endpoint.addresses, key=lambda address: address != last_address)
         else:
-            addresses = await answering_first(endpoint.addresses, is_encrypted=self._tls is not None)
+            addresses = await answering_first(endpoint.addresses)
             found_at = now
         for address in addresses:
             try:
@@ -287,7 +287,7 @@ class PeerClient:
 
     async def _dial(self, peer_id: str, address: str) -> PieceConnection:
         """Connect to a peer at one address. Raises OSError and ValueError."""
-        host, port = host_and_port(address, is_encrypted=self._tls is not None)
+        host, port = host_and_port(address)
         async with asyncio.timeout(CONNECT_SECONDS):
             _, connection = await connect_to_host(
                 host,
@@ -295,8 +295,8 @@ class PeerClient:
                     lambda: PieceConnection(peer_id, self._idle),
                     ip,
                     port,
-                    ssl=self._tls() if self._tls else None,
-                    server_hostname=peer_id if self._tls else None,
+                    ssl=self._tls(),
+                    server_hostname=peer_id,
                 ),
             )
         return connection

@@ -81,7 +81,7 @@ class SwarmConnections:
     authorizer: Authorizer
     token: Callable[[str], str | None]  # Returns this peer's current token for a group.
     addresses: Callable[[], Iterable[str]]  # Returns the addresses to advertise.
-    tls: Callable[[], ssl.SSLContext] | None  # Returns the client's TLS context.
+    tls: Callable[[], ssl.SSLContext]  # Returns the client's TLS context.
     publisher: Callable[[Swarm], str]  # Returns the user who published the swarm's share.
 
     def __post_init__(self) -> None:
@@ -156,7 +156,7 @@ class SwarmConnections:
     async def _open(self, swarm: Swarm, endpoint: Endpoint) -> None:
         reached = False
         swarm.connect_failures.pop(endpoint.peer_id, None)
-        for address in await answering_first(endpoint.addresses, is_encrypted=self.tls is not None):
+        for address in await answering_first(endpoint.addresses):
             try:
                 async with asyncio.timeout(CONNECT_SECONDS + HELLO_SECONDS):
                     connection = await self._connect(swarm, endpoint.peer_id, address)
@@ -179,12 +179,12 @@ class SwarmConnections:
         if token is None or self._http is None:
             raise PeerRejectedError("this peer has no token for the group")
         # This only validates the URL, and raises ValueError.
-        host_and_port(address, is_encrypted=self.tls is not None)
+        host_and_port(address)
         socket = await self._http.ws_connect(
             address + swarm_path(swarm.manifest_id, "link"),
             headers={"Authorization": f"Bearer {token}"},
-            ssl=self.tls() if self.tls is not None else True,
-            server_hostname=peer_id if self.tls is not None else None,
+            ssl=self.tls(),
+            server_hostname=peer_id,
             max_msg_size=frame_bytes_max(swarm.pieces),
             compress=0,
             heartbeat=PING_SECONDS,

@@ -91,7 +91,7 @@ class RecordOperatorAction(Command, tag="operator.action"):
     Rejected for an unknown or revoked operator.
     """
 
-    key: str  # The operator's key, or "" for a node and for local clients of an insecure node.
+    key: str  # The operator's key, or "" for a node.
     who: str
     address: str
     action: str

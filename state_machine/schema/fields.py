@@ -70,7 +70,7 @@ ROLE = Literal["owner", "admin", "member", "reader"]
 KIND = Literal["file", "folder"]
 # For verifying a password, so the minimum length does not apply.
 AnyPassword = Annotated[str, Meta(min_length=1, max_length=1024)]
-CertificateRequest = Annotated[str, Meta(max_length=8192)]  # PEM, or "" in an insecure cluster.
+CertificateRequest = Annotated[str, Meta(max_length=8192)]  # In PEM.
 Number = Annotated[int, Meta(ge=0, le=VERSION_MAX)]
 OptionalVersion = Annotated[
     Number | None, Meta(description="The number of a version; default: the current one")

@@ -16,9 +16,10 @@ from peer.chunks import ChunkList
 from peer.manifest import Manifest
 from peer.swarm.messages import ListsBody, PagesBody
 from state_machine.commands import PublishVersion
-from testkit.logins import peer_of
+from testkit.logins import peer_key_of, peer_of
 from testkit.peers.devices import GROUP, Devices
 from testkit.peers.manifests import Forged
+from testkit.tls import ca_file, peer_server_tls
 
 
 class FakeSeeder:
@@ -111,14 +112,14 @@ async def fake_seeder(devices: Devices, user: str) -> AsyncIterator[FakeSeeder]:
     """Register a member of the test's group, and run its fake seeder."""
     login = await devices.register(user)
     peer_id = peer_of(login)
-    async with TrackerClient([devices.trackers[0].url], insecure=True, login=login) as trackers:
+    async with TrackerClient([devices.trackers[0].url], ca=ca_file(), login=login) as trackers:
         seeder, application = FakeSeeder(trackers, peer_id), web.Application()
         application.router.add_route("*", "/v2/swarms/{manifest_id}/{resource:.+}", seeder.answer)
         runner = web.AppRunner(application, access_log=None, shutdown_timeout=0.2)
         await runner.setup()
         try:
-            await web.TCPSite(runner, "127.0.0.1", 0).start()
-            seeder.address = f"http://127.0.0.1:{runner.addresses[0][1]}"
+            await web.TCPSite(runner, "127.0.0.1", 0, ssl_context=peer_server_tls(peer_key_of(login))).start()
+            seeder.address = f"https://127.0.0.1:{runner.addresses[0][1]}"
             yield seeder
         finally:
             await runner.cleanup()

@@ -76,8 +76,7 @@ class Member:
 class PieceRequester:
     """Requests all pieces of a share from one peer in a loop, until `stop` is called.
 
-    `tls` is None for a peer without TLS. `peer_id` is passed as the TLS server name. `token` is called for every
-    request.
+    `peer_id` is passed as the TLS server name. `token` is called for every request.
     """
 
     def __init__(
@@ -86,14 +85,14 @@ class PieceRequester:
         manifest_id: str,
         pieces: int,
         token: Callable[[], str],
-        tls: ssl.SSLContext | None,
+        tls: ssl.SSLContext,
         *,
         peer_id: str | None = None,
         connections: int = 1,
     ) -> None:
         self._host, _, self._port = address.rpartition(":")
         self._manifest_id, self._token = manifest_id, token
-        self._tls, self._server_name = tls, (peer_id or self._host) if tls else None
+        self._tls, self._server_name = tls, peer_id or self._host
         self.last_status = 0
         self.bytes = 0
         self.last_byte_at = 0.0  # From `time.monotonic`.

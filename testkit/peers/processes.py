@@ -35,7 +35,7 @@ class Peer:
     """A user's home and its daemon.
 
     `program` holds the Python arguments that run the daemon. `prefix` wraps every command, as in `ip netns exec
-    NAME`. A `ca` of None disables TLS.
+    NAME`.
     """
 
     def __init__(
@@ -43,7 +43,7 @@ class Peer:
         name: str,
         home: Path,
         trackers: Sequence[str],
-        ca: Path | None,
+        ca: Path,
         *,
         log: Path | None = None,
         program: Sequence[str] = PROGRAM,
@@ -56,8 +56,7 @@ class Peer:
         self.address = ""
         self.commands: set[subprocess.Popen[bytes]] = set()  # CLI commands that are still running.
         self._program, self._prefix = program, prefix
-        self._common = ["--home", str(home), "--trackers", ",".join(trackers), "--json"]
-        self._common += ["--insecure"] if ca is None else ["--ca", str(ca)]
+        self._common = ["--home", str(home), "--trackers", ",".join(trackers), "--ca", str(ca), "--json"]
         home.mkdir(parents=True, exist_ok=True)
 
     @property

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ssl
 from dataclasses import dataclass
 from typing import Final
 from urllib.parse import quote
@@ -11,9 +12,10 @@ import msgspec
 from cluster.api.logins import Login
 from cluster.client.client import TrackerClient
 from peer.swarm.messages import ListsBody
-from testkit.logins import peer_of
+from testkit.logins import peer_key_of, peer_of
 from testkit.peers.devices import GROUP, Device, Devices
 from testkit.peers.piece_requester import WHOLE_PIECE, chunks_in
+from testkit.tls import ca_file, peer_client_tls
 from testkit.trackers.in_memory import Reply
 from trimaran.reports import SharedFile
 
@@ -29,14 +31,17 @@ class RawMember:
     login: Login
     peer_id: str
     token: str
+    tls: ssl.SSLContext  # For connections to peers.
 
     async def request(self, device: Device, manifest_id: str, resource: str) -> tuple[int, bytes]:
         """Ask a device for a part of a version. Return the HTTP status and the body."""
-        url = f"http://{device.address}/v2/swarms/{manifest_id}/{resource}"
+        url = f"https://{device.address}/v2/swarms/{manifest_id}/{resource}"
         headers = {"Authorization": f"Bearer {self.token}", "Connection": "close"}
         body = _BODIES.get(resource, WHOLE_PIECE)
         http = self.devices.trackers.http
-        async with http.request("POST" if body else "GET", url, data=body, headers=headers) as response:
+        async with http.request(
+            "POST" if body else "GET", url, data=body, headers=headers, ssl=self.tls
+        ) as response:
             return response.status, await response.read()
 
     async def is_served(self, device: Device, manifest_id: str, resource: str = "pieces/0") -> bool:
@@ -59,6 +64,7 @@ async def raw_member(devices: Devices, user: str, group: str = GROUP) -> RawMemb
     """Sign in as an existing member of a group, with a peer id of its own."""
     login = await devices.trackers.login(user)
     peer_id = peer_of(login)
-    client = TrackerClient([devices.trackers[0].url], insecure=True, login=login)
+    client = TrackerClient([devices.trackers[0].url], ca=ca_file(), login=login)
     trackers = await devices.cleanup.enter_async_context(client)
-    return RawMember(devices, trackers, login, peer_id, (await trackers.issue_token(group, peer_id)).token)
+    token = (await trackers.issue_token(group, peer_id)).token
+    return RawMember(devices, trackers, login, peer_id, token, peer_client_tls(peer_key_of(login)))

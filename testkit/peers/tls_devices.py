@@ -1,4 +1,4 @@
-"""Devices that use mutual TLS with three tracker processes, for scenarios that in-memory trackers cannot cover."""
+"""Devices that use three tracker processes, for scenarios that in-memory trackers cannot cover."""
 
 from __future__ import annotations
 
@@ -66,7 +66,6 @@ class TlsDevices:
 
     def client_context(self, device: Device) -> ssl.SSLContext:
         """Return a TLS context that presents the certificate in a device's home."""
-        assert self.trackers.ca is not None
         return certificates.peer_client_context(
             self.trackers.ca, device.home / "peer.pem", device.home / "peer.key"
         )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Mapping
 from dataclasses import dataclass, field
@@ -17,16 +18,19 @@ from aiohttp import web
 from cluster.api.logins import Login, hash_access_key
 from cluster.client.idempotency import new_idempotency_key
 from cluster.http.server import make_runner
+from cluster.node.join import NodeAuthority
 from cluster.service.service import Service
 from cluster.service.settings import ServiceSettings
 from state_machine.machine import StateMachine
 from state_machine.recovery import begin_new_cluster
-from testkit.logins import login_headers, make_login, peer_key
+from testkit.logins import make_login, peer_key
 from testkit.network.ports import free_ports, release_port
+from testkit.tls import login_tls, node_folder, operator_tls, tracker_tls
 from testkit.trackers.memory_consensus import MemoryCluster, MemoryConsensus
 from testkit.waiting import until
 
 PASSWORD = "correct horse battery"
+_OPERATOR_PATHS = ("/v1/cluster/", "/v1/policy", "/metrics")
 
 
 def manifest_id(name: str) -> str:
@@ -70,7 +74,16 @@ class Node:
 
     @property
     def url(self) -> str:
-        return f"http://127.0.0.1:{self.port}"
+        return f"https://127.0.0.1:{self.port}"
+
+    async def listen(self) -> None:
+        await web.TCPSite(self.runner, "127.0.0.1", self.port, ssl_context=tracker_tls()).start()
+
+    async def connect(
+        self, login: Login | None = None, **options: Any
+    ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+        """Open a TLS connection for raw requests. `options` are those of `asyncio.open_connection`."""
+        return await asyncio.open_connection("127.0.0.1", self.port, ssl=login_tls(login), **options)
 
 
 @dataclass
@@ -95,11 +108,16 @@ class Trackers:
         key: str | None = None,
         node: int = 0,
         headers: Mapping[str, str] | None = None,
+        is_anonymous: bool = False,
     ) -> Reply:
-        """Send a request to one node. Writes get a fresh idempotency key unless `key` is given; `key=""` sends none."""
+        """Send a request to one node.
+
+        Without a login, a request to an operator's route comes from an operator, unless it `is_anonymous`.
+        Writes get a fresh idempotency key unless `key` is given; `key=""` sends none.
+        """
         request_headers = dict(headers or {})
-        if login:
-            request_headers |= login_headers(login)
+        is_operator = login is None and not is_anonymous and path.startswith(_OPERATOR_PATHS)
+        tls = operator_tls() if is_operator else login_tls(login)
         if key is None and method != "GET":
             key = new_idempotency_key()
         if key:
@@ -109,7 +127,12 @@ class Trackers:
         if data is not None:
             request_headers.setdefault("Content-Type", "application/json")
         async with self.http.request(
-            method, self.nodes[node].url + path, data=data, headers=request_headers, allow_redirects=False
+            method,
+            self.nodes[node].url + path,
+            data=data,
+            headers=request_headers,
+            ssl=tls,
+            allow_redirects=False,
         ) as response:
             return Reply(response.status, response.headers, await response.read())
 
@@ -176,7 +199,7 @@ class Trackers:
         return login
 
     async def announce(self, peer: str, login: Login, *, node: int = 0, **changes: Any) -> Reply:
-        body = {"addresses": ["http://127.0.0.1:9000"], "updates": []} | changes
+        body = {"addresses": ["https://127.0.0.1:9000"], "updates": []} | changes
         path = f"/v1/peers/{peer}/announce"
         return await self.call("POST", path, body=body, login=login, key="", node=node)
 
@@ -184,10 +207,11 @@ class Trackers:
 async def start_node(
     trackers: Trackers, node_id: str, folder: Path, *, changes: Mapping[str, Any], **parts: Any
 ) -> Node:
-    settings = ServiceSettings(cluster_id="test", data_dir=folder / node_id, insecure=True)
+    settings = ServiceSettings(cluster_id="test", data_dir=folder / node_id)
     settings = msgspec.structs.replace(settings, **{**QUICK, **changes})
     machine = StateMachine()
     consensus = trackers.cluster.add(node_id, machine)
+    parts.setdefault("authority", NodeAuthority(node_folder(), cluster_id="test", consensus=consensus))
     service = Service(consensus, machine, settings, **parts)
     await consensus.start()
     await service.start()
@@ -195,9 +219,23 @@ async def start_node(
     (port,) = free_ports(1)
     node = Node(consensus, machine, service, make_runner(service), port)
     await node.runner.setup()
-    await web.TCPSite(node.runner, "127.0.0.1", node.port).start()
+    _abort_late_connections(node.runner)
+    await node.listen()
     trackers.nodes.append(node)
     return node
+
+
+def _abort_late_connections(runner: web.AppRunner | web.ServerRunner) -> None:
+    """Close each connection whose handshake ends after the listener has closed, or it would outlast an outage."""
+    server: Any = runner.server
+    connection_made = server.connection_made
+
+    def check_listener(handler: web.RequestHandler, transport: asyncio.Transport) -> None:
+        connection_made(handler, transport)
+        if not runner.sites:
+            transport.abort()
+
+    server.connection_made = check_listener
 
 
 QUICK: dict[str, Any] = {
@@ -207,6 +245,7 @@ QUICK: dict[str, Any] = {
     "propose_seconds": 2.0,
     "read_seconds": 0.5,
     "watch_ahead_seconds": 0.3,
+    "relay_connections_max": 0,  # The listener of these nodes does not hand connections to the relay.
 }
 
 
@@ -247,4 +286,4 @@ async def unreachable(trackers: Trackers) -> None:
 async def reachable(trackers: Trackers) -> None:
     """Undo `unreachable`."""
     for node in trackers.nodes:
-        await web.TCPSite(node.runner, "127.0.0.1", node.port).start()
+        await node.listen()

@@ -77,18 +77,16 @@ class Trackers:
         folder: Path,
         nodes: int = 3,
         *,
-        insecure: bool = False,
         host: str = "127.0.0.1",
         prefix: Sequence[str] = (),
     ) -> None:
-        self.folder, self.insecure = folder, insecure
+        self.folder = folder
         ports = free_ports(2 * nodes)
         settings = [
             {
                 "node_id": f"n{number + 1}",
                 "http": f"{host}:{ports[2 * number]}",
                 "raft": f"{host}:{ports[2 * number + 1]}",
-                "insecure": insecure,
             }
             for number in range(nodes)
         ]
@@ -99,8 +97,8 @@ class Trackers:
         self._clients: list[TrackerClient] = []
 
     @property
-    def ca(self) -> Path | None:
-        return None if self.insecure else self._operator.ca
+    def ca(self) -> Path:
+        return self._operator.ca
 
     @property
     def urls(self) -> list[str]:
@@ -111,7 +109,6 @@ class Trackers:
         client = TrackerClient(
             [self.nodes[node_id].url for node_id in node_ids or self.nodes],
             ca=self.ca,
-            insecure=self.insecure,
             client_certificate=(self._operator.operator, self._operator.operator_key) if operator else None,
         )
         self._clients.append(client)
@@ -126,7 +123,7 @@ class Trackers:
     async def status(self, node_id: str) -> StatusResponse | None:
         """Return a node's status, or None if the node does not respond within two seconds."""
         url = self.nodes[node_id].url
-        async with TrackerClient([url], ca=self.ca, insecure=self.insecure) as client:
+        async with TrackerClient([url], ca=self.ca) as client:
             with suppress(TrackerError):
                 return await client.with_timeout(2.0).status(at=url)
         return None

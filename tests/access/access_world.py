@@ -72,7 +72,6 @@ class World:
     def __init__(self, folder: Path, stack: AsyncExitStack) -> None:
         self.folder, self.stack = folder, stack
         self.trackers = Trackers(folder / "trackers", 1)
-        assert self.trackers.ca is not None
         self.url, self.ca = self.trackers.urls[0], self.trackers.ca
         self.peers = self.ana, self.ben = [
             ServingPeer(user, folder, self.url, self.ca) for user in ("ana", "ben")

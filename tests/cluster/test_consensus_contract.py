@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from cluster.consensus import Applied, BarrierError, Consensus, NodeInfo, Rejected, RejectionReason, Unknown
+from cluster.node.certificates.authority import ClusterAuthority
 from cluster.raft.node import open_node
 from cluster.raft.settings import RaftSettings
 from state_machine import codec, outcomes
@@ -19,6 +20,7 @@ from state_machine.machine import StateMachine
 from testkit.network.ports import free_ports
 from testkit.state_digest import state_digest
 from testkit.trackers.memory_consensus import MemoryCluster
+from testkit.trackers.node_credentials import Credentials
 from testkit.trackers.steady_clock import steady_raft_clocks
 from testkit.waiting import until
 
@@ -38,17 +40,21 @@ class Cluster:
 
 
 def _raft_nodes(folder: Path, machines: list[StateMachine]) -> list[Consensus]:
+    authority = ClusterAuthority.make("contract")
+    keys = [Credentials(folder, authority, f"n{number}", f"keys{number}") for number in (1, 2, 3)]
     infos = tuple(
-        NodeInfo(f"n{number}", f"127.0.0.1:{port}", f"http://127.0.0.1:{number}", "")
-        for number, port in enumerate(free_ports(3), 1)
+        NodeInfo(f"n{number}", f"127.0.0.1:{port}", f"https://127.0.0.1:{number}", own.fingerprint)
+        for number, port, own in zip((1, 2, 3), free_ports(3), keys, strict=True)
     )
     return [
         open_node(
             RaftSettings(node=info, cluster_id="contract", founders=infos),
             machine,
             data_dir=folder / info.node_id,
+            server_tls=own.server(),
+            client_tls=own.client(),
         )
-        for info, machine in zip(infos, machines, strict=True)
+        for info, machine, own in zip(infos, machines, keys, strict=True)
     ]
 
 

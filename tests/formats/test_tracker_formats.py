@@ -48,7 +48,13 @@ NODES = [
 CLUSTER = ClusterIdentity(cluster_id="example", members=NODES[:1])
 CONFIGURATION = entries.Configuration(voters=(NODES[0],), learners=(NODES[1],), removed=(NODES[2],))
 BACKUP = snapshot_file.SnapshotDescription(
-    cluster_id="example", node="n1", created_at_ms=AT_MS, revision=9, cluster_version=1, version="0.2.0"
+    cluster_id="example",
+    node="n1",
+    created_at_ms=AT_MS,
+    revision=9,
+    cluster_version=1,
+    version="0.2.0",
+    ca_pem="",
 )
 RAFT_GREETING = transport.Hello(
     protocol=transport.PROTOCOL, cluster_id="example", node_id="n1", dialled="n2", connection=7, held=[6]

@@ -20,7 +20,7 @@ SERVES = (
 @pytest.fixture
 def peer(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Peer:
     monkeypatch.setattr(processes, "PROGRAM", SLEEPS)
-    return Peer("ada", tmp_path / "ada", ["http://127.0.0.1:1"], None, program=SERVES)
+    return Peer("ada", tmp_path / "ada", ["https://127.0.0.1:1"], tmp_path / "ca.pem", program=SERVES)
 
 
 async def until_command_started(peer: Peer) -> None:

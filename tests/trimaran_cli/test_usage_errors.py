@@ -30,7 +30,7 @@ from trimaran_cli.cli.main import dispatch
         ("transfer", "list", "--trackers", "https://a:99999"),
         ("transfer", "list"),  # No trackers are configured.
         ("register", "ana", "--trackers", "ftp://a:1"),
-        ("login", "ana", "--trackers", "http://127.0.0.1:1"),  # Plain HTTP requires --insecure.
+        ("login", "ana", "--trackers", "http://127.0.0.1:1"),  # Trackers never use plain HTTP.
         ("tracker", "run"),
         ("tracker", "run", "--data-dir", "/nowhere"),
         ("tracker", "init", "--data-dir", "/proc/nowhere", "--node-id", "N 1"),

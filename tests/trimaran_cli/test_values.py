@@ -61,7 +61,6 @@ def test_empty_brackets_are_not_a_host() -> None:
 
 def test_urls_are_complete_and_distinct() -> None:
     assert parse_urls("a:1, https://a:1/ ,http://b:2,") == ("https://a:1", "http://b:2")
-    assert parse_urls("a:1", insecure=True) == ("http://a:1",)
     with pytest.raises(TrimaranError):
         parse_urls("ftp://a:1")
     with pytest.raises(TrimaranError):

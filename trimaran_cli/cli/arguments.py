@@ -19,7 +19,7 @@ _WITH_SUBCOMMANDS = {
     entry.split()[0] for section in COMMANDS.values() for entry in section if entry.endswith(":app")
 } | {"cluster operator", "cluster user"}
 _OPTIONS_WITH_VALUE = frozenset({"--home", "--trackers", "--ca", "--config"})
-_FLAGS = frozenset({"--insecure", "--json", "--quiet", "-q"})
+_FLAGS = frozenset({"--json", "--quiet", "-q"})
 
 
 def command_first(arguments: Sequence[str]) -> list[str]:
@@ -55,11 +55,8 @@ def menu_environment(arguments: Sequence[str]) -> dict[str, str] | None:
     words = iter(arguments)
     for word in words:
         option, _, value = word.partition("=")
-        if option in _OPTIONS_WITH_VALUE:
-            value = value or next(words, "")
-        elif word == "--insecure":
-            value = "true"
-        if not value or option not in (*_OPTIONS_WITH_VALUE, "--insecure"):
+        value = value or next(words, "")
+        if not value or option not in _OPTIONS_WITH_VALUE:
             return None
         variables[environment_variable(option.removeprefix("--"))] = value
     return variables

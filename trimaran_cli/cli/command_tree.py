@@ -21,7 +21,7 @@ Without a command, `trimaran` opens a menu on a terminal. `trimaran config` list
 Every command takes these global options:
 
 - `--home DIR`: the directory with this device's keys and state (`TRIMARAN_HOME`).
-- `--trackers URL,URL`, `--ca FILE`, `--insecure`: override these settings.
+- `--trackers URL,URL`, `--ca FILE`: override these settings.
 - `--config FILE`: a TOML file that overrides the home's settings (`TRIMARAN_CONFIG`).
 - `--json`: print JSON on stdout, and nothing else there.
 - `--quiet`, `-q`: print no progress and no notes.

@@ -57,7 +57,7 @@ class Network:
     async def start(self) -> None:
         """Start the trackers, and create the clients."""
         base_port = free_port(preferred_base_port(os.getpid()), also_above=PORT_OFFSETS)
-        self.cluster = LocalCluster(prepare(self.folder / "trackers", 3, base_port, insecure=False))
+        self.cluster = LocalCluster(prepare(self.folder / "trackers", 3, base_port))
         await self.cluster.start()
         self.clients = {user: CommandClient(self._options(user)) for user in (*USERS, "visitor")}
 

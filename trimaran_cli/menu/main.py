@@ -157,7 +157,7 @@ def _choose_cluster(console: Console, background: MenuSession, dispatch: Dispatc
         return False
     if number == 3:
         addresses = questions.text("The trackers' addresses, separated by commas (like https://host:7000)")
-        ca = questions.text("The file with the cluster's CA certificate (empty for plain HTTP)", "")
+        ca = questions.text("The file with the cluster's CA certificate")
         background.use_trackers(addresses, ca)
     elif number:  # 0 is an empty reply, after which the caller shows these choices again.
         _run_command(console, questions, [{1: "start", 2: "join", 4: "demo"}[number]], dispatch)

@@ -37,12 +37,9 @@ class MenuSession:
         return bool(HomeOptions().resolved().tracker_urls)
 
     def use_trackers(self, addresses: str, ca: str) -> None:
-        """Use these trackers in all commands. Without a CA certificate the connections are not encrypted."""
+        """Use these trackers in all commands."""
         os.environ["TRIMARAN_TRACKERS"] = addresses
-        if ca:
-            os.environ["TRIMARAN_CA"] = str(expand_path(ca))
-        else:
-            os.environ["TRIMARAN_INSECURE"] = "1"
+        os.environ["TRIMARAN_CA"] = str(expand_path(ca))
 
     def signed_in_user(self) -> str | None:
         return current_client().account.saved().user

@@ -14,20 +14,16 @@ from typing import Final
 HELLO_PATH: Final = "/v1/hello"  # Returns the peer's id. Needs no token.
 
 _ADDRESS: Final = re.compile(
-    r"(?P<scheme>https?)://(?:(?P<host>[A-Za-z0-9._-]{1,253})|\[(?P<ipv6>[0-9A-Fa-f:.]{2,45})\])(?::(?P<port>[0-9]{1,5}))?"
+    r"https://(?:(?P<host>[A-Za-z0-9._-]{1,253})|\[(?P<ipv6>[0-9A-Fa-f:.]{2,45})\])(?::(?P<port>[0-9]{1,5}))?"
 )
 
 
-def host_and_port(address: str, *, is_encrypted: bool = True) -> tuple[str, int]:
-    """Return the host and port of an address like `https://host:7300`. Raises ValueError if it is anything else.
-
-    Without encryption (`--insecure`), the scheme must be `http`.
-    """
+def host_and_port(address: str) -> tuple[str, int]:
+    """Return the host and port of an address like `https://host:7300`. Raises ValueError if it is anything else."""
     match = _ADDRESS.fullmatch(address)
-    scheme, port = ("https", 443) if is_encrypted else ("http", 80)
-    if match is None or match["scheme"] != scheme:
-        raise ValueError(f"not an address like {scheme}://host:7300: {address[:300]!a}")
-    port = int(match["port"] or port)
+    if match is None:
+        raise ValueError(f"not an address like https://host:7300: {address[:300]!a}")
+    port = int(match["port"] or 443)
     if not 0 < port < 1 << 16:
         raise ValueError(f"the port is not between 1 and 65535: {address[:300]!a}")
     try:

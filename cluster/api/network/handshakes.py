@@ -28,19 +28,16 @@ _workers: Final[WeakKeyDictionary[ssl.SSLContext, list[ThreadPoolExecutor]]] = W
 async def connect_accepted(
     make_protocol: Callable[[], asyncio.BaseProtocol],
     opened: socket.socket,
-    tls: ssl.SSLContext | None,
+    tls: ssl.SSLContext,
     network: str,
     seconds: float,
     shutdown_seconds: float | None = None,
 ) -> None:
-    """Attach a protocol to a non-blocking socket, after a handshake of at most `seconds` if `tls` is given.
+    """Attach a protocol to a non-blocking socket, after a handshake of at most `seconds`.
 
     `network` identifies the client's network. Raises `OSError`, and closes the socket on any exception.
     """
     loop = asyncio.get_running_loop()
-    if tls is None:
-        await loop.connect_accepted_socket(make_protocol, opened)
-        return
     if tls not in _workers:
         _workers[tls] = [ThreadPoolExecutor(1, "handshake") for _ in range(WORKERS)]
     worker = _workers[tls][hash(network) % WORKERS]

@@ -61,8 +61,6 @@ async def use_ca(service: Service, request: Request, args: t.UseCa) -> t.Done:
 @contextmanager
 def _rotation(service: Service) -> Iterator[CaRotation]:
     """Yield the node's `CaRotation`, and convert an `OSError` to `ProblemError`."""
-    if service.ca_rotation is None:
-        raise ProblemError(kinds.UNSUPPORTED, "This cluster runs without certificates (--insecure).")
     try:
         yield service.ca_rotation
     except OSError as error:

@@ -2,7 +2,6 @@
 
 The CA and /v1/status are public. For the other routes, the dispatcher authenticates an operator, records a change in
 the audit log, and waits for a read barrier before a linearizable read, so the handlers do none of this.
-`service.authority` is None in a cluster without TLS.
 """
 
 from __future__ import annotations
@@ -65,8 +64,8 @@ async def status(service: Service, request: Request, args: t.Status | t.ListNode
         state_digest=digest.value if digest else 0,
         state_digest_at_ms=digest.at_ms if digest else 0,
         clock_ahead_ms=service.consensus.clock_ahead_ms(),
-        ca_pem=service.authority.ca_pem if service.authority is not None else "",
-        names=service.authority.names if service.authority is not None else [],
+        ca_pem=service.authority.ca_pem,
+        names=service.authority.names,
         addresses=service.addresses,
         machine=_device_id_in_cluster(service),
     )
@@ -75,8 +74,6 @@ async def status(service: Service, request: Request, args: t.Status | t.ListNode
 @handler
 async def show_ca(service: Service, request: Request, _: t.ShowCa) -> web.Response:
     """Return the CA certificate. A new client verifies it against the key hash that it already has."""
-    if service.authority is None:
-        raise ProblemError(kinds.NOT_FOUND, "This cluster runs without certificates (--insecure).")
     return web.Response(text=service.authority.ca_pem, content_type="application/x-pem-file")
 
 
@@ -144,6 +141,7 @@ async def download_snapshot(service: Service, request: Request, _: t.DownloadSna
         revision=machine.revision,
         cluster_version=machine.cluster_version,
         version=service.settings.version,
+        ca_pem=service.authority.ca_pem,
     )
     state = machine.freeze()
     response = web.StreamResponse(

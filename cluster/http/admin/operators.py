@@ -6,22 +6,16 @@ For every operator route, the dispatcher calls `check_operator`, and then runs t
 An operator authenticates with a client certificate from the cluster's CA (mutual TLS), whose key must be
 registered in the replicated state. A member node may create an operator with its own node certificate, so the
 data directory of any member is enough to regain access to the cluster.
-
-In an insecure cluster, which has no CA (`service.authority` is None), every local program is an operator. An
-`Operator` with an empty key is such a program or a member node.
 """
 
 from __future__ import annotations
 
 import asyncio
-import ipaddress
 import logging
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
-from urllib.parse import urlsplit
 
 import msgspec
-from aiohttp import web
 
 from cluster.api import problems as kinds
 from cluster.api import types as t
@@ -42,7 +36,6 @@ log = logging.getLogger("cluster.operators")
 
 _Result = TypeVar("_Result")
 
-LOCAL_PROGRAM = Operator("a program on this machine", key="")
 # The body fields that are copied to the audit log, in addition to all path parameters. The names apply to
 # every operator route, and the log is replicated, so never add a field that can contain a secret.
 _LOGGED_FIELDS = ("id", "to", "registration", "name", "value", "peer_id")
@@ -62,12 +55,6 @@ async def check_operator(service: Service, request: Request) -> Operator:
 
 
 async def _identify_operator(service: Service, request: Request) -> Operator:
-    if service.authority is None:
-        if service.settings.insecure and _is_local_program(request.http_request):
-            return LOCAL_PROGRAM
-        raise ProblemError(
-            kinds.OPERATORS_ONLY, "This request must come from a program on the node's own host."
-        )
     connection = request.http_request.get_extra_info("ssl_object")
     operator = service.authority.authenticated_operator(connection)
     if operator is not None:
@@ -168,11 +155,6 @@ async def _record_request(service: Service, request: Request) -> int:
 @handler
 async def create_operator(service: Service, request: Request, args: t.CreateOperator) -> t.OperatorResponse:
     """Issue an operator certificate and register its key. For a registered key, renew the certificate."""
-    if service.authority is None:
-        raise ProblemError(
-            kinds.UNSUPPORTED,
-            "This cluster runs without certificates (--insecure), so every program on a node's host is an operator.",
-        )
     pem, key, expires_ms = await asyncio.to_thread(
         service.authority.certify_operator, args.csr_pem, args.name
     )
@@ -230,24 +212,3 @@ async def revoke_node_operators(service: Service, node_id: str, caller: Operator
             await service.write_idempotent(RevokeOperator(key, service.wall_ms()))
             revoked.append(row.name)
     return revoked
-
-
-def _is_local_program(http_request: web.BaseRequest) -> bool:
-    """Return whether the request comes from a local program, as opposed to a remote host or a web page.
-
-    Browsers are recognized by the Origin header. The Host check defeats DNS rebinding, in which a web page
-    points its own host name at this device.
-    """
-    host = urlsplit(f"//{http_request.host}").hostname or ""
-    if "Origin" in http_request.headers or not (host == "localhost" or _is_ip_address(host)):
-        return False
-    remote = unmap_ipv4(http_request.remote or "")
-    return _is_ip_address(remote) and ipaddress.ip_address(remote).is_loopback
-
-
-def _is_ip_address(text: str) -> bool:
-    try:
-        ipaddress.ip_address(text)
-    except ValueError:
-        return False
-    return True

@@ -12,7 +12,6 @@ from msgspec.structs import asdict
 
 from cluster.api import problems as kinds
 from cluster.api import types as t
-from cluster.http.endpoints.redemption import cluster_authority
 from cluster.http.handlers import execute_command, handler
 from cluster.http.pagination import paginate
 from cluster.service.problems import ProblemError
@@ -65,9 +64,11 @@ async def create_cluster_invite(
                 field="id",
                 hint=f"If that node has lost its data, remove it first: {command_line('cluster remove', only_for[0])}",
             )
-        authority = cluster_authority(service)
+        service.require_correct_clock()
         # The pin ties the invite to this node's CA, so that it cannot release the key of a later CA.
-        grant = TrackerGrant(await authority.signing_pin(), only_for, peer_id=args.grant.peer_id or "")
+        grant = TrackerGrant(
+            await service.authority.signing_pin(), only_for, peer_id=args.grant.peer_id or ""
+        )
     else:
         grant = args.grant
     now_ms, operator = service.wall_ms(), request.operator

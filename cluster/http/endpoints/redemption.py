@@ -19,7 +19,6 @@ from cluster.api.invite_links import ca_pin_from_pem, hash_secret
 from cluster.api.network.acceptor import unmap_ipv4
 from cluster.http.endpoints.users import new_device, registration_caller
 from cluster.http.handlers import handler
-from cluster.service.authority import Authority
 from cluster.service.problems import ProblemError
 from cluster.service.request import Request
 from cluster.service.service import Service
@@ -48,7 +47,7 @@ async def register_with_invite(
     service: Service, request: Request, args: t.RegisterWithInvite
 ) -> t.GroupEntryResponse:
     """Create an account and redeem a group invite in one command."""
-    device = new_device(service, request)
+    device = new_device(request)
     secret_hash = hash_secret(args.secret)
     # A node on a user's device must record its owner first, which restricts who can create accounts.
     await service.claim_tracker()
@@ -82,7 +81,7 @@ async def _redeem_group_invite(
 
 @handler
 async def redeem_device_invite(service: Service, request: Request, args: t.RedeemDeviceInvite) -> t.Done:
-    device = new_device(service, request)
+    device = new_device(request)
     secret_hash = hash_secret(args.secret) if args.secret else device.login_key
     command = RedeemDeviceInvite(args.user, secret_hash, device, service.wall_ms(), service.token_expiry_ms())
     request_hash = request.request_hash({"secret": secret_hash, "login_key": device.login_key})
@@ -100,7 +99,7 @@ async def join_node(service: Service, request: Request, args: t.JoinNode) -> t.J
     """
     body = args.body
     secret_hash = hash_secret(body.secret)
-    authority = cluster_authority(service)
+    service.require_correct_clock()
     await service.barrier()
     # Check the secret first, so that unauthenticated clients cannot cause signing work or Raft log
     # entries.
@@ -113,11 +112,11 @@ async def join_node(service: Service, request: Request, args: t.JoinNode) -> t.J
         raise RuleError(Error.INVITE_INVALID)
     # A device sends the secret of its request automatically, so an impostor may have received it.
     if peer_id := invite.grant.peer_id:
-        peer, login_key = service.state.peers.get(peer_id), new_device(service, request).login_key
+        peer, login_key = service.state.peers.get(peer_id), new_device(request).login_key
         if peer is None or not service.state.is_logged_in(peer.user, peer_id, login_key):
             raise RuleError(Error.INVITE_INVALID)
-    response = await authority.certify_node(body)
-    account = None if body.user is None else (body.user, new_device(service, request))
+    response = await service.authority.certify_node(body)
+    account = None if body.user is None else (body.user, new_device(request))
     key = certificates.key_fingerprint(certificates.verify_csr(body.csr_pem))
     node = InvitedNode(body.id, body.raft, body.http, key)
     address = unmap_ipv4(request.http_request.remote or "")
@@ -127,15 +126,3 @@ async def join_node(service: Service, request: Request, args: t.JoinNode) -> t.J
         )
     )
     return response
-
-
-def cluster_authority(service: Service) -> Authority:
-    """Return the certificate authority. Raises `ProblemError` if there is none, or if this node's clock is wrong."""
-    if service.authority is None:
-        raise ProblemError(
-            kinds.UNSUPPORTED,
-            "This cluster runs without certificates (--insecure), so no node can join it with an invite.",
-            hint="Set the cluster up without --insecure.",
-        )
-    service.require_correct_clock()
-    return service.authority

@@ -35,7 +35,7 @@ async def register(service: Service, request: Request, args: t.Register) -> t.Re
     password_hash, device = NO_PASSWORD, None
     invite_hash = hash_secret(args.invite) if args.invite else ""
     if args.password is None:
-        device = new_device(service, request)
+        device = new_device(request)
         # The tracker in a home has an invite for the login key of its owner.
         invite_hash = invite_hash or device.login_key
     else:
@@ -59,9 +59,9 @@ async def register(service: Service, request: Request, args: t.Register) -> t.Re
     return t.RegisterResponse(user=args.user, revision=outcome.revision)
 
 
-def new_device(service: Service, request: Request) -> NewDevice:
+def new_device(request: Request) -> NewDevice:
     """Return the device whose login certificate the caller has presented. Raises `ProblemError`."""
-    login = presented_login(request.http_request, service.settings)
+    login = presented_login(request.http_request)
     return NewDevice(login.peer_id, login.key, login.name)
 
 
@@ -78,7 +78,7 @@ def registration_caller(user: str, secret_hash: str) -> str:
 @handler
 async def log_in(service: Service, request: Request, args: t.LogIn) -> t.Done:
     """Enroll the caller's login key with the account's password, or resume a login without one."""
-    user, device = args.user, new_device(service, request)
+    user, device = args.user, new_device(request)
     await service.barrier()
     command: PutPeer | ResumeLogin
     if args.password is None:

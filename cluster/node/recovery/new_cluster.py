@@ -19,8 +19,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, TypeAlias
 
-from cluster.api.certificates import CertificateError, key_fingerprint, load_certificate
-from cluster.api.durable_files import write_durably
+from cluster.api.certificates import CertificateError, key_fingerprint, load_certificate, parse_certificate
+from cluster.api.snapshot_file import SnapshotDescription
 from cluster.api.wall_clock import unix_ms
 from cluster.client.client import TrackerClient
 from cluster.consensus import ConsensusStartError, NodeInfo
@@ -39,7 +39,6 @@ from state_machine.limits import TOKEN_LIFETIME_SECONDS_MAX
 from state_machine.recovery import begin_new_cluster, replace_operators_of_nodes
 from state_machine.state.rows import Operator
 from trimaran.hints import command_line
-from trimaran.key_directories import make_key_directory
 
 # Receives the loaded state before anything is written. It may revoke access in it, or raise an error to abort.
 Review: TypeAlias = Callable[[SavedState], None]
@@ -72,7 +71,7 @@ async def recover(
     folder = config.folder
     old = read_node(folder.path)
     await _check_quorum_is_lost(config, old)
-    authority = None if config.insecure else load_cluster_authority(folder)
+    authority = load_cluster_authority(folder)
     with lock_folder(folder):
         # The review may wait for the operator. This node must not run meanwhile, and the others may return.
         review(old)
@@ -114,61 +113,57 @@ async def restore(
     `new_ca`, a new CA is generated instead. Raises `ConfigError` and `NodeError`.
     """
     description, state = read_snapshot(snapshot)
-    # A snapshot without a CA certificate comes from a cluster without TLS.
-    config = parse_config(
-        data_dir, flags={**flags, "insecure": not description.ca_pem}, environment=environment
-    )
+    config = parse_config(data_dir, flags=flags, environment=environment)
     folder = config.folder
     check_is_new(folder)
     review(state)
     check_is_new(folder)  # The review may have waited for the operator.
-    authority = None
-    if description.ca_pem and new_ca:
+    if new_ca:
         authority = ClusterAuthority.make(secrets.token_hex(8))
-    elif description.ca_pem:
-        make_key_directory(folder.path)
-        if ca_key is not None:
-            try:
-                key_pem = ca_key.read_bytes()
-            except OSError as error:
-                raise ConfigError(f"{ca_key} cannot be read: {error.strerror}", field="ca_key") from error
-        elif description.sealed_ca_key:
-            key_pem = unseal(description.sealed_ca_key, passphrase)
-        else:
-            raise ConfigError(
-                "this snapshot does not include the CA key: pass a copy of ca/ca.key with --ca-key, or use --new-ca",
-                field="ca_key",
-            )
-        write_durably(folder.ca, description.ca_pem.encode())
-        write_durably(folder.ca_key, key_pem, mode=0o600)
-        try:
-            authority = ClusterAuthority.load(folder.ca, folder.ca_key)
-        except CertificateError as error:
-            raise ConfigError(
-                f"the key does not belong to the snapshot's cluster: {error}", field="ca_key"
-            ) from error
+    else:
+        authority = _saved_authority(description, ca_key, passphrase)
     shutil.rmtree(folder.raft, ignore_errors=True)  # Remove the leftovers of an interrupted attempt.
     cluster = await _bootstrap(config, authority, state, folder.raft)
     write_settings(config, cluster)
     return NewCluster(config, cluster.cluster_id, state)
 
 
+def _saved_authority(
+    description: SnapshotDescription, ca_key: Path | None, passphrase: str
+) -> ClusterAuthority:
+    """Return a snapshot's CA, with the key from the file `ca_key`, or else from the snapshot. Raises `ConfigError`."""
+    if ca_key is not None:
+        try:
+            key_pem = ca_key.read_bytes()
+        except OSError as error:
+            raise ConfigError(f"{ca_key} cannot be read: {error.strerror}", field="ca_key") from error
+    elif description.sealed_ca_key:
+        key_pem = unseal(description.sealed_ca_key, passphrase)
+    else:
+        raise ConfigError(
+            "this snapshot does not include the CA key: pass a copy of ca/ca.key with --ca-key, or use --new-ca",
+            field="ca_key",
+        )
+    try:
+        return ClusterAuthority.parse(key_pem, parse_certificate(description.ca_pem))
+    except CertificateError as error:
+        raise ConfigError(
+            f"the key does not belong to the snapshot's cluster: {error}", field="ca_key"
+        ) from error
+
+
 async def _bootstrap(
-    config: NodeConfig, authority: ClusterAuthority | None, state: SavedState, raft: Path
+    config: NodeConfig, authority: ClusterAuthority, state: SavedState, raft: Path
 ) -> ClusterIdentity:
     """Write the certificates and Raft log of the new cluster's only node. `raft` must be a new folder.
 
-    This modifies `state.machine`. `authority` is None for a cluster without TLS. The caller must save the
-    returned identity with `write_settings`.
+    This modifies `state.machine`. The caller must save the returned identity with `write_settings`.
     """
     # Partial damage is tolerated. A damaged folder with a `last_index` of 0 had no readable entry at all.
     if not state.last_index and state.damage:
         raise NodeError(f"{config.data_dir} has no state that can be read. {state.damage}")
-    if authority is None:
-        member = config.node_info(key_fingerprint="")
-    else:
-        member = certify_node(config, authority)
-        _make_first_operator(config, authority, state)
+    member = certify_node(config, authority)
+    _make_first_operator(config, authority, state)
     cluster_id = secrets.token_hex(8)
     settings = service_settings(config, cluster_id)
     # Assume the longest possible token lifetime, because a group may have raised its own after the state was
@@ -225,8 +220,7 @@ async def _check_quorum_is_lost(config: NodeConfig, old: SavedState) -> None:
 
 async def _reachable_nodes(config: NodeConfig, cluster_id: str, others: Sequence[NodeInfo]) -> list[str]:
     """Return the ids of the nodes in `others` that respond as members of this cluster."""
-    ca = None if config.insecure else config.folder.ca
-    async with TrackerClient([node.http for node in others], ca=ca, insecure=config.insecure) as client:
+    async with TrackerClient([node.http for node in others], ca=config.folder.ca) as client:
         statuses = await asyncio.gather(*(client.probe(node.http, RESPONSE_SECONDS_MAX) for node in others))
     return [
         node.node_id

@@ -15,7 +15,7 @@ from typing import BinaryIO
 
 from msgspec.structs import replace
 
-from cluster.api.certificates import CertificateError
+from cluster.api.certificates import CertificateError, parse_certificate
 from cluster.api.durable_files import sync_all, sync_folder
 from cluster.api.snapshot_file import SnapshotDescription, SnapshotFile, SnapshotFileError, encode
 from cluster.client.client import TrackerClient
@@ -31,14 +31,14 @@ PASSPHRASE_VARIABLE = "TRIMARAN_SNAPSHOT_PASSPHRASE"  # noqa: S105 - the name of
 
 
 async def save_snapshot(
-    client: TrackerClient, target: Path, *, ca: Path | None, ca_key: Path | None = None, passphrase: str = ""
+    client: TrackerClient, target: Path, *, ca_key: Path | None = None, passphrase: str = ""
 ) -> tuple[Path, SnapshotDescription]:
     """Save a snapshot of the running cluster to `target`.
 
     If `target` is a folder, use a timestamped name in it.
 
     The file appears atomically, after its checksum is verified and it is synced to disk. It includes the CA
-    certificate `ca` and, encrypted with `passphrase`, the CA key `ca_key`. Raises `TrackerError`, `NodeError`
+    certificate and, encrypted with `passphrase`, the CA key `ca_key`. Raises `TrackerError`, `NodeError`
     and `OSError`.
     """
     if target.is_dir():
@@ -49,16 +49,13 @@ async def save_snapshot(
     try:
         with _create_private(received) as file:
             await client.download_snapshot(file)
-        if ca is not None and ca_key is not None:
-            _check_key(ca, ca_key)
-        # The tracker's snapshot has no CA, so it is copied with a new description. Reading `state()` to its
-        # end verifies the checksum of the download, which must happen before `target` is replaced.
         snapshot = SnapshotFile(received)
-        description = replace(
-            snapshot.description,
-            ca_pem=ca.read_text() if ca is not None else "",
-            sealed_ca_key=seal(ca_key.read_bytes(), passphrase) if ca_key is not None else "",
-        )
+        description = snapshot.description
+        if ca_key is not None:
+            key_pem = _read_ca_key(ca_key, description.ca_pem)
+            description = replace(description, sealed_ca_key=seal(key_pem, passphrase))
+        # Reading `state()` to its end verifies the checksum of the download, which must happen before `target` is
+        # replaced.
         with _create_private(complete) as file:
             for part in encode(description, snapshot.state()):
                 file.write(part)
@@ -74,10 +71,10 @@ async def save_snapshot(
     return target, description
 
 
-def _check_key(ca: Path, ca_key: Path) -> None:
-    """Raise `NodeConflictError` if a restore would reject this CA key."""
+def _read_ca_key(ca_key: Path, ca_pem: str) -> bytes:
+    """Return the content of the file. Raises `NodeConflictError` if a restore would reject this CA key."""
     try:
-        ClusterAuthority.load(ca, ca_key)
+        return ClusterAuthority.parse(ca_key.read_bytes(), parse_certificate(ca_pem)).key_pem
     except CertificateError as error:
         raise NodeConflictError(
             f"{ca_key} is not the key of the cluster's current CA",

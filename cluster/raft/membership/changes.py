@@ -47,8 +47,7 @@ class MembershipChanges:
         """Add a node as a learner, or update a member's addresses. The outcome is `done` once it is a voter."""
         current = self._membership.current
         found = current.find(node.node_id)
-        # Without TLS all fingerprints are empty, so a removed node cannot be told from a new one.
-        was_removed = bool(node.key_fingerprint) and any(
+        was_removed = any(
             removed.node_id == node.node_id and removed.key_fingerprint == node.key_fingerprint
             for removed in current.removed
         )

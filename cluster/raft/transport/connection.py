@@ -17,12 +17,9 @@ import socket
 from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass
-from hashlib import sha256
 from typing import Any, Protocol
 
-from cryptography import x509
-from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
-
+from cluster.api.certificates import key_fingerprint, remote_certificate
 from cluster.api.network.abort import abort
 from cluster.api.network.tls_buffers import use_large_tls_buffer
 from cluster.consensus import NodeInfo
@@ -93,7 +90,7 @@ class Connection(asyncio.Protocol):
         self.dialled = dialled
         self.node_id: str | None = None  # The remote node's id, set when the greeting is complete.
         self.number = 0  # A random connection id, chosen by the dialling node.
-        self.fingerprint = ""  # The fingerprint of the remote key; "" without TLS.
+        self.fingerprint = ""  # The fingerprint of the remote key.
         loop = asyncio.get_running_loop()
         self.greeted: asyncio.Future[None] = loop.create_future()
         """Resolves when the greeting is complete, or fails with `FrameError`."""
@@ -286,12 +283,8 @@ def prepare(descriptor: socket.socket, limits: TransportLimits) -> None:
 
 
 def _fingerprint_of(transport: asyncio.Transport) -> str:
-    """Return the hex SHA-256 of the SubjectPublicKeyInfo of the other node's certificate; "" without TLS."""
-    connection = transport.get_extra_info("ssl_object")
-    if connection is None:
-        return ""
-    der = connection.getpeercert(True)
-    if not der:
+    """Return the hex SHA-256 of the SubjectPublicKeyInfo of the other node's certificate."""
+    certificate = remote_certificate(transport.get_extra_info("ssl_object"))
+    if certificate is None:
         raise FrameError("the other node has no certificate")
-    key = x509.load_der_x509_certificate(der).public_key()
-    return sha256(key.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)).hexdigest()
+    return key_fingerprint(certificate.public_key())

@@ -5,7 +5,6 @@
   other simultaneously, both connections stay open, and each node sends on its first.
 * Authentication: the remote node needs a certificate from the cluster's CA. `ConnectionEvents.authorize` must
   accept the key of an incoming connection, and the key of an outgoing connection must match the dialled node.
-  Without TLS (`--insecure`), the node id in the greeting is trusted.
 * Resource limits: an incoming connection is pending until its greeting is complete. The number, lifetime and
   frame size of pending connections are limited.
 * Delivery: messages arrive in order, at most once. A connection whose reader is too slow is closed, and Raft
@@ -22,7 +21,6 @@ import ssl
 import traceback
 from contextlib import suppress
 from functools import partial
-from typing import Any
 
 from cluster.api.network.acceptor import Acceptor, client_network, until_readable
 from cluster.api.network.handshakes import connect_accepted
@@ -60,12 +58,11 @@ class Transport:
         cluster_id: str,
         listen_host: str,
         listen_port: int,
-        server_tls: ssl.SSLContext | None,
-        client_tls: ssl.SSLContext | None,
+        server_tls: ssl.SSLContext,
+        client_tls: ssl.SSLContext,
         limits: TransportLimits | None = None,
     ) -> None:
-        """Pass both TLS contexts or neither. With `listen_port` 0, `open` stores a free port in `port`."""
-        assert (server_tls is None) == (client_tls is None)
+        """With `listen_port` 0, `open` stores a free port in `port`."""
         self.node_id = node_id
         self.cluster_id = cluster_id
         self.limits = limits if limits is not None else TransportLimits()
@@ -179,7 +176,7 @@ class Transport:
         return Welcome(PROTOCOL, self.node_id)
 
     def check_dialled(self, node: NodeInfo, fingerprint: str) -> None:
-        if self._client_tls is not None and fingerprint != node.key_fingerprint:
+        if fingerprint != node.key_fingerprint:
             raise FrameError(f"the node at this address does not have the key of node {node.node_id}")
 
     def reason_to_reject(self, hello: Hello, fingerprint: str) -> str | None:
@@ -190,7 +187,7 @@ class Transport:
             return f"node {self.node_id} belongs to another cluster"
         if hello.dialled != self.node_id:
             return f"this is node {self.node_id}"
-        node_id = hello.node_id if self._server_tls is None else self._events.authorize(fingerprint)
+        node_id = self._events.authorize(fingerprint)
         if not node_id or node_id != hello.node_id or node_id == self.node_id:
             return f"node {self.node_id} knows no node {hello.node_id[:64]!r} with that key"
         return None
@@ -279,8 +276,10 @@ class Transport:
             await loop.create_connection(
                 lambda: connection,
                 sock=descriptor,
-                server_hostname="" if self._client_tls is not None else None,
-                **self._tls_options(self._client_tls),
+                ssl=self._client_tls,
+                server_hostname="",
+                ssl_handshake_timeout=limits.handshake_seconds,
+                ssl_shutdown_timeout=limits.close_seconds,
             )
             descriptor = None  # The connection now owns the socket.
             async with asyncio.timeout(limits.greeting_seconds):
@@ -290,15 +289,6 @@ class Transport:
                 descriptor.close()
             connection.end(str(error) or type(error).__name__)
             raise
-
-    def _tls_options(self, context: ssl.SSLContext | None) -> dict[str, Any]:
-        if context is None:
-            return {}
-        return {
-            "ssl": context,
-            "ssl_handshake_timeout": self.limits.handshake_seconds,
-            "ssl_shutdown_timeout": self.limits.close_seconds,
-        }
 
     # --- accepting --------------------------------------------------------------------------------------------
 

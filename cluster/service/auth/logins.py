@@ -2,28 +2,23 @@
 
 from __future__ import annotations
 
-from base64 import b64decode
-
 from aiohttp import web
 from msgspec.structs import replace
 
 from cluster.api import problems as kinds
 from cluster.api.certificates import CertificateError, remote_certificate_der
-from cluster.api.logins import CERTIFICATE_HEADER, LoginClaims, verify_login
+from cluster.api.logins import LoginClaims, verify_login
 from cluster.service.problems import ProblemError
-from cluster.service.settings import ServiceSettings
 from state_machine.schema.invites import KeyGrant
 from state_machine.state.state import State
 from trimaran.hints import NEW_KEY
 
 
-def presented_login(http_request: web.BaseRequest, settings: ServiceSettings) -> LoginClaims:
+def presented_login(http_request: web.BaseRequest) -> LoginClaims:
     """Return the claims of the client's login certificate, without a user. Raises `ProblemError`."""
     try:
-        if settings.insecure:
-            return verify_login(b64decode(http_request.headers.get(CERTIFICATE_HEADER, "").strip(":")))
         return verify_login(remote_certificate_der(http_request.get_extra_info("ssl_object")))
-    except (CertificateError, ValueError):
+    except CertificateError:
         raise ProblemError(kinds.UNAUTHENTICATED, "The request has no valid login certificate.") from None
 
 

@@ -38,11 +38,10 @@ WRONG_DATES: Final = "the peer's certificate has expired, or is not valid yet"
 class DialBack:
     """Checks whether a peer is reachable at its addresses.
 
-    `tls` returns the TLS context for connections to peers, and is called in a worker thread. It is None in an
-    insecure cluster.
+    `tls` returns the TLS context for connections to peers, and is called in a worker thread.
     """
 
-    def __init__(self, tls: Callable[[], ssl.SSLContext] | None) -> None:
+    def __init__(self, tls: Callable[[], ssl.SSLContext]) -> None:
         self._tls = tls
         self._running = Pool("reachability checks", RUNNING_MAX, retry_after_seconds=SECONDS)
 
@@ -55,16 +54,16 @@ class DialBack:
         quotas are counted. Raises `ProblemError` if too many checks are running.
         """
         with self._running.reserve(owner, {f"/{client_network(caller)}": RUNNING_PER_NETWORK_MAX}):
-            context = await asyncio.to_thread(self._tls) if self._tls is not None else None
+            context = await asyncio.to_thread(self._tls)
             return await asyncio.gather(
                 *(self._check(peer_id, address, caller, context) for address in addresses)
             )
 
     async def _check(
-        self, peer_id: str, address: str, caller: str, context: ssl.SSLContext | None
+        self, peer_id: str, address: str, caller: str, context: ssl.SSLContext
     ) -> t.AddressCheck:
         try:
-            host, port = host_and_port(address, is_encrypted=context is not None)
+            host, port = host_and_port(address)
             target = _allowed_target(host, caller)
         except ValueError as error:
             return t.AddressCheck(address=address, result="untried", reason=str(error))
@@ -111,16 +110,13 @@ def _is_local(address: ipaddress.IPv4Address | ipaddress.IPv6Address) -> bool:
     return False
 
 
-async def _is_served_by_peer(peer_id: str, host: str, port: int, context: ssl.SSLContext | None) -> bool:
-    """Send a hello request, and return whether the response contains `peer_id`. Raises OSError."""
+async def _is_served_by_peer(peer_id: str, host: str, port: int, context: ssl.SSLContext) -> bool:
+    """Send a hello request, and return whether it succeeds. The handshake checks `peer_id`. Raises OSError."""
     reader, writer = await asyncio.open_connection(
-        host, port, ssl=context, server_hostname=peer_id if context else None, limit=_RESPONSE_BYTES_MAX
+        host, port, ssl=context, server_hostname=peer_id, limit=_RESPONSE_BYTES_MAX
     )
     try:
         writer.write(f"GET {HELLO_PATH} HTTP/1.1\r\nHost: peer\r\nConnection: close\r\n\r\n".encode())
-        response = await reader.read(_RESPONSE_BYTES_MAX)
-        while (part := await reader.read(_RESPONSE_BYTES_MAX)) and len(response) < _RESPONSE_BYTES_MAX:
-            response += part
-        return response.startswith(b"HTTP/1.1 200 ") and peer_id.encode() in response
+        return (await reader.readline()).startswith(b"HTTP/1.1 200 ")
     finally:
         writer.transport.abort()

@@ -112,7 +112,7 @@ class Relay:
         descriptors, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
         # A circuit uses two file descriptors. Leave most descriptors for the node's API clients.
         connections_max = min(settings.relay_connections_max, max(1, descriptors // 16))
-        self._is_enabled = settings.relay_connections_max > 0 and not settings.insecure
+        self._is_enabled = settings.relay_connections_max > 0
         self._slots: ConnectionSlots[_Circuit] = ConnectionSlots(max(1, connections_max))
         # The target of each open circuit. A circuit can outlive its target's control request.
         self._circuits: dict[_Circuit, WaitingPeer] = {}

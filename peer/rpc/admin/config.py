@@ -45,7 +45,7 @@ async def _change(host: Host, changes: dict[str, str]) -> None:
     """Apply settings, and save them if that succeeds. Any setting but a rate limit restarts the engine."""
     entries = {key: ConfigEntry(key, text or SETTINGS[key].default, "flag") for key, text in changes.items()}
     values = {key: SETTINGS[key].parse(entry.value) for key, entry in entries.items()}
-    peer_addresses(changes.get("advertise", ""), insecure=host.options.insecure)  # Only validates.
+    peer_addresses(changes.get("advertise", ""))  # Only validates.
     if host.open_session is not None and changes.keys() <= _LIMIT_FIELDS.keys():
         # Only rate limits change, which an open session can apply without interrupting its transfers.
         rates = {_LIMIT_FIELDS[key]: rate for key, rate in values.items()}
@@ -53,7 +53,7 @@ async def _change(host: Host, changes: dict[str, str]) -> None:
         (await host.session()).set_limits(host.settings.limits)
     else:
         options = replace(host.options, overrides=host.options.overrides | entries)
-        # The `CLUSTER_KEYS` (trackers, ca, insecure) are also fields of the options, which an override alone
+        # The `CLUSTER_KEYS` (trackers and ca) are also fields of the options, which an override alone
         # does not update. `reloaded` recomputes those fields.
         await host.reconfigure(options.reloaded() if changes.keys() & CLUSTER_KEYS else options)
     await save(host, changes)

@@ -26,7 +26,7 @@ class Nodes:
     def create(cls, data: Path) -> Nodes:
         """Create the folders of three nodes. None of them runs yet."""
         port = free_base_port(3)
-        prepare(data, 3, port, insecure=False, environment={})
+        prepare(data, 3, port, environment={})
         return cls(data, port)
 
     def url(self, node_id: str) -> str:

@@ -9,6 +9,7 @@ from fake_trackers import Behaviour, MakeClient, SmallTracker, StartTracker
 
 from cluster.client.client import TrackerClient
 from testkit.network.ports import free_ports, release_port
+from testkit.tls import ca_file
 
 
 @pytest.fixture
@@ -33,7 +34,7 @@ def tracker(exits: AsyncExitStack) -> StartTracker:
 def client(exits: AsyncExitStack) -> MakeClient:
     def make(*trackers: SmallTracker | str, **options: object) -> TrackerClient:
         urls = [one if isinstance(one, str) else one.url for one in trackers]
-        options.setdefault("insecure", True)
+        options.setdefault("ca", ca_file())
         options.setdefault("jitter", random.Random(1))
         made = TrackerClient(urls, **options)  # type: ignore[arg-type]
         exits.push_async_callback(made.close)

@@ -1,9 +1,8 @@
-"""Minimal fake trackers: real HTTP servers with scripted faults."""
+"""Minimal fake trackers: real HTTPS servers with scripted faults."""
 
 from __future__ import annotations
 
 import asyncio
-import ssl
 import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
@@ -12,6 +11,7 @@ import orjson
 from aiohttp import web
 
 from cluster.client.client import TrackerClient
+from testkit.tls import tracker_tls
 
 Behaviour = Callable[[web.Request, bytes], Awaitable[web.StreamResponse]]
 
@@ -32,7 +32,6 @@ class Seen:
 class SmallTracker:
     behave: Behaviour
     port: int  # A reserved port, because nothing else may take it while the tracker is stopped.
-    tls: ssl.SSLContext | None = None
     seen: list[Seen] = field(default_factory=list)
     url: str = ""
     nodes: list[str] = field(default_factory=list)  # The node URLs that the status response lists.
@@ -43,9 +42,9 @@ class SmallTracker:
         app.router.add_route("*", "/{tail:.*}", self._handle)
         self._runner = web.AppRunner(app, access_log=None, shutdown_timeout=0.1)
         await self._runner.setup()
-        site = web.TCPSite(self._runner, "127.0.0.1", self.port, ssl_context=self.tls)
+        site = web.TCPSite(self._runner, "127.0.0.1", self.port, ssl_context=tracker_tls())
         await site.start()
-        self.url = f"{'https' if self.tls else 'http'}://127.0.0.1:{self.port}"
+        self.url = f"https://127.0.0.1:{self.port}"
         return self
 
     async def stop(self) -> None:

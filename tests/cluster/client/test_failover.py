@@ -41,7 +41,7 @@ class Unanswering:
         self._socket = socket.socket()
         self._socket.bind(("127.0.0.1", 0))
         self._socket.listen(8)
-        return f"http://127.0.0.1:{self._socket.getsockname()[1]}"
+        return f"https://127.0.0.1:{self._socket.getsockname()[1]}"
 
     def __exit__(self, *_: object) -> None:
         self._socket.close()
@@ -71,7 +71,7 @@ async def test_dead_and_frozen_trackers_are_skipped_and_remembered(
 ) -> None:
     good, hanging = await tracker(done), await tracker(hang)
     with Unanswering() as frozen:
-        trackers = client(f"http://127.0.0.1:{free_ports(1)[0]}", frozen, hanging, good)
+        trackers = client(f"https://127.0.0.1:{free_ports(1)[0]}", frozen, hanging, good)
         for number in range(21):
             await trackers.create_group(f"g{number}")
     assert len(hanging.seen) < 10, "what was found out is remembered"
@@ -151,7 +151,7 @@ async def test_too_old_request_is_rejected_once_with_its_code(
 
 
 async def test_no_reachable_tracker_is_a_definite_failure(client: MakeClient) -> None:
-    trackers = client(*(f"http://127.0.0.1:{port}" for port in free_ports(2))).with_timeout(1.0)
+    trackers = client(*(f"https://127.0.0.1:{port}" for port in free_ports(2))).with_timeout(1.0)
     with pytest.raises(Unavailable) as caught:
         await asyncio.wait_for(trackers.create_group("g"), 10)
     assert caught.value.outcome == "definite"
@@ -231,12 +231,9 @@ async def test_a_tracker_that_returns_is_used_again(tracker: StartTracker, clien
 
 
 async def test_a_client_certificate_is_not_needed_to_be_told_what_is_wrong(client: MakeClient) -> None:
-    with pytest.raises(Unavailable) as caught:
-        client("http://a:1", insecure=False)
-    assert caught.value.code == "insecure-tracker"
     with pytest.raises(Unavailable):
         client()
-    for text in ("https://", "ftp://a:1", "https://a:99999", ""):
+    for text in ("https://", "http://a:1", "ftp://a:1", "https://a:99999", ""):
         with pytest.raises(Unavailable):
             client(text)
 

@@ -21,7 +21,8 @@ from cluster.api.routes import ROUTES
 from cluster.http.dispatcher import decode_body
 from cluster.service.problems import ProblemError
 from state_machine import limits
-from testkit.logins import login_headers, make_login, peer_id, peer_of
+from testkit.logins import make_login, peer_id, peer_of
+from testkit.tls import login_tls
 from testkit.trackers.in_memory import PASSWORD, Reply, Trackers, file_body, running
 from testkit.waiting import until
 
@@ -120,7 +121,7 @@ async def test_bodies_are_bounded_and_need_a_length(trackers: Trackers) -> None:
 
 
 async def test_an_incomplete_body_times_out(trackers: Trackers) -> None:
-    reader, writer = await asyncio.open_connection("127.0.0.1", trackers[0].port)
+    reader, writer = await trackers[0].connect()
     writer.write(
         b"POST /v1/cluster/joins HTTP/1.1\r\nHost: x\r\nContent-Type: application/json\r\n"
         b'Content-Length: 50\r\n\r\n{"user": '
@@ -134,10 +135,9 @@ async def test_an_incomplete_body_times_out(trackers: Trackers) -> None:
 async def test_silent_connections_are_closed_and_count_towards_the_limit(tmp_path: Path) -> None:
     changes = {"silent_seconds": 0.2, "connections_max": 20, "heartbeat_seconds": 0.05}
     async with running(tmp_path, changes=changes) as trackers:
-        port = trackers[0].port
         # This connection has sent a request, so it is not silent.
         assert (await trackers.call("GET", "/healthz")).status == 200
-        idle = [await asyncio.open_connection("127.0.0.1", port) for _ in range(30)]
+        idle = [await trackers[0].connect() for _ in range(30)]
         for _, writer in idle[:5]:
             writer.write(b"GET /healthz HT")
         async with asyncio.timeout(5):
@@ -164,9 +164,9 @@ async def test_silent_connections_are_closed_and_count_towards_the_limit(tmp_pat
     ],
 )
 async def test_invalid_http_gets_a_400_without_a_traceback(trackers: Trackers, raw: bytes) -> None:
-    reader, writer = await asyncio.open_connection("127.0.0.1", trackers[0].port)
+    reader, writer = await trackers[0].connect()
     writer.write(raw)
-    writer.write_eof()
+    writer.write(b"\r\n\r\n")
     async with asyncio.timeout(5):
         response = await reader.read()
     writer.close()
@@ -202,7 +202,7 @@ async def test_paths_and_parameters(trackers: Trackers, path: str, status: int) 
     from yarl import URL
 
     url = URL(trackers[0].url + path, encoded=True)
-    async with trackers.http.get(url, headers=login_headers(trackers.anna)) as response:
+    async with trackers.http.get(url, ssl=login_tls(trackers.anna)) as response:
         body = await response.read()
         assert response.status == status, body
         assert orjson.loads(body)["outcome"] == "definite"

@@ -13,7 +13,7 @@ import pytest
 
 from cluster.api.logins import Login
 from cluster.client.idempotency import new_idempotency_key
-from testkit.logins import header_line, peer_id, peer_of
+from testkit.logins import peer_id, peer_of
 from testkit.trackers.in_memory import PASSWORD, Trackers, running
 from testkit.waiting import until
 
@@ -34,9 +34,9 @@ async def connect(
     trackers: Trackers, stack: AsyncExitStack, line: str, login: Login, *headers: str
 ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
     """Open a new connection, and send the request line and headers."""
-    reader, writer = await asyncio.open_connection("127.0.0.1", trackers[0].port)
+    reader, writer = await trackers[0].connect(login)
     stack.callback(writer.close)
-    head = [f"{line} HTTP/1.1", "Host: x", header_line(login), *headers]
+    head = [f"{line} HTTP/1.1", "Host: x", *headers]
     writer.write("\r\n".join([*head, "", ""]).encode())
     return reader, writer
 
@@ -137,8 +137,10 @@ async def test_one_user_cannot_fill_the_queue_for_password_checks(tmp_path: Path
 
 
 async def test_the_keys_of_one_creator_share_one_relay_quota(tmp_path: Path) -> None:
-    async with running(tmp_path) as trackers, AsyncExitStack() as stack:
-        trackers[0].service.relay._is_enabled = True  # It is off without TLS.
+    async with (
+        running(tmp_path, changes={"relay_connections_max": 10}) as trackers,
+        AsyncExitStack() as stack,
+    ):
         sessions = await key_sessions(trackers, await trackers.user("ana"), 2)
         for number, login in enumerate(sessions):
             line = f"POST /v1/peers/{peer_id(f'pod{number}')}/relay"

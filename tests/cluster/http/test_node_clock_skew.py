@@ -8,6 +8,7 @@ import pytest
 
 from cluster.client.client import TrackerClient
 from testkit.logins import log_in, peer_of
+from testkit.tls import ca_file
 from testkit.trackers.in_memory import PASSWORD, running
 
 
@@ -23,7 +24,7 @@ async def test_a_node_with_a_wrong_clock_serves_no_users(tmp_path: Path, minutes
         assert f"{abs(minutes)} minutes" in reply.json["detail"]
         assert f"{abs(minutes)} minutes" in (await trackers.call("GET", "/v1/status", node=1)).json["reason"]
 
-        async with TrackerClient([wrong.url, trackers[0].url], insecure=True) as client:
+        async with TrackerClient([wrong.url, trackers[0].url], ca=ca_file()) as client:
             await (await log_in(client, "ada", PASSWORD)).create_group("boats")
 
 

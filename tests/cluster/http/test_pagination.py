@@ -17,6 +17,7 @@ from state_machine import commands as c
 from state_machine.state.meter import METER
 from state_machine.state.rows import Peer, SwarmEntry, swarm_key
 from testkit.logins import peer_id, peer_of
+from testkit.tls import ca_file, node_folder
 from testkit.trackers.in_memory import Trackers, file_body, manifest_id, running
 
 FILES = "/v1/groups/boats/files"
@@ -39,7 +40,14 @@ async def trackers(tmp_path: Path) -> AsyncIterator[Trackers]:
 
 @pytest.fixture
 async def client(trackers: Trackers) -> AsyncIterator[TrackerClient]:
-    async with TrackerClient([trackers[0].url], insecure=True, login=trackers.ana) as opened:
+    async with TrackerClient([trackers[0].url], ca=ca_file(), login=trackers.ana) as opened:
+        yield opened
+
+
+@pytest.fixture
+async def operator(trackers: Trackers) -> AsyncIterator[TrackerClient]:
+    certificate = node_folder().operator, node_folder().operator_key
+    async with TrackerClient([trackers[0].url], ca=ca_file(), client_certificate=certificate) as opened:
         yield opened
 
 
@@ -75,7 +83,7 @@ async def test_a_page_is_bounded_in_bytes(trackers: Trackers, client: TrackerCli
 
 
 async def test_pages_of_any_size_add_up_to_the_same_lists(
-    trackers: Trackers, client: TrackerClient, monkeypatch: pytest.MonkeyPatch
+    operator: TrackerClient, trackers: Trackers, client: TrackerClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     publish(trackers, ["hull", "mast", "gone", "lost"])
     await client.publish_file(c.PublishVersion("boats", "hull", **file_body("second", replace=True)))
@@ -104,7 +112,7 @@ async def test_pages_of_any_size_add_up_to_the_same_lists(
     for user, file in (("ben", "gone"), ("cy", "lost")):
         await client.accept_request("boats", user)
         await client.remove_file("boats", file)
-        await client.enable_user(user)
+        await operator.enable_user(user)
     lists: dict[str, Callable[[], Awaitable[Any]]] = {
         "files": lambda: client.list_files("boats", copies=True),
         "versions": lambda: client.list_versions("boats", "hull"),
@@ -118,10 +126,10 @@ async def test_pages_of_any_size_add_up_to_the_same_lists(
         "peers": client.list_peers,
         "groups": client.list_groups,
         "own groups": client.list_own_groups,
-        "all groups": client.list_all_groups,
-        "users": client.list_users,
-        "operators' log": client.operators_log,
-        "export": lambda: client.export_user("ana"),
+        "all groups": operator.list_all_groups,
+        "users": operator.list_users,
+        "operators' log": operator.operators_log,
+        "export": lambda: operator.export_user("ana"),
     }
     calls = trackers[0].service.metrics.record_request
     for name, call in lists.items():

@@ -12,8 +12,9 @@ import pytest
 from aiohttp import web
 
 from cluster.service.peers import dial_back
-from testkit.logins import peer_id
+from testkit.logins import peer_id, peer_key
 from testkit.network.ports import free_ports
+from testkit.tls import peer_server_tls
 from testkit.trackers.in_memory import Trackers, running
 
 ME = peer_id("ada")
@@ -50,8 +51,8 @@ async def peer() -> AsyncIterator[str]:
 
     runner = web.ServerRunner(web.Server(hello))
     await runner.setup()
-    await web.TCPSite(runner, "127.0.0.1", 0).start()
-    yield f"http://127.0.0.1:{runner.addresses[0][1]}"
+    await web.TCPSite(runner, "127.0.0.1", 0, ssl_context=peer_server_tls(peer_key("ada"))).start()
+    yield f"https://127.0.0.1:{runner.addresses[0][1]}"
     await runner.cleanup()
 
 
@@ -70,7 +71,7 @@ async def test_all_failures_have_the_same_reason_and_duration(trackers: Trackers
         reply = await trackers.call(
             "POST",
             f"/v1/peers/{ME}/check",
-            body={"addresses": [f"http://127.0.0.1:{port}"]},
+            body={"addresses": [f"https://127.0.0.1:{port}"]},
             login=login,
             key="",
         )
@@ -81,7 +82,7 @@ async def test_all_failures_have_the_same_reason_and_duration(trackers: Trackers
 
 
 @pytest.mark.parametrize(
-    "address", ["http://198.51.100.7:80", "http://[2001:db8::7]:80", "http://h/x", "ftp://h"]
+    "address", ["https://198.51.100.7:80", "https://[2001:db8::7]:80", "https://h/x", "ftp://h"]
 )
 async def test_other_hosts_are_never_dialled(
     trackers: Trackers, monkeypatch: pytest.MonkeyPatch, address: str
@@ -94,7 +95,7 @@ async def test_other_hosts_are_never_dialled(
 
 async def test_too_many_concurrent_checks_are_rejected(trackers: Trackers) -> None:
     login = await trackers.user("ada")
-    body = {"addresses": [f"http://127.0.0.1:{free_ports(1)[0]}"]}
+    body = {"addresses": [f"https://127.0.0.1:{free_ports(1)[0]}"]}
     replies = await asyncio.gather(
         *(
             trackers.call("POST", f"/v1/peers/{ME}/check", body=body, login=login, key="")

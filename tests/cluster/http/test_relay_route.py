@@ -13,7 +13,8 @@ import pytest
 
 from state_machine import commands as c
 from testkit.invites import group_invite
-from testkit.logins import login_headers, peer_id, peer_of
+from testkit.logins import peer_id, peer_of
+from testkit.tls import login_tls
 from testkit.trackers.in_memory import Trackers, running
 
 PEER = peer_id("ben")
@@ -23,8 +24,8 @@ LATER_MS = 1 << 60
 
 @pytest.fixture
 async def trackers(tmp_path: Path) -> AsyncIterator[Trackers]:
-    async with running(tmp_path, changes={"relay_user_bytes_per_day": 1000}) as started:
-        started[0].service.relay._is_enabled = True  # It is off without TLS.
+    changes = {"relay_connections_max": 10, "relay_user_bytes_per_day": 1000}
+    async with running(tmp_path, changes=changes) as started:
         started.ben = await started.user("ben")
         await started.group("crew", await started.user("ana"), {"ben": started.ben})
         yield started
@@ -44,7 +45,7 @@ async def relayed(trackers: Trackers) -> AsyncIterator[tuple[asyncio.StreamWrite
         return reader, writer
 
     greeting = b"\x16\3\1\0\x3d\0\0\0\x39\0\x37\0\0\x34" + PEER.encode()
-    async with trackers.http.post(trackers[0].url + RELAY, headers=login_headers(trackers.ben)) as waiting:
+    async with trackers.http.post(trackers[0].url + RELAY, ssl=login_tls(trackers.ben)) as waiting:
         _, caller = await connect(greeting)
         while not (ticket := orjson.loads(await waiting.content.readline()).get("ticket")):
             pass
@@ -103,6 +104,5 @@ async def test_an_outsider_with_an_old_account_cannot_use_the_relay_or_see_group
         c.EnterGroup("crew", "a" * 64, "mal", 1),
     ):
         await trackers[0].service.write_idempotent(command)
-    headers = login_headers(mal)
-    async with trackers.http.post(f"{trackers[0].url}/v1/peers/{peer}/relay", headers=headers) as waiting:
+    async with trackers.http.post(f"{trackers[0].url}/v1/peers/{peer}/relay", ssl=login_tls(mal)) as waiting:
         assert waiting.status == 200, "following the hint grants access"

@@ -4,13 +4,11 @@ from __future__ import annotations
 
 import time
 from pathlib import Path
-from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from cluster.api.routes import BY_NAME
 from cluster.client.idempotency import new_idempotency_key
-from cluster.http.admin import operators
 from state_machine import limits
 from testkit.logins import make_login
 from testkit.trackers.in_memory import PASSWORD, running
@@ -29,21 +27,18 @@ from testkit.trackers.in_memory import PASSWORD, running
     ids=["group", "key", "device", "recovery", "account", "tracker"],
 )
 async def test_a_repeated_request_reports_the_stored_expiry(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, path: str, fields: dict[str, object]
+    tmp_path: Path, path: str, fields: dict[str, object]
 ) -> None:
     ahead_ms = 0
     async with running(tmp_path, wall_ms=lambda: time.time_ns() // 1_000_000 + ahead_ms) as trackers:
         ana = await trackers.user("ana")
         await trackers.group("boats", ana)
-        # A tracker invite needs a CA, and with a CA the operator would need a certificate, so mock both.
-        authority = Mock(signing_pin=AsyncMock(return_value="pin"), published_new_ca=lambda: None)
-        monkeypatch.setattr(trackers[0].service, "authority", authority)
-        monkeypatch.setattr(operators, "check_operator", AsyncMock(return_value=operators.LOCAL_PROGRAM))
+        login = None if path.startswith("/v1/cluster/") else ana
         body, key = {"secret_hash": "0" * 64, "valid_seconds": 3600} | fields, new_idempotency_key()
-        first = await trackers.call("POST", path, body=body, login=ana, key=key)
+        first = await trackers.call("POST", path, body=body, login=login, key=key)
         assert first.status == 200, first.body
         ahead_ms = 30_000
-        second = await trackers.call("POST", path, body=body, login=ana, key=key)
+        second = await trackers.call("POST", path, body=body, login=login, key=key)
         assert second.json == first.json
 
 

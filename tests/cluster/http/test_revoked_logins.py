@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from cluster.api.logins import Login
-from testkit.logins import header_line, peer_of
+from testkit.logins import peer_of
 from testkit.trackers.in_memory import PASSWORD, Trackers, running
 
 LOGIN = "/v1/logins/current"
@@ -33,18 +33,18 @@ class Connection:
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.reader, self.writer = reader, writer
 
-    async def get(self, path: str, login: Login) -> int:
+    async def get(self, path: str) -> int:
         """Send a request, and return the status of the response."""
-        self.writer.write(f"GET {path} HTTP/1.1\r\nHost: x\r\n{header_line(login)}\r\n\r\n".encode())
+        self.writer.write(f"GET {path} HTTP/1.1\r\nHost: x\r\n\r\n".encode())
         head = (await self.reader.readuntil(b"\r\n\r\n")).lower()
         await self.reader.readexactly(int(head.split(b"content-length: ")[1].split(b"\r")[0]))
         return int(head.split()[1])
 
 
 async def connect(trackers: Trackers, login: Login, cleanup: ExitStack) -> Connection:
-    connection = Connection(*await asyncio.open_connection("127.0.0.1", trackers[0].port))
+    connection = Connection(*await trackers[0].connect(login))
     cleanup.callback(connection.writer.close)
-    assert await connection.get(LOGIN, login) == 200
+    assert await connection.get(LOGIN) == 200
     return connection
 
 
@@ -60,10 +60,10 @@ async def test_the_connections_of_a_revoked_login_lose_their_user_slots(tmp_path
             thieves = [await connect(trackers, stolen, cleanup) for _ in range(8)]
             assert (await trackers.call("DELETE", LOGIN, login=stolen)).status == 200
             for thief in thieves:
-                assert await thief.get("/v1/unknown", stolen) == 404
+                assert await thief.get("/v1/unknown") == 404
             for _ in range(8):
                 await connect(trackers, own, cleanup)
-            assert await oldest.get(LOGIN, own) == 200
+            assert await oldest.get(LOGIN) == 200
 
 
 async def test_a_stolen_device_cannot_use_up_the_rate_limit_for_its_removal(tmp_path: Path) -> None:

@@ -15,6 +15,7 @@ from cluster.client.idempotency import new_idempotency_key
 from state_machine import commands as c
 from testkit.invites import device_invite, new_device
 from testkit.logins import peer_id, peer_of
+from testkit.tls import ca_file
 from testkit.trackers.in_memory import PASSWORD, Reply, Trackers, file_body, manifest_id, running
 from testkit.waiting import until
 
@@ -127,7 +128,7 @@ async def test_a_rename_cannot_inflate_a_large_swarm_beyond_the_allowance(tracke
     for _ in range(90):
         device = await trackers.login("mal")
         await trackers.announce(peer_of(device), device, updates=[update])
-    async with TrackerClient([trackers[0].url], insecure=True, login=mal) as client:
+    async with TrackerClient([trackers[0].url], ca=ca_file(), login=mal) as client:
         with pytest.raises(TrackerError, match="no space"):
             await client.rename_file("own", "a", LONG)
         with pytest.raises(TrackerError) as outsider:

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import resource
 import socket
 import ssl
 import sys
 import threading
 from collections.abc import Iterator
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, contextmanager
 from pathlib import Path
 
 import aiohttp
@@ -19,13 +18,11 @@ import pytest
 from cluster.api.network.acceptor import HandshakeRateLimiter
 from cluster.api.network.handshakes import WORKERS
 from cluster.api.tasks import cancel_and_wait
-from cluster.client.idempotency import new_idempotency_key
 from cluster.http.server import LimitedSite, connections_max
-from cluster.node.certificates.authority import ClusterAuthority, https_context
 from state_machine.commands import PublishVersion
-from testkit.logins import login_headers, make_login, peer_id, peer_of
+from testkit.logins import make_login, peer_id, peer_of
+from testkit.tls import login_tls, tracker_tls
 from testkit.trackers.in_memory import PASSWORD, Trackers, running
-from testkit.trackers.node_credentials import Credentials
 from testkit.waiting import until
 
 
@@ -51,15 +48,25 @@ async def silent_connections(port: int, count: int, hosts: int = 10) -> list[soc
     return opened
 
 
-async def site_with_tls(trackers: Trackers, folder: Path) -> tuple[LimitedSite, int, ssl.SSLContext]:
+async def limited_site(trackers: Trackers) -> int:
+    """Serve the first node on another port, with the limits of a real node on handshakes. Return the port."""
     node = trackers[0]
-    credentials = Credentials(folder, ClusterAuthority.make("test"), "tls")
     listener = socket.create_server(("127.0.0.1", 0), backlog=1024)
-    tls = https_context(credentials.ca, credentials.certificate, credentials.key)
     assert isinstance(node.runner, aiohttp.web.ServerRunner)
-    site = LimitedSite(node.runner, listener, tls, node.service)
-    await site.start()
-    return site, listener.getsockname()[1], ssl.create_default_context(cafile=credentials.ca)
+    await LimitedSite(node.runner, listener, tracker_tls(), node.service).start()
+    return listener.getsockname()[1]
+
+
+async def unauthenticated_connections(
+    trackers: Trackers, count: int, request_start: bytes
+) -> list[asyncio.StreamWriter]:
+    """Complete handshakes from several loopback addresses, and send only the start of a request."""
+    writers = []
+    for number in range(count):
+        _, writer = await trackers[0].connect(local_addr=(f"127.0.0.{2 + number % 10}", 0))
+        writer.write(request_start)
+        writers.append(writer)
+    return writers
 
 
 async def test_new_accounts_from_one_address_are_limited(tmp_path: Path) -> None:
@@ -108,7 +115,7 @@ async def test_a_write_flood_by_one_user_is_rejected_without_affecting_others(
 
 async def test_silent_connections_do_not_block_users(tmp_path: Path) -> None:
     async with running(tmp_path) as trackers:
-        _, port, tls = await site_with_tls(trackers, tmp_path)
+        port, tls = await limited_site(trackers), login_tls()
         opened = await silent_connections(port, 600)
         try:
             async with trackers.http.get(f"https://127.0.0.1:{port}/readyz", ssl=tls) as response:
@@ -147,7 +154,7 @@ async def test_a_slow_handshake_delays_neither_the_event_loop_nor_other_networks
     attacker, *others = (f"127.0.0.{number}" for number in range(2, 250))
     user = next(other for other in others if (hash(other) - hash(attacker)) % WORKERS)
     async with running(tmp_path) as trackers:
-        _, port, tls = await site_with_tls(trackers, tmp_path)
+        port, tls = await limited_site(trackers), login_tls()
         slow = asyncio.create_task(is_ready(attacker))
         try:
             await until(is_stuck.is_set)
@@ -205,26 +212,15 @@ async def test_handshakes_are_limited_however_many_networks_connect(
 async def test_unauthenticated_clients_cannot_take_user_connection_slots(
     tmp_path: Path, request_start: bytes
 ) -> None:
-    """Without TLS, a connection skips the handshake stage."""
     async with running(tmp_path, changes={"connections_max": 80}) as trackers:
         ana = await trackers.user("ana")
         assert trackers[0].runner.server is not None
         users_connections = len(trackers[0].runner.server.connections)
-        opened = await silent_connections(trackers[0].port, 200)
+        opened = await unauthenticated_connections(trackers, 100, request_start)
         try:
-            for connection in opened:
-                with suppress(ConnectionError):  # Some connections were already evicted.
-                    connection.send(request_start)
             await until(lambda: len(trackers[0].runner.server.connections) <= 20 + users_connections)  # type: ignore[union-attr]
             assert (await trackers.call("GET", "/v1/logins/current", login=ana)).status == 200
-            async with aiohttp.ClientSession() as newcomer:
-                body = json.dumps({"user": "ana", "password": PASSWORD})
-                headers = {"Content-Type": "application/json", "Idempotency-Key": new_idempotency_key()}
-                headers |= login_headers(make_login())
-                async with newcomer.post(
-                    f"{trackers[0].url}/v1/logins", data=body, headers=headers
-                ) as response:
-                    assert response.status == 200
+            await trackers.login("ana")  # A new device can still connect.
         finally:
             for connection in opened:
                 connection.close()
@@ -237,10 +233,10 @@ async def test_the_connection_limit_stays_below_the_file_descriptor_limit(tmp_pa
 
 
 @pytest.mark.parametrize(
-    "address", ["\x01" * 256, "http://127.0.0.1:80/reset?x=", "https://127.0.0.1:80", "ftp://a:1"]
+    "address", ["\x01" * 256, "https://127.0.0.1:80/reset?x=", "http://127.0.0.1:80", "ftp://a:1"]
 )
 async def test_only_valid_peer_addresses_can_be_announced(tmp_path: Path, address: str) -> None:
-    async with running(tmp_path) as trackers:  # Without TLS, the scheme must be http.
+    async with running(tmp_path) as trackers:
         ana = await trackers.user("ana")
         reply = await trackers.announce(peer_of(ana), ana, addresses=[address])
         assert (reply.status, reply.json["field"]) == (400, "addresses")
@@ -251,24 +247,13 @@ async def test_one_user_cannot_take_all_watches(tmp_path: Path) -> None:
         ana, ben = await trackers.user("ana"), await trackers.user("ben")
         hub = trackers[0].service.hub
         async with (
-            trackers.http.get(f"{trackers[0].url}/v1/watch", headers=login_headers(ana)),
-            trackers.http.get(f"{trackers[0].url}/v1/watch", headers=login_headers(ana)),
+            trackers.http.get(f"{trackers[0].url}/v1/watch", ssl=login_tls(ana)),
+            trackers.http.get(f"{trackers[0].url}/v1/watch", ssl=login_tls(ana)),
         ):
             await until(lambda: len(hub) == 2)
             assert (await trackers.call("GET", "/v1/watch", login=ana)).code == "overloaded"
-            async with trackers.http.get(f"{trackers[0].url}/v1/watch", headers=login_headers(ben)) as bens:
+            async with trackers.http.get(f"{trackers[0].url}/v1/watch", ssl=login_tls(ben)) as bens:
                 assert bens.status == 200
-
-
-async def test_a_web_page_is_not_an_operator_of_an_insecure_node(tmp_path: Path) -> None:
-    """A web page can point its own host name at this device (DNS rebinding)."""
-    async with running(tmp_path) as trackers:
-        for headers, status in (
-            ({}, 200),
-            ({"Host": "evil.example"}, 403),
-            ({"Origin": "https://evil.example"}, 403),
-        ):
-            assert (await trackers.call("GET", "/metrics", headers=headers)).status == status
 
 
 async def test_failures_of_others_at_the_same_address_do_not_block_a_sign_in(tmp_path: Path) -> None:
@@ -286,13 +271,12 @@ async def test_failures_of_others_at_the_same_address_do_not_block_a_sign_in(tmp
 
 async def test_incomplete_requests_do_not_take_request_slots(tmp_path: Path) -> None:
     async with running(tmp_path, changes={"requests_max": 5}) as trackers:
-        opened = await silent_connections(trackers[0].port, 20)
+        request_start = (
+            b"POST /v1/cluster/joins HTTP/1.1\r\nHost: x\r\nContent-Type: application/json\r\n"
+            b"Content-Length: 50\r\n\r\n{"
+        )
+        opened = await unauthenticated_connections(trackers, 20, request_start)
         try:
-            for connection in opened:
-                connection.send(
-                    b"POST /v1/cluster/joins HTTP/1.1\r\nHost: x\r\nContent-Type: application/json\r\n"
-                    b"Content-Length: 50\r\n\r\n{"
-                )
             await trackers.user("ana")
         finally:
             for connection in opened:

@@ -258,11 +258,11 @@ from cluster.node.local_cluster import LocalCluster, prepare
 
 async def main():
     cluster = LocalCluster(
-        prepare(Path(sys.argv[1]), 3, int(sys.argv[2]), insecure=True),
+        prepare(Path(sys.argv[1]), 3, int(sys.argv[2])),
         lambda node_id, code: print(node_id, code, file=sys.stderr, flush=True),
     )
     await cluster.start()
-    print(orjson.dumps(dict(nodes=[node.document() for node in cluster.nodes], ca=cluster.ca)).decode(), flush=True)
+    print(orjson.dumps(dict(nodes=[node.document() for node in cluster.nodes], ca=str(cluster.ca))).decode(), flush=True)
     await asyncio.Event().wait()
 
 asyncio.run(main())
@@ -298,7 +298,7 @@ async def test_local_trackers_exit_with_their_parent_and_are_not_restarted(tmp_p
         os.kill(pids[1], signal.SIGKILL)
         said = await asyncio.wait_for(parent.stderr.readline(), DEADLINE_SECONDS)
         assert said.split() == [b"n2", b"-9"]
-        async with TrackerClient(urls, insecure=True) as client:
+        async with TrackerClient(urls, ca=Path(document["ca"])) as client:
             await client.register("ada", PASSWORD)
         assert not _lives(pids[1])
         parent.kill()

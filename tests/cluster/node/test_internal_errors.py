@@ -8,10 +8,10 @@ from contextlib import suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-import aiohttp
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
+from cluster.api.types import Metrics
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
 from cluster.node.data_folder import ClusterIdentity
@@ -31,7 +31,7 @@ PASSWORD = "correct horse battery"
 
 @pytest.fixture
 async def trackers(tmp_path: Path) -> AsyncIterator[Trackers]:
-    cluster = Trackers(tmp_path, insecure=True)
+    cluster = Trackers(tmp_path)
     try:
         yield cluster
     finally:
@@ -52,8 +52,9 @@ async def signed_in(trackers: Trackers, node_id: str) -> TrackerClient:
 
 
 async def metric(trackers: Trackers, node_id: str, name: str) -> float:
-    async with aiohttp.request("GET", f"{trackers.nodes[node_id].url}/metrics") as response:
-        families = text_string_to_metric_families(await response.text())
+    async with trackers.client(node_id, operator=True) as client:
+        text = await client.send_to(trackers.nodes[node_id].url, Metrics())
+    families = text_string_to_metric_families(text.decode())
     return next(sample.value for family in families for sample in family.samples if sample.name == name)
 
 

@@ -39,6 +39,7 @@ from state_machine import commands as c
 from state_machine.schema.invites import Issuer, TrackerGrant
 from testkit.logins import make_login
 from testkit.network.ports import free_ports
+from testkit.tls import ca_file
 from testkit.trackers.in_memory import running
 from testkit.waiting import until
 
@@ -113,7 +114,7 @@ class Inviter:
 async def inviter(authority: NodeAuthority, tmp_path: Path) -> AsyncIterator[Inviter]:
     async with (
         running(tmp_path / "memory", authority=authority) as trackers,
-        TrackerClient([trackers[0].url], ca=None, insecure=True) as client,
+        TrackerClient([trackers[0].url], ca=ca_file()) as client,
     ):
         await trackers[0].service.write_idempotent(c.PutOperator(MAKER, "ana", "", 1, 1 << 60))
         yield Inviter(trackers[0].service, authority, client)

@@ -20,7 +20,7 @@ def port() -> int:
 
 
 def test_ports_are_derived_from_the_base_port(tmp_path: Path, port: int) -> None:
-    configs = prepare(tmp_path, 3, port, insecure=False)
+    configs = prepare(tmp_path, 3, port)
     assert [config.http for config in configs] == [f"https://127.0.0.1:{port + i}" for i in range(3)]
     assert [str(config.raft) for config in configs] == [f"127.0.0.1:{port + 100 + i}" for i in range(3)]
     facts = [ClusterIdentity.load(config.folder) for config in configs]
@@ -31,34 +31,34 @@ def test_ports_are_derived_from_the_base_port(tmp_path: Path, port: int) -> None
 
 
 def test_existing_folders_are_reused(tmp_path: Path, port: int) -> None:
-    first = prepare(tmp_path, 3, port, insecure=True)
-    assert prepare(tmp_path, 3, port, insecure=True) == first
+    first = prepare(tmp_path, 3, port)
+    assert prepare(tmp_path, 3, port) == first
 
 
 def test_per_node_settings_in_the_environment_are_ignored(tmp_path: Path, port: int) -> None:
     environment = {"TRIMARAN_HTTP": "elsewhere:1", "TRIMARAN_SERVICE_LEASE_SECONDS": "40"}
     for _ in range(2):
-        configs = prepare(tmp_path, 3, port, insecure=True, environment=environment)
-        assert [config.http for config in configs] == [f"http://127.0.0.1:{port + i}" for i in range(3)]
+        configs = prepare(tmp_path, 3, port, environment=environment)
+        assert [config.http for config in configs] == [f"https://127.0.0.1:{port + i}" for i in range(3)]
         assert configs[0].service["lease_seconds"] == 40.0
 
 
 @pytest.mark.parametrize(
-    ("nodes", "away", "insecure", "words"),
-    [(3, 1000, True, "base-port"), (3, 0, False, "insecure"), (5, 0, True, "fewer nodes")],
+    ("nodes", "away", "words"),
+    [(3, 1000, "base-port"), (5, 0, "fewer nodes")],
 )
 def test_mismatched_cluster_in_the_folder_is_rejected(
-    tmp_path: Path, port: int, nodes: int, away: int, insecure: bool, words: str
+    tmp_path: Path, port: int, nodes: int, away: int, words: str
 ) -> None:
-    prepare(tmp_path, 3, port, insecure=True)
+    prepare(tmp_path, 3, port)
     with pytest.raises(ConfigError, match=words):
-        prepare(tmp_path, nodes, port + away, insecure=insecure)
+        prepare(tmp_path, nodes, port + away)
 
 
 @pytest.mark.parametrize(("nodes", "base_port"), [(0, 7000), (10, 7000), (3, 0), (3, 65_500)])
 def test_invalid_node_count_or_base_port_is_rejected(tmp_path: Path, nodes: int, base_port: int) -> None:
     with pytest.raises(ConfigError):
-        prepare(tmp_path, nodes, base_port, insecure=True)
+        prepare(tmp_path, nodes, base_port)
 
 
 def test_nothing_is_created_if_a_port_is_in_use(tmp_path: Path, port: int) -> None:
@@ -67,14 +67,14 @@ def test_nothing_is_created_if_a_port_is_in_use(tmp_path: Path, port: int) -> No
             socket.create_server(("127.0.0.1", taken)),
             pytest.raises(NodeConflictError, match=str(taken)) as caught,
         ):
-            prepare(tmp_path / "new", 3, port, insecure=True)
+            prepare(tmp_path / "new", 3, port)
         assert "--base-port" in caught.value.hint
         assert not (tmp_path / "new").exists()
 
 
 @pytest.mark.parametrize("away", [0, 100])
 async def test_port_taken_after_creation_is_a_conflict(tmp_path: Path, port: int, away: int) -> None:
-    cluster = LocalCluster(prepare(tmp_path, 1, port, insecure=True))
+    cluster = LocalCluster(prepare(tmp_path, 1, port))
     with socket.create_server(("127.0.0.1", port + away)):
         try:
             with pytest.raises(NodeConflictError, match=r"n1.*in use") as caught:
@@ -85,7 +85,7 @@ async def test_port_taken_after_creation_is_a_conflict(tmp_path: Path, port: int
 
 
 async def test_a_folder_in_use_is_a_conflict(tmp_path: Path, port: int) -> None:
-    configs = prepare(tmp_path, 1, port, insecure=True)
+    configs = prepare(tmp_path, 1, port)
     with lock_folder(configs[0].folder):
         second = LocalCluster(configs)
         try:
@@ -96,7 +96,7 @@ async def test_a_folder_in_use_is_a_conflict(tmp_path: Path, port: int) -> None:
 
 
 def test_an_existing_cluster_is_not_started_with_fewer_nodes(tmp_path: Path, port: int) -> None:
-    prepare(tmp_path, 3, port, insecure=True)
+    prepare(tmp_path, 3, port)
     with pytest.raises(ConfigError) as rejected:
-        prepare(tmp_path, 1, port, insecure=True)
+        prepare(tmp_path, 1, port)
     assert rejected.value.field == "nodes"

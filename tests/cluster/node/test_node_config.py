@@ -64,14 +64,12 @@ def test_the_data_folder_comes_from_the_environment_too(tmp_path: Path) -> None:
         ({"node_id": None}, "node_id", "TRIMARAN_NODE_ID"),
         ({"http": "host1"}, "http", "HOST:PORT"),
         ({"http": "https://host1:7000/x"}, "http", "HOST:PORT"),
-        ({"http": "http://host1:7000"}, "http", "--insecure"),
-        ({"http": "https://host1:7000", "insecure": True}, "http", "plain http"),
+        ({"http": "http://host1:7000"}, "http", "like https://"),
         ({"http": "ftp://host1:7000"}, "http", "--http"),
         ({"http": "https://host1:99999"}, "http", "HOST:PORT"),
         ({"raft": "host1:0"}, "raft", "HOST:PORT"),
         ({"raft": "host1:seven"}, "raft", "HOST:PORT"),
         ({"raft": None}, "raft", "--raft"),
-        ({"insecure": "perhaps"}, "insecure", "neither"),
         ({"log_level": "loud"}, "log_level", "not one of"),
         ({"http_listen": "x"}, "http_listen", "HOST:PORT"),
         ({"service": {"lease_second": 3}}, "lease_second", "no such setting"),
@@ -120,12 +118,9 @@ def test_a_setting_of_the_service_from_file_and_environment(tmp_path: Path) -> N
     st.from_regex(r"[a-z0-9][a-z0-9-]{0,20}", fullmatch=True),
     st.sampled_from(["host.example", "10.1.2.3", "localhost", "[::1]", "[fe80::1]"]),
     st.integers(1, 65_535),
-    st.booleans(),
     st.sampled_from(["", "0.0.0.0:9", "[::]:9"]),
 )
-def test_rendered_configuration_round_trips(
-    node_id: str, host: str, port: int, insecure: bool, listen: str
-) -> None:
+def test_rendered_configuration_round_trips(node_id: str, host: str, port: int, listen: str) -> None:
     import tempfile
 
     with tempfile.TemporaryDirectory() as name:
@@ -133,7 +128,6 @@ def test_rendered_configuration_round_trips(
             "node_id": node_id,
             "http": f"{host}:{port}",
             "raft": f"{host}:{port}",
-            "insecure": insecure,
             "http_listen": listen,
         }
         config = parse_config(Path(name), flags=flags)

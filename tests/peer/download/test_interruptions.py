@@ -23,6 +23,7 @@ from peer.storage.index import Index
 from peer.storage.staging import Staging
 from testkit.files import disk_space, names, random_file, read
 from testkit.peers.devices import Device, Devices, fails, fast
+from testkit.tls import ca_file
 from testkit.waiting import until
 from trimaran.errors import DeniedError, Exit, TrimaranError
 from trimaran.reports import State
@@ -33,8 +34,8 @@ from pathlib import Path
 from peer.settings import PeerSettings
 from testkit.peers.devices import Device
 
-async def main(home, tracker, folder):
-    settings = PeerSettings(home=Path(home), trackers=(tracker,), insecure=True, listen="127.0.0.1:0")
+async def main(home, tracker, ca, folder):
+    settings = PeerSettings(home=Path(home), trackers=(tracker,), ca=Path(ca), listen="127.0.0.1:0")
     ben = Device(settings, "ben", "", "ben")
     await ben.start()
     await ben.get("boats/hull.bin", folder, down_bytes_per_second=8 << 20,
@@ -50,7 +51,14 @@ async def test_a_killed_download_fetches_only_the_missing_pieces(devices: Device
     await ada.share(source := random_file(tmp_path / "hull.bin", size))
     await ben.stop()
     process = await asyncio.create_subprocess_exec(
-        sys.executable, "-c", GET, ben.home, devices.trackers[0].url, there, stdout=asyncio.subprocess.PIPE
+        sys.executable,
+        "-c",
+        GET,
+        ben.home,
+        devices.trackers[0].url,
+        ca_file(),
+        there,
+        stdout=asyncio.subprocess.PIPE,
     )
     assert process.stdout is not None
     async with asyncio.timeout(30):
@@ -394,7 +402,7 @@ async def test_background_work_continues_on_a_full_disk(
     await until(lambda: database.setting("known") is not None and database.setting("rights") is not None)
     set_full(database, True)
     peer = SwarmPeer(
-        peer_id="p" * 64, user="ben", addresses=["http://127.0.0.1:1" + "0" * 400], complete=True
+        peer_id="p" * 64, user="ben", addresses=["https://127.0.0.1:1" + "0" * 400], complete=True
     )
     for number in range(200):  # This is more than fits into the existing pages.
         agent.cache.set_peers("boats", f"{number:064}", [peer])

@@ -87,7 +87,7 @@ def test_commands_report_a_full_disk_and_work_when_there_is_space_again(tmp_path
     if not mounted:
         pytest.skip(f"{kind} cannot be mounted here")
     try:
-        named = "--home", small / "home", "--trackers", "http://127.0.0.1:1", "--insecure"
+        named = "--home", small / "home", "--trackers", "https://127.0.0.1:1"
         command = sys.executable, "-m", "trimaran", "transfer", "list", *named
         assert run(*command) == 0
         with (small / "hog").open("wb", buffering=0) as hog:

@@ -15,65 +15,26 @@ from unittest.mock import AsyncMock
 
 import orjson
 import pytest
+from aiohttp import web
 
 from cluster.api.types import Problem
 from cluster.client.client import TrackerClient
 from cluster.client.errors import ApiProblem, TrackerError, Unavailable, UnknownOutcome
 from cluster.client.idempotency import new_idempotency_key
+from cluster.http.dispatcher import Dispatcher
 from peer.home.pending_writes import KEY_SECONDS_MAX, PendingWrites
 from peer.home.state_db import StateDatabase
 from state_machine import limits
 from testkit.forked_cli import fork_or_spawn
 from testkit.peers.devices import Devices
+from testkit.tls import ca_file
 from testkit.trackers.in_memory import PASSWORD
 from trimaran.errors import Exit
 
 
-class Withholding:
-    """A proxy to a tracker that drops the responses to writes. `answered` is set when it has dropped one."""
-
-    def __init__(self, port: int) -> None:
-        self._port = port
-        self.answered = asyncio.Event()
-        self._server: asyncio.Server | None = None
-
-    async def start(self) -> str:
-        self._server = await asyncio.start_server(self._serve, "127.0.0.1", 0)
-        return f"http://127.0.0.1:{self._server.sockets[0].getsockname()[1]}"
-
-    async def stop(self) -> None:
-        assert self._server is not None
-        self._server.close()
-
-    async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        there, hence = await asyncio.open_connection("127.0.0.1", self._port)
-        wrote = False
-
-        async def ask() -> None:
-            nonlocal wrote
-            while data := await reader.read(1 << 16):
-                wrote = wrote or b"idempotency-key:" in data.lower()
-                hence.write(data)
-
-        asking = asyncio.create_task(ask())
-        try:
-            while data := await there.read(1 << 16):
-                if wrote:
-                    self.answered.set()
-                    await asking
-                    return
-                writer.write(data)
-        except ConnectionError:
-            pass
-        finally:
-            asking.cancel()
-            hence.close()
-            writer.close()
-
-
 def command(home: Path, trackers: str, *argv: str) -> subprocess.Popen[bytes]:
     kept = {name: value for name, value in os.environ.items() if not name.startswith("TRIMARAN_")}
-    options = ["--json", "--insecure", "--home", str(home), "--trackers", trackers]
+    options = ["--json", "--ca", str(ca_file()), "--home", str(home), "--trackers", trackers]
     return fork_or_spawn(
         [sys.executable, "-m", "trimaran", *argv, *options],
         env=kept | {"TRIMARAN_PASSWORD": PASSWORD, "TRIMARAN_NEW_PASSWORD": PASSWORD + "!"},
@@ -112,21 +73,37 @@ async def _is_member(devices: Devices) -> None:
     ids=lambda value: "-".join(value[:2]) if isinstance(value, tuple) else "",
 )
 async def test_a_repeated_command_gets_the_original_response(
-    devices: Devices, tmp_path: Path, argv: tuple[str, ...], before: Callable[[Devices], Awaitable[None]]
+    devices: Devices,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    argv: tuple[str, ...],
+    before: Callable[[Devices], Awaitable[None]],
 ) -> None:
     ada = await devices.add("ada")
     await before(devices)
     await ada.stop()
-    way = Withholding(devices.trackers[0].port)
     home = tmp_path / ("yan" if argv == ("register", "yan") else "ada")  # A home belongs to one user.
-    first = command(home, await way.start(), *argv)
+    is_applied, is_killed = asyncio.Event(), asyncio.Event()
+    handle = Dispatcher.handle
+
+    async def withhold_response(
+        dispatcher: Dispatcher, request: web.BaseRequest, owner: str
+    ) -> web.StreamResponse:
+        response = await handle(dispatcher, request, owner)
+        if "Idempotency-Key" in request.headers:
+            is_applied.set()
+            await is_killed.wait()
+        return response
+
+    monkeypatch.setattr(Dispatcher, "handle", withhold_response)
+    first = command(home, devices.trackers[0].url, *argv)
     try:
         async with asyncio.timeout(60):
-            await way.answered.wait()
+            await is_applied.wait()
     finally:
         first.send_signal(signal.SIGKILL)
         await asyncio.to_thread(first.wait)
-        await way.stop()
+        is_killed.set()
     again = command(home, devices.trackers[1].url, *argv)
     printed, errors = await asyncio.to_thread(again.communicate)
     assert again.returncode == Exit.DONE, errors
@@ -216,7 +193,7 @@ async def test_a_write_whose_key_the_trackers_have_forgotten_is_sent_with_a_new_
     database.put_pending("ada/create/hulls", new_idempotency_key(), b"")
     login = await devices.trackers.user("ada")
     urls = [node.url for node in devices.trackers.nodes]
-    async with TrackerClient(urls, insecure=True, login=login, write_deadline_seconds=5) as client:
+    async with TrackerClient(urls, ca=ca_file(), login=login, write_deadline_seconds=5) as client:
         for number in range(4):
             await client.create_group(f"g{number}")
         done = await PendingWrites(database).run_once(

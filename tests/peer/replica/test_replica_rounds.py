@@ -8,6 +8,7 @@ from cluster.client.client import TrackerClient
 from peer.home.saved_login import load_login
 from testkit.peers.devices import running_devices
 from testkit.peers.replicas import Crew
+from testkit.tls import ca_file
 
 
 async def test_the_replica_of_an_empty_group_learns_how_often_it_must_check(tmp_path: Path) -> None:
@@ -21,6 +22,6 @@ async def test_the_replica_of_an_empty_group_learns_how_often_it_must_check(tmp_
 async def test_a_replica_whose_session_has_ended_says_how_to_log_in(crew: Crew) -> None:
     ana = crew["ana"]
     await crew.add_replica("ana")
-    async with TrackerClient([crew.trackers[0].url], insecure=True, login=load_login(ana.home)) as trackers:
+    async with TrackerClient([crew.trackers[0].url], ca=ca_file(), login=load_login(ana.home)) as trackers:
         await trackers.log_out()
     assert "trimaran login ana" in (await crew.until_reason("ana", "login-ended")).reason

@@ -17,14 +17,14 @@ from cluster.api import certificates
 from cluster.api import types as t
 from cluster.api.certificate_authority import CLIENT, certificate_to_pem
 from cluster.api.invite_links import hash_secret, new_secret
-from cluster.api.logins import PUBLIC_CA, Login
+from cluster.api.logins import PUBLIC_CA
 from cluster.client.ca_rotation import rotate_ca
 from cluster.client.errors import TrackerError, Unavailable
 from cluster.node.certificates.authority import https_context
 from peer.home.saved_login import load_login
 from state_machine.commands import PutReplica
 from state_machine.schema.names import ANY_KEY
-from testkit.logins import login_headers, make_login
+from testkit.logins import make_login
 from testkit.peers.devices import GROUP, Device
 from testkit.peers.tls_devices import PASSWORD, TlsDevices
 from testkit.waiting import until
@@ -113,14 +113,17 @@ async def test_nothing_that_an_impostor_receives_works_at_the_cluster(
         for sent in {sent[:2] + sent[4:]: sent for sent in impostor.received}.values():
             if sent.path == "/v1/status":
                 continue
-            headers = sent.headers | login_headers(Login(Path(), sent.certificate))
             anonymous = certificates.tracker_context(trackers.ca)
             for context in (
                 anonymous,
                 with_copied_claims(sent.certificate, trackers.ca, tmp_path / "copy.pem"),
             ):
                 async with http.request(
-                    sent.method, trackers.urls[0] + sent.path, headers=headers, data=sent.body, ssl=context
+                    sent.method,
+                    trackers.urls[0] + sent.path,
+                    headers=sent.headers,
+                    data=sent.body,
+                    ssl=context,
                 ) as response:
                     assert response.status == 401, sent.path
 

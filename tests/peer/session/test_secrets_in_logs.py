@@ -15,7 +15,9 @@ from cluster.node.process import configure_log
 from peer.daemon.log import log_to_home
 from peer.rpc.errors import user_error
 from peer.settings import PublicLinkAddress
+from testkit.logins import peer_key
 from testkit.peers.devices import Devices
+from testkit.tls import login_tls, peer_client_tls
 
 SECRET = secrets.token_urlsafe(16)
 MALFORMED = [
@@ -39,14 +41,15 @@ async def test_malformed_requests_leave_nothing_in_the_log(
     await ana.share(tmp_path / "note", "boats")
     urls = {
         "public_links": (await ana.links.create("boats/note", valid_seconds=60)).url,
-        "pieces": f"http://{ana.address}",
+        "pieces": f"https://{ana.address}",
         "page": await ana.ui(),
         "tracker": devices.trackers[0].url,
     }
+    tls = {"pieces": peer_client_tls(peer_key("mal")), "tracker": login_tls()}.get(server)
     caplog.set_level(logging.DEBUG)
     caplog.clear()
     for request in MALFORMED:
-        reader, writer = await asyncio.open_connection("127.0.0.1", urlsplit(urls[server]).port)
+        reader, writer = await asyncio.open_connection("127.0.0.1", urlsplit(urls[server]).port, ssl=tls)
         writer.write(f"{request}\r\n\r\n".encode("latin-1"))
         with suppress(ConnectionError):
             await asyncio.wait_for(reader.readline(), 20)

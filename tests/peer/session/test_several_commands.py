@@ -237,9 +237,10 @@ async def test_a_serving_daemon_rejects_a_call_for_another_cluster(
     devices: Devices, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await devices.add("ada")
-    monkeypatch.setenv("TRIMARAN_INSECURE", "1")
     with pytest.raises(TrimaranError) as error:
-        await in_thread(trimaran.connect(devices.directory / "ada", trackers=["http://127.0.0.1:1"]).trackers)
+        await in_thread(
+            trimaran.connect(devices.directory / "ada", trackers=["https://127.0.0.1:1"]).trackers
+        )
     assert error.value.code == "other-cluster"
 
 

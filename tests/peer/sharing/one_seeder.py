@@ -1,9 +1,14 @@
-"""A standalone piece server, without an engine or trackers, and raw connections to it."""
+"""A standalone piece server, without an engine or trackers, and raw connections to it.
+
+The connections have no TLS layer, whose buffers would hide the flow control that these tests depend on. Each stands for
+the peer whose token it sends. `test_peer_routes.py` covers certificates.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import os
+import re
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -16,7 +21,7 @@ from aiohttp import web
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from raw_line import RawLine
 
-from cluster.api.tokens import Claims, VerifyingKey, sign_token
+from cluster.api.tokens import Claims, VerifyingKey, sign_token, verify_token
 from peer.bitfield import to_wire
 from peer.chunks import SMALL_BYTES_MAX
 from peer.home.home import Home
@@ -162,16 +167,25 @@ async def seeding(tmp_path: Path) -> AsyncIterator[Seeder]:
     swarms = Swarms()
     serving = piece_server(tmp_path, data, "s" * 52, access, connection, doubted.append, swarms)
     async with serving as (server, swarm):
-        _, port = await server.start("127.0.0.1", 0, None)
+        _, port = await server.http.listen("127.0.0.1", 0)
         yield Seeder(server, swarm, swarms, access, tmp_path / "hull", data, port, key, doubted)
 
 
 class Line(RawLine):
     theirs: web.RequestHandler
+    seeder: Seeder
 
     @classmethod
     async def open(cls, seeder: Seeder, *, buffer_bytes: int = 0) -> Line:
-        return await cls.to(seeder.server, seeder.port, buffer_bytes=buffer_bytes)
+        line = await cls.to(seeder.server, seeder.port, buffer_bytes=buffer_bytes)
+        line.seeder = seeder
+        return line
+
+    def feed(self, data: bytes) -> None:
+        if token := re.search(rb"Bearer (\S+)", data):
+            claims = verify_token(token[1].decode(), self.seeder.access.keys, now_ms())
+            self.seeder.server.http._peer_ids[self.theirs] = claims.peer_id
+        super().feed(data)
 
     async def ended(self) -> int:
         """Return the number of bytes received before the connection closed."""

@@ -145,7 +145,7 @@ async def test_fake_seeders_and_a_stalled_seeder_block_no_download(
     await until(lambda: sum(peer.complete for peer in queries.swarm_peers(state, *version)) == 2)
     real = {peer.user: peer for peer in queries.swarm_peers(state, *version)}
     invented = [
-        msgspec.structs.replace(real["ben"], peer_id=peer_id(str(number)), addresses=("http://127.0.0.1:9",))
+        msgspec.structs.replace(real["ben"], peer_id=peer_id(str(number)), addresses=("https://127.0.0.1:9",))
         for number in range(SWARM_SAMPLE_PEERS - 1)
     ]
 

@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-import ssl
 from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
 
 from cluster.api.network.addresses import HELLO_PATH, host_and_port
-from peer.swarm.client import Endpoint, FetchError, PeerClient, Request
+from peer.swarm.client import Endpoint, PeerClient, Request
+from testkit.logins import peer_id, peer_key
 from testkit.peers.devices import Devices
+from testkit.tls import peer_server_tls
 from testkit.waiting import until
 
 
@@ -26,8 +27,6 @@ from testkit.waiting import until
 )
 def test_a_peer_is_a_host_and_a_port(address: str, expected: tuple[str, int]) -> None:
     assert host_and_port(address) == expected
-    with pytest.raises(ValueError, match="not an address"):
-        host_and_port(address, is_encrypted=False)
 
 
 @pytest.mark.parametrize(
@@ -61,7 +60,7 @@ def test_any_other_url_is_rejected(address: str) -> None:
 
 
 class Server:
-    """An HTTP server that is not a peer. It records the first line of each request."""
+    """An HTTP server with the certificate of the peer `mal`. It records the first line of each request."""
 
     def __init__(self) -> None:
         self.requests: list[bytes] = []
@@ -79,21 +78,13 @@ class Server:
 async def servers() -> AsyncIterator[list[Server]]:
     made, listening = [Server(), Server()], []
     for server in made:
-        listening.append(await asyncio.start_server(server.talk, "127.0.0.1", 0))
-        server.url = f"http://127.0.0.1:{listening[-1].sockets[0].getsockname()[1]}"
+        listening.append(
+            await asyncio.start_server(server.talk, "127.0.0.1", 0, ssl=peer_server_tls(peer_key("mal")))
+        )
+        server.url = f"https://127.0.0.1:{listening[-1].sockets[0].getsockname()[1]}"
     yield made
     for listener in listening:
         listener.close()
-
-
-async def test_an_encrypted_client_sends_nothing_to_an_address_without_encryption(
-    servers: list[Server],
-) -> None:
-    client = PeerClient(tls=ssl.create_default_context)
-    request = Request("/", "token", lambda answer: memoryview(bytearray(3)))
-    with pytest.raises(FetchError):
-        await client.request(Endpoint("p", (servers[0].url,)), request)
-    assert servers[0].requests == []
 
 
 async def test_a_forged_url_is_never_requested(
@@ -111,7 +102,7 @@ async def test_a_forged_url_is_never_requested(
     engine = ada.internals.engine
     (swarm,) = engine.swarms
     invented = (f"{victim.url}/admin/reset?confirm=yes&x=", redirecting.url)
-    engine.connections.open(swarm, Endpoint("a" * 52, invented))
+    engine.connections.open(swarm, Endpoint(peer_id("mal"), invented))
     await until(lambda: any(request.startswith(b"GET /v2/swarms/") for request in redirecting.requests))
     await until(lambda: swarm.connect_failures)
     assert victim.requests == []
@@ -126,9 +117,9 @@ async def test_a_peer_is_reached_by_its_host_name(devices: Devices, tmp_path: Pa
     await ben.get("boats/hull.bin", tmp_path / "there")
     engine = ben.internals.engine
     (swarm,) = engine.swarms
-    endpoint = Endpoint(ada.peer_id, (f"http://localhost:{ada.address.rpartition(':')[2]}",))
+    endpoint = Endpoint(ada.peer_id, (f"https://localhost:{ada.address.rpartition(':')[2]}",))
 
-    client = PeerClient()
+    client = PeerClient(tls=ben.internals.session.identity.client_context)
     request = Request(HELLO_PATH, "", lambda answer: memoryview(bytearray(answer.length)))
     assert (await client.request(endpoint, request)).status == 200
     await client.close()

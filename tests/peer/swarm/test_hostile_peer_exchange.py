@@ -80,7 +80,7 @@ async def test_host_names_that_never_resolve_do_not_stall_the_daemon(
 
     monkeypatch.setattr(socket, "getaddrinfo", look_up)
     try:
-        advertise(lambda number: [f"http://{name}{number}.silent.example" for name in "abcdefgh"])
+        advertise(lambda number: [f"https://{name}{number}.silent.example" for name in "abcdefgh"])
         await until(lambda: len(blocked) >= DEFAULT_THREADS)
         getting = asyncio.create_task(ben.get("boats/hull.bin", tmp_path / "other"))
         await until(getting.done, what="another download")
@@ -136,7 +136,7 @@ async def test_the_shares_of_one_member_cause_a_limited_number_of_connection_att
     attempts: list[asyncio.StreamWriter] = []
     async with await asyncio.start_server(lambda _, writer: attempts.append(writer), "127.0.0.1") as silent:
         try:
-            advertise(lambda number: [f"http://127.0.0.1:{silent.sockets[0].getsockname()[1]}"])
+            advertise(lambda number: [f"https://127.0.0.1:{silent.sockets[0].getsockname()[1]}"])
             await until(lambda: len(attempts) >= 3)
             await ben.get("boats/hull.bin", tmp_path / "other")
             await until(

@@ -17,9 +17,11 @@ from peer.manifest import FileEntry, LinkEntry
 from peer.swarm.client import Endpoint, FetchError, PeerClient, Request
 from peer.swarm.messages import FrameError, decode
 from testkit.files import corrupt
+from testkit.logins import peer_key
 from testkit.peers.devices import Device, Devices, fails
 from testkit.peers.fake_seeder import fake_seeder
 from testkit.peers.manifests import Shared, forge
+from testkit.tls import peer_client_tls, peer_server_tls
 from trimaran.errors import Exit
 
 Start = Callable[[asyncio.Transport, int], Awaitable[None]]
@@ -178,13 +180,13 @@ async def test_a_malformed_response_is_an_error_or_has_the_requested_length(answ
         await writer.drain()
         writer.close()
 
-    server = await asyncio.start_server(talk, "127.0.0.1", 0)
+    server = await asyncio.start_server(talk, "127.0.0.1", 0, ssl=peer_server_tls(peer_key("mal")))
     port = server.sockets[0].getsockname()[1]
-    fetcher = PeerClient()
+    fetcher = PeerClient(tls=lambda: peer_client_tls(peer_key("ben")))
     request = Request("/", "t", lambda answer: memoryview(bytearray(3)))
     try:
         async with asyncio.timeout(5):
-            said = await fetcher.request(Endpoint("p", (f"http://127.0.0.1:{port}",)), request)
+            said = await fetcher.request(Endpoint("p", (f"https://127.0.0.1:{port}",)), request)
         assert said.status != 200 or len(said.body) == 3  # A corrupt body fails the hash check.
     except FetchError:
         pass

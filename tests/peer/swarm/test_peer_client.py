@@ -15,6 +15,8 @@ import pytest
 from peer.strategy.bandwidth import RateLimiter
 from peer.swarm.address_order import answering_first
 from peer.swarm.client import Endpoint, PeerClient, Request, Response
+from testkit.logins import peer_key
+from testkit.tls import peer_client_tls, peer_server_tls
 from testkit.waiting import until
 
 BODY = os.urandom(300_000)
@@ -45,10 +47,10 @@ class Peer:
 
 @pytest.fixture
 async def peer() -> AsyncIterator[tuple[Peer, PeerClient, Endpoint]]:
-    peer, client = Peer(), PeerClient()
-    server = await asyncio.start_server(peer.talk, "127.0.0.1", 0)
+    peer, client = Peer(), PeerClient(tls=lambda: peer_client_tls(peer_key("ben")))
+    server = await asyncio.start_server(peer.talk, "127.0.0.1", 0, ssl=peer_server_tls(peer_key("ada")))
     port = server.sockets[0].getsockname()[1]
-    yield peer, client, Endpoint("p", (f"http://127.0.0.1:{port}",))
+    yield peer, client, Endpoint("p", (f"https://127.0.0.1:{port}",))
     await client.close()
     server.close()
 
@@ -137,7 +139,7 @@ async def test_an_unresponsive_address_does_not_delay_the_next_one(
         socket.create_server(("127.0.0.1", 0), backlog=0) as full,
         socket.create_connection(full.getsockname()),
     ):
-        both = Endpoint("p", (f"http://127.0.0.1:{full.getsockname()[1]}", *endpoint.addresses))
+        both = Endpoint("p", (f"https://127.0.0.1:{full.getsockname()[1]}", *endpoint.addresses))
         async with asyncio.timeout(4):
             assert (await client.request(both, request_into(bytearray(len(BODY))))).status == 200
 
@@ -152,21 +154,23 @@ async def test_a_better_address_is_tried_once_the_last_used_one_is_forgotten(
     await client.request(endpoint, request_into(bytearray(len(BODY))))
     await client.close()
     await relay.ended.wait()
-    with closing(await asyncio.start_server(Peer().talk, "127.0.0.1", 0)) as server:
-        direct = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
+    with closing(
+        await asyncio.start_server(Peer().talk, "127.0.0.1", 0, ssl=peer_server_tls(peer_key("ada")))
+    ) as server:
+        direct = f"https://127.0.0.1:{server.sockets[0].getsockname()[1]}"
         await client.request(Endpoint("p", (direct, *endpoint.addresses)), request_into(bytearray(len(BODY))))
     assert relay.opened == (2 if is_remembered else 1)
 
 
 async def test_the_last_address_may_take_longer_than_the_head_start(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def accepts(address: str, is_encrypted: bool) -> bool:
+    async def accepts(address: str) -> bool:
         await asyncio.sleep({"private": 3600, "closed": 0, "relay": 0.05}[address])
         return address == "relay"
 
     monkeypatch.setattr("peer.swarm.address_order._accepts", accepts)
     monkeypatch.setattr("peer.swarm.address_order.HEAD_START_SECONDS", 0.001)
     monkeypatch.setattr("peer.swarm.address_order.LAST_PROBE_SECONDS", 60)
-    ordered = await answering_first(["private", "closed", "relay"], is_encrypted=False)
+    ordered = await answering_first(["private", "closed", "relay"])
     assert ordered == ["relay", "private", "closed"]
 
 

@@ -17,9 +17,10 @@ from msgspec.structs import replace
 from cluster.api.tokens import Claims, VerifyingKey, sign_token
 from peer.swarm.connection import FRAMES_WAITING_MAX, SwarmConnection
 from peer.swarm.messages import Hello, encode
-from testkit.logins import peer_id
+from testkit.logins import peer_id, peer_key
 from testkit.peers.devices import Devices
 from testkit.peers.raw_member import raw_member
+from testkit.tls import peer_client_tls
 from testkit.waiting import until
 
 FRAME = 64 << 10
@@ -132,20 +133,22 @@ async def test_a_connection_that_is_being_accepted_counts_toward_the_limit(
     getting = asyncio.create_task(ben.get("boats/hull.bin", tmp_path / "bens", down_bytes_per_second=100_000))
     engine = ben.internals.engine
     await until(lambda: any(swarm.connections for swarm in engine.swarms))
-    tokens = []
+    members = []
     for name in ("cleo", "dan"):
         await devices.register(name)
-        tokens.append((await raw_member(devices, name)).token)
-    url = f"http://{ben.address}/v2/swarms/{manifest_id}/link"
+        members.append(await raw_member(devices, name))
+    url = f"https://{ben.address}/v2/swarms/{manifest_id}/link"
     async with aiohttp.ClientSession() as session:
-        cleos, dans = ({"Authorization": f"Bearer {token}"} for token in tokens)
-        silent = await session.ws_connect(url, headers=cleos)
+        cleos, dans = (
+            {"headers": {"Authorization": f"Bearer {member.token}"}, "ssl": member.tls} for member in members
+        )
+        silent = await session.ws_connect(url, **cleos)
         with pytest.raises(aiohttp.WSServerHandshakeError) as rejected:
-            await session.ws_connect(url, headers=dans)
+            await session.ws_connect(url, **dans)
         assert rejected.value.status == 409
         await silent.close()
         await until(lambda: not any(swarm.accepting for swarm in engine.swarms))
-        await (await session.ws_connect(url, headers=dans)).close()
+        await (await session.ws_connect(url, **dans)).close()
     getting.cancel()
     await asyncio.gather(getting, return_exceptions=True)
 
@@ -157,10 +160,10 @@ async def test_a_peer_that_floods_a_connection_with_pings_is_banned(devices: Dev
     manifest_id = (await ada.share(source, "boats")).manifest_id
     await devices.register("mal")
     mal = await raw_member(devices, "mal")
-    url = f"http://{ada.address}/v2/swarms/{manifest_id}/link"
+    url = f"https://{ada.address}/v2/swarms/{manifest_id}/link"
     headers = {"Authorization": f"Bearer {mal.token}"}
     async with asyncio.timeout(20), aiohttp.ClientSession() as session:
-        connection = await session.ws_connect(url, headers=headers, autoping=False)
+        connection = await session.ws_connect(url, headers=headers, ssl=mal.tls, autoping=False)
         await connection.send_bytes(encode(Hello(mal.peer_id, mal.token, [], b"\0")))
         await connection.receive_bytes()
         await connection.ping(b"one")
@@ -171,7 +174,7 @@ async def test_a_peer_that_floods_a_connection_with_pings_is_banned(devices: Dev
         async for _ in connection:  # Read until the peer closes the connection.
             pass
         with pytest.raises(aiohttp.WSServerHandshakeError) as rejected:
-            await session.ws_connect(url, headers=headers)
+            await session.ws_connect(url, headers=headers, ssl=mal.tls)
         assert rejected.value.status == 403
 
 
@@ -195,12 +198,14 @@ async def test_one_user_cannot_hold_all_connections_of_a_swarm(
     engine.authorizer.keys["test"] = VerifyingKey("test", key.public_key().public_bytes_raw())
     (swarm,) = engine.swarms
     swarm.have = 0  # Only a leecher limits its connections to leechers.
-    url = f"http://{ada.address}/v2/swarms/{swarm.manifest_id}/link"
+    url = f"https://{ada.address}/v2/swarms/{swarm.manifest_id}/link"
 
     async def connect(user: str, device: str, *, sends_hello: bool) -> aiohttp.ClientWebSocketResponse:
         claims = replace(CLAIMS, user=user, peer_id=peer_id(device), group="boats", group_id=swarm.group.id)
         token = sign_token(replace(claims, expires_at_ms=1 << 50), key, "test")
-        socket = await session.ws_connect(url, headers={"Authorization": f"Bearer {token}"})
+        socket = await session.ws_connect(
+            url, headers={"Authorization": f"Bearer {token}"}, ssl=peer_client_tls(peer_key(device))
+        )
         if sends_hello:
             await socket.send_bytes(encode(Hello(claims.peer_id, token, [], b"\0")))
             await until(lambda: claims.peer_id in swarm.connections)

@@ -78,7 +78,7 @@ async def test_the_group_continues_without_the_last_editor(
     await ben.stop()
     with socket.create_server(("127.0.0.1", 0)) as silent:
         if is_frozen:
-            await ana.restart(advertise=(f"http://127.0.0.1:{silent.getsockname()[1]}",))
+            await ana.restart(advertise=(f"https://127.0.0.1:{silent.getsockname()[1]}",))
         await edit(ana, plan="tuesday", results="ana's")
         if not is_frozen:
             await ana.stop()

@@ -343,7 +343,7 @@ async def test_unavailable_shares_do_not_block_others(
     devices: Devices, plan: Path, crew: Path, tmp_path: Path, seeder: str
 ) -> None:
     ana, ben = await devices.add("ana"), await devices.add("ben")
-    cho = await devices.add("cho", advertise=(f"http://127.0.0.1:{free_ports(1)[0]}",))
+    cho = await devices.add("cho", advertise=(f"https://127.0.0.1:{free_ports(1)[0]}",))
     for name in "123456":
         await cho.share(write_paths(tmp_path / "chos", name) / name)
     for device in (ana, cho):

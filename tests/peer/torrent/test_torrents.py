@@ -55,7 +55,7 @@ async def test_a_magnet_download_is_shared_with_a_group_and_reaches_another_memb
     await ana.stop()
     settings = ana.settings
     common = CommonOptions(
-        home=str(settings.home), trackers=",".join(settings.trackers), insecure=True, json=True
+        home=str(settings.home), trackers=",".join(settings.trackers), ca=str(settings.ca), json=True
     )
     magnet, downloads = seeder.seeded[FOLDER].magnet, tmp_path / "downloads"
     with pytest.raises(DeniedError):  # This fails before anything is downloaded.
@@ -68,7 +68,7 @@ async def test_a_magnet_download_is_shared_with_a_group_and_reaches_another_memb
     await asyncio.to_thread(
         Person(settings.home).answer,
         *("get", magnet, "--group", "boats", "--output", str(downloads), "--seed"),
-        *("--trackers", common.trackers, "--insecure"),
+        *("--trackers", common.trackers, "--ca", common.ca),
     )
     await ben.get(f"boats/{FOLDER}", tmp_path / "bens")
     assert contents(tmp_path / "bens" / FOLDER) == contents(seeder.folder / FOLDER)

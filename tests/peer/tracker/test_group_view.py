@@ -20,6 +20,7 @@ from state_machine import commands as c
 from state_machine import limits, queries
 from state_machine.recovery import REVISIONS_AHEAD
 from state_machine.state.state import State
+from testkit.tls import ca_file
 from testkit.trackers.in_memory import running
 from testkit.waiting import until
 
@@ -81,7 +82,7 @@ async def test_a_response_from_restored_trackers_does_not_look_like_a_deletion(t
     async with running(tmp_path) as trackers:
         login = await trackers.user("ana")
         await trackers.group("boats", login)
-        async with TrackerClient([trackers[0].url], insecure=True, login=login) as client:
+        async with TrackerClient([trackers[0].url], ca=ca_file(), login=login) as client:
             head = (await client.send(version("a", 1))).file
     view = GroupView(GroupKey("boats", 1))
     view.replace_all([head], head.modified_revision)
@@ -99,7 +100,7 @@ async def test_the_view_converges_with_a_lagging_stream_and_across_restarts(
     async with running(tmp_path) as trackers:
         ada, state = await trackers.user("ada"), trackers[0].machine.state
         await trackers.group("boats", ada)
-        async with TrackerClient([trackers[0].url], insecure=True, login=ada) as client:
+        async with TrackerClient([trackers[0].url], ca=ca_file(), login=ada) as client:
             for is_lagging in (False, True, False, True):
                 async with agent_of(trackers, ada, database=database) as agent:
                     view = await tracked_view(agent)
@@ -131,7 +132,7 @@ async def test_a_history_is_fetched_only_after_missed_changes(
     async with running(tmp_path) as trackers:
         ada, state = await trackers.user("ada"), trackers[0].machine.state
         await trackers.group("boats", ada)
-        async with TrackerClient([trackers[0].url], insecure=True, login=ada) as client:
+        async with TrackerClient([trackers[0].url], ca=ca_file(), login=ada) as client:
             async with agent_of(trackers, ada, database=database) as agent:
                 view = await tracked_view(agent)
                 await until(lambda: view.is_listed)
@@ -157,7 +158,7 @@ async def test_waiting_for_histories_ignores_an_outage_that_has_ended(
     async with running(tmp_path) as trackers:
         ada = await trackers.user("ada")
         await trackers.group("boats", ada)
-        async with TrackerClient([trackers[0].url], insecure=True, login=ada) as client:
+        async with TrackerClient([trackers[0].url], ca=ca_file(), login=ada) as client:
             await client.send(version("a", 1))
             head = (await client.send(version("a", 2))).file
             listing = await client.list_files("boats")
@@ -187,7 +188,7 @@ async def test_a_history_is_fetched_again_after_an_unexpected_error(
     async with running(tmp_path) as trackers:
         ada = await trackers.user("ada")
         await trackers.group("boats", ada)
-        async with TrackerClient([trackers[0].url], insecure=True, login=ada) as client:
+        async with TrackerClient([trackers[0].url], ca=ca_file(), login=ada) as client:
             await client.send(version("a", 1))
             head = (await client.send(version("a", 2))).file
             monkeypatch.setattr(TrackerClient, "list_versions", fail_once)
@@ -203,7 +204,7 @@ async def test_a_later_group_of_the_same_name_gets_its_own_view(tmp_path: Path) 
     async with running(tmp_path) as trackers:
         ada = await trackers.user("ada")
         await trackers.group("boats", ada)
-        async with TrackerClient([trackers[0].url], insecure=True, login=ada) as client:
+        async with TrackerClient([trackers[0].url], ca=ca_file(), login=ada) as client:
             await client.send(version("old", 1))
             async with agent_of(trackers, ada, database=database) as agent:
                 first = await tracked_view(agent)
@@ -228,7 +229,7 @@ async def test_one_publisher_cannot_push_the_shares_of_others_out_of_the_saved_v
     async with running(tmp_path) as trackers:
         ada, mal = await trackers.user("ada"), await trackers.user("mal")
         await trackers.group("boats", ada, {"mal": mal})
-        async with TrackerClient([trackers[0].url], insecure=True, login=ada) as client:
+        async with TrackerClient([trackers[0].url], ca=ca_file(), login=ada) as client:
             await client.send(version("plan", 99))
             flood = [
                 await client.with_login(mal).send(version(f"junk{number}", number)) for number in range(10)

@@ -12,15 +12,15 @@ from trimaran.formatting import format_time
 
 
 def test_outage_hint_suggests_a_new_invite(tmp_path: Path) -> None:
-    nowhere = f"http://127.0.0.1:{free_ports(1)[0]}"
-    done = Person(tmp_path / "ben").run("cluster", "status", "--trackers", nowhere, "--insecure")
+    nowhere = f"https://127.0.0.1:{free_ports(1)[0]}"
+    done = Person(tmp_path / "ben").run("cluster", "status", "--trackers", nowhere)
     assert done.returncode == 6
     assert "trimaran join" in done.stderr
 
 
 def test_an_outage_lists_each_node_once(tmp_path: Path) -> None:
-    urls = [f"http://{host}:{port}" for port in free_ports(2) for host in ("localhost", "127.0.0.1")]
-    status = ("cluster", "status", "--trackers", ",".join(urls), "--insecure", "--json")
+    urls = [f"https://{host}:{port}" for port in free_ports(2) for host in ("localhost", "127.0.0.1")]
+    status = ("cluster", "status", "--trackers", ",".join(urls), "--json")
     error = json.loads(Person(tmp_path / "ben").run(*status).stderr)["error"]
     assert error["code"] == "cluster-unavailable"
     assert sorted(line.partition(": ")[0] for line in error["details"]) == sorted(urls[1::2])

@@ -148,7 +148,13 @@ def test_planted_snapshots_do_not_displace_real_ones(tmp_path: Path) -> None:
     paths = [shared / f"{name}.snapshot" for name in ("oldest", "older", "newest", "planted")]
     for revision, path in enumerate(paths):
         description = SnapshotDescription(
-            cluster_id="c", node="n1", created_at_ms=0, revision=revision, cluster_version=1, version=""
+            cluster_id="c",
+            node="n1",
+            created_at_ms=0,
+            revision=revision,
+            cluster_version=1,
+            version="",
+            ca_pem="",
         )
         path.write_bytes(b"".join(encode(description, [])))
     oldest, _, newest, planted = paths

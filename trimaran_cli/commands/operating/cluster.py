@@ -34,7 +34,6 @@ from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.operator_access import (
     operator_client,
     operator_folder,
-    with_cluster_of,
     with_remembered_cluster,
 )
 
@@ -221,10 +220,9 @@ async def remove(
     )
     if done.revoked_operators:
         out.note(f"Revoked the operators whose keys were on {node_id}: {', '.join(done.revoked_operators)}")
-    if not common.insecure:
-        out.note(
-            f"Its disk has the CA key. If others can read that disk, run: {command_line('cluster rotate-ca', stolen=True)}"
-        )
+    out.note(
+        f"Its disk has the CA key. If others can read that disk, run: {command_line('cluster rotate-ca', stolen=True)}"
+    )
 
 
 @app.command
@@ -282,13 +280,12 @@ async def snapshot(
         raise usage_error(
             f"There is no CA key in {folder}.", "Run this on a machine with a node's data directory."
         )
-    ca = with_cluster_of(common, folder).ca_file
     target = Path(file).expanduser()
     # A trailing slash names a directory. So does `--keep`, unless the name has the suffix of a snapshot.
     if not target.exists() and (file.endswith("/") or (keep > 0 and target.suffix != SUFFIX)):
         make_key_directory(target)
     async with operator_client(common, operator) as client:
-        path, about = await save_snapshot(client, target, ca=ca, ca_key=ca_key, passphrase=passphrase)
+        path, about = await save_snapshot(client, target, ca_key=ca_key, passphrase=passphrase)
         # Only a snapshot that loads counts as a backup and replaces older ones. This raises if it does not.
         about, state = read_snapshot(path)
         try:

@@ -79,7 +79,7 @@ async def local(
         out.note(f"The node {node_id} died ({reason}). To start it again: {command}")
 
     running, stopped = [], []
-    for config in prepare(folder, nodes, base_port, insecure=common.insecure, environment=os.environ):
+    for config in prepare(folder, nodes, base_port, environment=os.environ):
         if process := lock_holder(config.data_dir):
             running.append(
                 RunningNode(config.node_id, config.http, str(config.raft), process.pid, config.data_dir)
@@ -98,7 +98,7 @@ async def local(
         record_data_folder(common.home_folder, folder)
         all_nodes = sorted(running + cluster.nodes, key=lambda node: node.id)
         out.result(
-            {"nodes": [node.document() for node in all_nodes], "ca": str(cluster.ca) if cluster.ca else None},
+            {"nodes": [node.document() for node in all_nodes], "ca": str(cluster.ca)},
             lambda: _print_cluster(out, cluster, all_nodes),
         )
         await cluster.wait()
@@ -145,7 +145,6 @@ async def init(
         http_listen=http_listen,
         raft_listen=raft_listen,
         name=name,
-        insecure=common.insecure,
     )
     folder = expand_path(data_dir)
     if join:
@@ -155,15 +154,14 @@ async def init(
     # Keep the remembered directory when joining, because it may hold the operator's certificate.
     if not join or recorded_data_folder(common.home_folder) is None:
         record_data_folder(common.home_folder, folder)
-    ca = None if config.insecure else str(config.folder.ca)
     cluster_id = ClusterIdentity.load(config.folder).cluster_id
     out = common.output
     out.result(
-        _node_document(config) | {"cluster_id": cluster_id, "ca": ca},
+        _node_document(config) | {"cluster_id": cluster_id, "ca": str(config.folder.ca)},
         f"The node {config.node_id} was created in {config.data_dir}.",
     )
-    if ca and not join:
-        out.note(f"Users need the certificate of the cluster's CA: {ca}")
+    if not join:
+        out.note(f"Users need the certificate of the cluster's CA: {config.folder.ca}")
     out.note(f"To start the node: {command_line('tracker run', data_dir=config.data_dir)}")
 
 
@@ -223,7 +221,7 @@ def _print_cluster(out: Output, cluster: LocalCluster, all_nodes: list[RunningNo
         empty="The cluster has no nodes.",
     )
     trackers = ",".join(node.http for node in all_nodes)
-    options = option_words(trackers=trackers, ca=cluster.ca, insecure=cluster.ca is None)
+    options = option_words(trackers=trackers, ca=cluster.ca)
     started = ", ".join(node.id for node in cluster.nodes)
     out.lines(f"Ready. Options for peers: {shell_line(*options)}", f"Ctrl-C stops {started}.")
 

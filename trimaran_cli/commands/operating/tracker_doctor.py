@@ -104,9 +104,7 @@ async def _check_node(common: CommonOptions, config: NodeConfig) -> tuple[list[F
     # This rejects data of an incompatible version before anything is written.
     ClusterIdentity.load(config.folder)
     now = datetime.now(UTC)
-    findings = await asyncio.to_thread(
-        lambda: list(check_folder(config.folder, now, insecure=config.insecure))
-    )
+    findings = await asyncio.to_thread(lambda: list(check_folder(config.folder, now)))
     findings += await _check_cluster(with_cluster_of(common, config.data_dir), config, now)
     try:
         state = await asyncio.to_thread(read_node, config.data_dir)
@@ -133,8 +131,7 @@ def _check_state(state: SavedState) -> Finding:
 
 async def _check_cluster(common: CommonOptions, config: NodeConfig, now: datetime) -> list[Finding]:
     node = config.folder
-    certificate = None if config.insecure else (node.certificate, node.key)
-    async with tracker_client(common, certificate=certificate) as client:
+    async with tracker_client(common, certificate=(node.certificate, node.key)) as client:
         try:
             status = await fetch_status(client, node_seconds_max=_CONNECT_SECONDS)
         except TrackerError as error:

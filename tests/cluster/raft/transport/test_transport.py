@@ -35,7 +35,7 @@ CLUSTER = "c1"
 class Node:
     """A transport that records its events and the messages it receives."""
 
-    def __init__(self, node_id: str, members: dict[str, str], credentials: Credentials | None) -> None:
+    def __init__(self, node_id: str, members: dict[str, str], credentials: Credentials) -> None:
         self.node_id = node_id
         self.members = members  # Node ids by fingerprint, shared by all nodes.
         self.credentials = credentials
@@ -51,8 +51,8 @@ class Node:
             cluster_id=cluster_id,
             listen_host="127.0.0.1",
             listen_port=port,
-            server_tls=self.credentials.server() if self.credentials else None,
-            client_tls=self.credentials.client() if self.credentials else None,
+            server_tls=self.credentials.server(),
+            client_tls=self.credentials.client(),
             limits=TransportLimits(**limits),  # type: ignore[arg-type]
         )
         await self.transport.open()
@@ -60,8 +60,9 @@ class Node:
 
     @property
     def info(self) -> NodeInfo:
-        fingerprint = self.credentials.fingerprint if self.credentials else ""
-        return NodeInfo(self.node_id, f"127.0.0.1:{self.transport.port}", "http://x", fingerprint)
+        return NodeInfo(
+            self.node_id, f"127.0.0.1:{self.transport.port}", "http://x", self.credentials.fingerprint
+        )
 
     def on_connected(self, node_id: str) -> None:
         self.events.append(f"+{node_id}")
@@ -164,17 +165,6 @@ async def test_large_message_is_delivered(world: World) -> None:
     assert two.messages == [("n1", chunk)]
 
 
-async def test_without_tls_the_greeting_is_trusted(tmp_path: Path) -> None:
-    one = await Node("n1", {}, None).open()
-    two = await Node("n2", {}, None).open()
-    try:
-        one.transport.dial(two.info)
-        await check_alive(one, two)
-    finally:
-        await one.transport.close()
-        await two.transport.close()
-
-
 async def fails_to_dial(node: Node, node_id: str) -> None:
     """Wait until three attempts have failed."""
     remote = node.transport._remote_nodes[node_id]
@@ -260,7 +250,7 @@ async def test_garbage_partial_handshakes_and_port_scans_are_harmless(world: Wor
     loop = asyncio.get_running_loop()
     client_hello = ssl.MemoryBIO()
     with pytest.raises(ssl.SSLWantReadError):
-        world.nodes[0].credentials.client().wrap_bio(ssl.MemoryBIO(), client_hello).do_handshake()  # type: ignore[union-attr]
+        world.nodes[0].credentials.client().wrap_bio(ssl.MemoryBIO(), client_hello).do_handshake()
     hello = client_hello.read()
     for data in (
         b"",
