@@ -93,11 +93,8 @@ class NodeAuthority:
         key = certificates.key_fingerprint(self._authorities[0].public_key())
         return key if key in self.new_cas() else None
 
-    def authenticated_operator(self, connection: SSLInfo | None) -> Operator | None:
-        return tls.authenticated_operator(connection, *self._authorities)
-
-    def node_key_fingerprint(self, connection: SSLInfo | None) -> str | None:
-        return tls.node_key_fingerprint(connection, *self._authorities)
+    def identify_client(self, connection: SSLInfo | None, prefix: str) -> Operator | None:
+        return tls.identify_client(connection, prefix, self._authorities)
 
     def _read_authorities(self) -> list[Certificate]:
         """Return the CAs whose operator and node certificates this node accepts.

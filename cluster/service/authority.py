@@ -52,14 +52,12 @@ class Authority(Protocol):
     def published_new_ca(self) -> str | None:
         """Return the entry of `new_cas` that clients are told to trust, or None before the first rotation."""
 
-    def authenticated_operator(self, connection: SSLInfo | None) -> Operator | None:
-        """Return the operator named in a verified client certificate, or None for any other client.
+    def identify_client(self, connection: SSLInfo | None, prefix: str) -> Operator | None:
+        """Return the name and key in a verified client certificate, or None if it does not have the role `prefix`.
 
-        The caller must still check in the replicated state that the operator is registered and not revoked.
+        `prefix` is `OPERATOR_URI` or `NODE_URI`. The caller must still check in the replicated state that the operator
+        is registered and not revoked, or that the node is a member.
         """
-
-    def node_key_fingerprint(self, connection: SSLInfo | None) -> str | None:
-        """Return the hex SHA-256 of the key in a verified node certificate, or None for any other client."""
 
     def certify_operator(self, csr_pem: str, name: str) -> tuple[str, str, int]:
         """Issue an operator certificate. Blocks, and raises `AuthorityError`.

@@ -19,6 +19,7 @@ import msgspec
 
 from cluster.api import problems as kinds
 from cluster.api import types as t
+from cluster.api.certificates import NODE_URI, OPERATOR_URI
 from cluster.api.network.acceptor import unmap_ipv4
 from cluster.http.handlers import handler
 from cluster.http.pagination import paginate
@@ -56,7 +57,7 @@ async def check_operator(service: Service, request: Request) -> Operator:
 
 async def _identify_operator(service: Service, request: Request) -> Operator:
     connection = request.http_request.get_extra_info("ssl_object")
-    operator = service.authority.authenticated_operator(connection)
+    operator = service.authority.identify_client(connection, OPERATOR_URI)
     if operator is not None:
         # `is_active_operator` means registered and not revoked. Until the cluster has registered its first operator,
         # it is true for every key.
@@ -70,10 +71,10 @@ async def _identify_operator(service: Service, request: Request) -> Operator:
             hint=f"Create a new operator from the data directory of a member node: {command_line('cluster operator add', data_dir='DIR')}",
         )
     # The caller has no operator certificate, but some routes also admit the certificate of a member node.
-    key = service.authority.node_key_fingerprint(connection)
-    if key is not None and request.route.allows_nodes:
+    caller = service.authority.identify_client(connection, NODE_URI)
+    if caller is not None and request.route.allows_nodes:
         for node in service.consensus.status().nodes:
-            if node.info.key_fingerprint == key:
+            if node.info.key_fingerprint == caller.key:
                 return Operator(f"node {node.info.node_id}", key="", node_id=node.info.node_id)
         raise ProblemError(
             kinds.OPERATORS_ONLY,

@@ -7,7 +7,7 @@
             └── peer certificate  URI trimaran:peer:<peer_id>; server and client; valid for days
 
 The CA sets the subject of every certificate itself; a CSR only proves possession of the key. Only the root CA
-can create operators and nodes: `authenticated_operator` and `node_key_fingerprint` reject certificates that a peer CA signed.
+can create operators and nodes: `identify_client` rejects certificates that a peer CA signed.
 
 This module only proves who holds a certificate. Whether that key is still a Raft member or an unrevoked operator is
 replicated state, which the caller must check.
@@ -207,26 +207,14 @@ def issued_by(certificate: x509.Certificate, authority: x509.Certificate) -> boo
     return True
 
 
-def authenticated_operator(connection: SSLInfo | None, *authorities: x509.Certificate) -> Operator | None:
-    return _certified(connection, authorities, OPERATOR_URI)
-
-
-def node_key_fingerprint(connection: SSLInfo | None, *authorities: x509.Certificate) -> str | None:
-    """Return the key fingerprint of the node on the other side of a connection, or None if it is not a node."""
-    # `Operator` serves only as a pair of name and key here.
-    node = _certified(connection, authorities, NODE_URI)
-    return None if node is None else node.key
-
-
-def _certified(
-    connection: SSLInfo | None, authorities: Sequence[x509.Certificate], prefix: str
+def identify_client(
+    connection: SSLInfo | None, prefix: str, authorities: Sequence[x509.Certificate]
 ) -> Operator | None:
     """Return the name and key fingerprint of the remote certificate, if it has an identity under `prefix`.
 
     The TLS handshake has verified the chain, but the chain may end at `PUBLIC_CA`, or pass through a
-    node's peer CA. One of
-    `authorities`, the cluster's current and former root CAs, must therefore have signed the certificate
-    directly.
+    node's peer CA. One of `authorities`, the cluster's current and former root CAs, must therefore have signed
+    the certificate directly.
     """
     certificate = certificates.remote_certificate(connection)
     if certificate is None or not any(issued_by(certificate, authority) for authority in authorities):

@@ -154,15 +154,15 @@ async def test_operator_is_identified_by_client_certificate(files: Files) -> Non
     server = tls.https_context(files.ca, *files.node("n1", ["localhost"]))
     ca = files.authority.certificate
     seen, _ = await meet(server, certs.tracker_context(files.ca))
-    assert tls.authenticated_operator(seen, ca) is None
+    assert tls.identify_client(seen, certs.OPERATOR_URI, [ca]) is None
     seen, _ = await meet(server, certs.tracker_context(files.ca, files.operator("ada")))
-    operator = tls.authenticated_operator(seen, ca)
+    operator = tls.identify_client(seen, certs.OPERATOR_URI, [ca])
     assert operator is not None
     assert operator.name == "ada"
     assert certs.remote_peer_id(seen) is None
     for other in (files.node("n2", ["localhost"]), files.peer()[1]):
         seen, _ = await meet(server, certs.tracker_context(files.ca, other))
-        assert tls.authenticated_operator(seen, ca) is None
+        assert tls.identify_client(seen, certs.OPERATOR_URI, [ca]) is None
 
 
 async def test_peer_ca_cannot_certify_operators_nodes_or_hosts(files: Files) -> None:
@@ -180,7 +180,7 @@ async def test_peer_ca_cannot_certify_operators_nodes_or_hosts(files: Files) -> 
         )
         pair = files.put("forged", certificate_to_pem(forged) + files.peer_authority.pem, key)
         seen, _ = await meet(server, certs.tracker_context(files.ca, pair))
-        assert tls.authenticated_operator(seen, ca) is None
+        assert tls.identify_client(seen, certs.OPERATOR_URI, [ca]) is None
         certificate = certs.remote_certificate(seen)
         assert certificate is not None
         assert not tls.issued_by(certificate, ca), "so it is no node's"
