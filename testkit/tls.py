@@ -71,6 +71,6 @@ def _peer_files(key: EllipticCurvePrivateKey) -> tuple[Path, Path]:
     if not file.exists():
         folder = node_folder()
         authority = PeerAuthority.load(folder.peer_authority, folder.peer_authority_key)
-        pem = authority.certify(certificates.make_peer_csr(key), peer_id).pem
+        pem = authority.certify(certificates.make_peer_csr(key), peer_id)
         file.write_bytes(certificates.key_pem(key) + pem.encode())
     return file, file

@@ -60,8 +60,8 @@ class Authority:
     def peer_client_context(self) -> Certificate:
         return _NO_CERTIFICATE
 
-    async def certify_peer(self, peer_id: str, csr_pem: str) -> tuple[str, int]:
-        return "", 0
+    async def certify_peer(self, peer_id: str, csr_pem: str) -> str:
+        return ""
 
 
 def install() -> None:

@@ -10,7 +10,6 @@ This module only signs: callers decide who may get a certificate.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Self
@@ -113,17 +112,11 @@ class CertificateAuthority:
         return builder.sign(self.key, hashes.SHA256())
 
 
-@dataclass(frozen=True, slots=True)
-class PeerCertificate:
-    pem: str  # The full chain: the peer's certificate, then the issuing CAs.
-    expires_at: datetime
-
-
 class PeerAuthority(CertificateAuthority):
     """An intermediate CA that issues only peer certificates."""
 
-    def certify(self, request_pem: str, peer_id: str, *, now: datetime | None = None) -> PeerCertificate:
-        """Issue a peer certificate for `PEER_DAYS`.
+    def certify(self, request_pem: str, peer_id: str, *, now: datetime | None = None) -> str:
+        """Issue a peer certificate for `PEER_DAYS`. Return it in PEM, followed by the issuing CAs.
 
         Raises `CertificateError` if the CSR is not for the peer's key.
         """
@@ -138,9 +131,7 @@ class PeerAuthority(CertificateAuthority):
             days=PEER_DAYS,
             now=now,
         )
-        return PeerCertificate(
-            certificate_to_pem(issued) + self.pem + self.chain_pem, issued.not_valid_after_utc
-        )
+        return certificate_to_pem(issued) + self.pem + self.chain_pem
 
 
 def root_certificate(

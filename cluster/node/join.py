@@ -66,19 +66,14 @@ class NodeAuthority:
         self.names = list(names)
         self._cluster_id = cluster_id
         self.consensus = consensus
-        self._peer_authority: PeerAuthority | None = None
-        self._peer_client_context: ssl.SSLContext | None = None
-        self.ca_pem = folder.ca.read_text()
-        self._authorities = self._read_authorities()
+        self.reload()
 
     def reload(self) -> None:
         """Reload the certificates after a renewal or a CA rotation."""
-        self._peer_client_context = None
+        self._peer_authority: PeerAuthority | None = None
+        self._peer_client_context: ssl.SSLContext | None = None
         self.ca_pem = self._folder.ca.read_text()
         self._authorities = self._read_authorities()
-        self._peer_authority = PeerAuthority.load(
-            self._folder.peer_authority, self._folder.peer_authority_key
-        )
 
     def new_cas(self) -> list[str]:
         """Return the key fingerprint of each CA that a rotation has created, newest first.
@@ -124,16 +119,15 @@ class NodeAuthority:
             self._peer_client_context = context
         return context
 
-    async def certify_peer(self, peer_id: str, csr_pem: str) -> tuple[str, int]:
-        """Return a peer's certificate chain in PEM, and its expiry in Unix epoch ms."""
+    async def certify_peer(self, peer_id: str, csr_pem: str) -> str:
         if self._peer_authority is None:
-            self.reload()
-        assert self._peer_authority is not None
+            self._peer_authority = PeerAuthority.load(
+                self._folder.peer_authority, self._folder.peer_authority_key
+            )
         try:
-            issued = await asyncio.to_thread(self._peer_authority.certify, csr_pem, peer_id)
+            return await asyncio.to_thread(self._peer_authority.certify, csr_pem, peer_id)
         except CertificateError as error:
             raise AuthorityError(str(error), field="csr_pem") from error
-        return issued.pem, int(issued.expires_at.timestamp() * 1000)
 
     async def signing_pin(self) -> str:
         """Return the key hash of the CA that this node signs with, which may not be published yet."""

@@ -68,10 +68,10 @@ class Authority(Protocol):
     def peer_client_context(self) -> ssl.SSLContext:
         """Return the TLS context for connections from this node to peers. Blocks on file I/O."""
 
-    async def certify_peer(self, peer_id: str, csr_pem: str) -> tuple[str, int]:
+    async def certify_peer(self, peer_id: str, csr_pem: str) -> str:
         """Issue a peer certificate, after checking that `peer_id` matches the key. Raises `AuthorityError`.
 
-        Returns the certificate chain (peer, then issuer) in PEM format, and the expiry in Unix epoch ms.
+        Returns the certificate chain (peer, then issuer) in PEM format.
         """
 
     async def signing_pin(self) -> str:

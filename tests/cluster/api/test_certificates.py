@@ -64,7 +64,7 @@ class Files:
         key = certs.new_key()
         peer_id = certs.peer_id_from_key(key.public_key())
         return peer_id, self.put(
-            peer_id[:8], self.peer_authority.certify(certs.make_peer_csr(key), peer_id).pem, key
+            peer_id[:8], self.peer_authority.certify(certs.make_peer_csr(key), peer_id), key
         )
 
 

@@ -20,7 +20,7 @@ async def test_a_connection_ends_even_if_the_peer_ignores_the_tls_shutdown(tmp_p
     authority, key = SendLinkKeys(bytes(16)).authority, certificates.load_or_make_key(tmp_path / "key")
     peer_id = certificates.peer_id_from_key(key.public_key())
     (tmp_path / "ca").write_text(authority.pem)
-    (tmp_path / "certificate").write_text(authority.certify(certificates.make_peer_csr(key), peer_id).pem)
+    (tmp_path / "certificate").write_text(authority.certify(certificates.make_peer_csr(key), peer_id))
     files = tmp_path / "ca", tmp_path / "certificate", tmp_path / "key"
 
     def respond_and_wait_for_the_end(listener: socket.socket) -> None:

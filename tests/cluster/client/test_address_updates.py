@@ -29,7 +29,7 @@ async def test_only_a_valid_list_is_returned(tmp_path: Path, body: bytes, expect
     authority, key = SendLinkKeys(bytes(16)).authority, certificates.load_or_make_key(tmp_path / "key")
     peer_id = certificates.peer_id_from_key(key.public_key())
     (tmp_path / "ca").write_text(authority.pem)
-    (tmp_path / "certificate").write_text(authority.certify(certificates.make_peer_csr(key), peer_id).pem)
+    (tmp_path / "certificate").write_text(authority.certify(certificates.make_peer_csr(key), peer_id))
     files = tmp_path / "ca", tmp_path / "certificate", tmp_path / "key"
 
     async def respond(_: web.BaseRequest) -> web.Response:

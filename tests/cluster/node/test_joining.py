@@ -257,9 +257,9 @@ async def test_node_without_the_ca_key_reports_an_error(authority: NodeAuthority
 async def test_peers_are_certified_for_days(authority: NodeAuthority) -> None:
     key = certs.new_key()
     peer_id = certs.peer_id_from_key(key.public_key())
-    pem, expires_at_ms = await authority.certify_peer(peer_id, certs.make_peer_csr(key))
+    pem = await authority.certify_peer(peer_id, certs.make_peer_csr(key))
     assert pem.count("BEGIN CERTIFICATE") == 2
-    days = (expires_at_ms / 1000 - utc_now().timestamp()) / 86_400
+    days = (certs.parse_certificate(pem).not_valid_after_utc - utc_now()).total_seconds() / 86_400
     assert 1 < days <= PEER_DAYS
     with pytest.raises(AuthorityError) as caught:
         await authority.certify_peer("a" * 52, certs.make_peer_csr(key))

@@ -32,7 +32,7 @@ async def new_peer(link: SendLink, folder: Path) -> tuple[str, ssl.SSLContext, s
     keys, key = SendLinkKeys(link.secret), certificates.new_key()
     peer_id = certificates.peer_id_from_key(key.public_key())
     certificate = keys.authority.certify(certificates.make_peer_csr(key), peer_id)
-    write(folder, ca=keys.authority.pem, certificate=certificate.pem, key=certificates.key_pem(key).decode())
+    write(folder, ca=keys.authority.pem, certificate=certificate, key=certificates.key_pem(key).decode())
     tls = certificates.mutual_context(
         ssl.PROTOCOL_TLS_CLIENT, folder / "ca", folder / "certificate", folder / "key"
     )

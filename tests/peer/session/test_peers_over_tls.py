@@ -72,7 +72,7 @@ async def test_a_certificate_is_renewed_while_the_peer_serves(
     authority = PeerAuthority.load(folder.peer_authority, folder.peer_authority_key)
     long_ago = utc_now() - timedelta(days=PEER_DAYS * 0.9)
     await identity.set_certificate(
-        authority.certify(identity.certificate_request(), identity.peer_id, now=long_ago).pem
+        authority.certify(identity.certificate_request(), identity.peer_id, now=long_ago)
     )
     assert identity.renewal_in_seconds() == 0
     # New connections soon get the new certificate, and the running download continues.

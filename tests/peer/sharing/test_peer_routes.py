@@ -89,7 +89,7 @@ class Party:
         self.tls.load_verify_locations(ca)
         if peers is not None:
             issued = peers.certify(certificates.make_peer_csr(key), self.peer_id)
-            write_durably(self.certificate_file, issued.pem.encode())
+            write_durably(self.certificate_file, issued.encode())
             certificates.load_chain(self.tls, self.certificate_file, self.key_file)
 
 
