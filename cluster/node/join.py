@@ -18,6 +18,7 @@ import ssl
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
+import msgspec
 from cryptography.x509 import Certificate
 
 from cluster.api import certificates
@@ -33,7 +34,7 @@ from cluster.node.errors import ConfigError
 from cluster.service.authority import AuthorityError, Operator
 from cluster.service.problems import ProblemError
 from state_machine.commands import RevokeInvite
-from state_machine.schema.invites import TrackerGrant
+from state_machine.schema.invites import InvitedNode, TrackerGrant
 from trimaran.hints import command_line
 
 if TYPE_CHECKING:
@@ -161,12 +162,7 @@ class NodeAuthority:
                 ca_key_pem=authority.key_pem.decode(),
                 certificate_pem=authority.issue_node(body.csr_pem, body.id, hosts),
                 peer_ca_certificate_pem=authority.issue_peer_authority(body.peer_ca_csr_pem, body.id),
-                members=[
-                    t.AddNodeBody(
-                        id=node.node_id, raft=node.raft, http=node.http, key_fingerprint=node.key_fingerprint
-                    )
-                    for node in members
-                ],
+                members=msgspec.convert(members, list[InvitedNode], from_attributes=True),
             )
         except CertificateError as error:
             raise AuthorityError(str(error), field="peer_ca_csr_pem") from error

@@ -19,12 +19,17 @@ from state_machine.schema.fields import (
     Sha256,
     UserName,
 )
-from state_machine.schema.invites import AccountGrant, GroupGrant, InviteType, KeyGrant, UserInviteType
+from state_machine.schema.invites import (
+    AccountGrant,
+    GroupGrant,
+    InvitedNode,
+    InviteType,
+    KeyGrant,
+    UserInviteType,
+)
 from state_machine.schema.operations import Access, ApiResponse, Body, Done, Operation, Page, Route
 from state_machine.schema.structs import FrozenStruct
 from state_machine.schema.views import InvitesRevokedResponse
-
-from .nodes import AddNodeBody
 
 _Lifetime = Annotated[int, Meta(ge=1)] | None
 ClusterInviteType = Literal["account", "tracker"]
@@ -208,8 +213,8 @@ class JoinNodeResponse(ApiResponse):
     ca_pem: str
     certificate_pem: str
     peer_ca_certificate_pem: str
-    members: list[AddNodeBody]
-    ca_key_pem: str = ""  # The CA's private key, which lets the new node invite nodes and renew certificates.
+    members: list[InvitedNode]
+    ca_key_pem: str  # The CA's private key, which lets the new node invite nodes and renew certificates.
 
 
 @Route("POST", "/v1/cluster/joins", Access.INVITE, retry="safe")

@@ -6,8 +6,8 @@ from typing import Annotated, Literal
 
 from msgspec import Meta
 
-from state_machine.schema.fields import Address, NodeId
-from state_machine.schema.operations import Access, ApiResponse, Body, Done, Operation, Route
+from state_machine.schema.fields import NodeId
+from state_machine.schema.operations import Access, ApiResponse, Done, Operation, Route
 from state_machine.schema.structs import FrozenStruct
 
 
@@ -57,13 +57,6 @@ class Status(Operation[StatusResponse]):
 @Route("GET", "/v1/cluster/nodes", Access.OPERATOR, needs_quorum=False)
 class ListNodes(Operation[StatusResponse]):
     """List the nodes."""
-
-
-class AddNodeBody(Body, kw_only=True):
-    id: NodeId
-    raft: Address
-    http: Address
-    key_fingerprint: str
 
 
 class RemoveNodeResponse(Done):
