@@ -171,9 +171,9 @@ class NodeAuthority:
 class NodeAdmission:
     """Adds nodes that have redeemed an invite to the Raft membership. Acts only on the leader."""
 
-    def __init__(self, folder: DataFolder, service: Service) -> None:
-        self._folder = folder
+    def __init__(self, service: Service, raft_tls: ssl.SSLContext) -> None:
         self._service = service
+        self._raft_tls = raft_tls  # The context of outgoing Raft connections.
         self._consensus = service.consensus
 
     async def run_admission_loop(self) -> None:
@@ -182,7 +182,7 @@ class NodeAdmission:
             try:
                 if self._consensus.is_leader():
                     await self.admit()
-            except (OSError, CertificateError, ProblemError) as error:
+            except (OSError, ProblemError) as error:
                 _log.warning("cannot add invited nodes, will retry: %s", error)
 
     async def admit(self) -> None:
@@ -217,13 +217,11 @@ class NodeAdmission:
 
     async def _is_listening(self, node: NodeInfo) -> bool:
         """Return whether a TLS server with the node's key is listening at the node's Raft address."""
-        folder = self._folder
-        context = await asyncio.to_thread(tls.raft_client_context, folder.ca, folder.certificate, folder.key)
         address = host_port(node.raft, field="raft", source="raft")
         try:
             async with asyncio.timeout(CONNECT_SECONDS):
                 _, writer = await asyncio.open_connection(
-                    address.host, address.port, ssl=context, server_hostname=""
+                    address.host, address.port, ssl=self._raft_tls, server_hostname=""
                 )
         except (OSError, TimeoutError):  # OSError includes TLS errors.
             return False

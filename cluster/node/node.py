@@ -168,7 +168,7 @@ async def open_node(config: NodeConfig, on_fatal: Callable[[str], None]) -> Asyn
         raise StorageError(str(error)) from error
     # While this node leads, `admission_task` adds invited nodes to the membership. Only `member_urls_task`
     # keeps running during the leadership transfer at shutdown. Put new tasks into `background_tasks`.
-    admission_task = asyncio.create_task(NodeAdmission(folder, service).run_admission_loop())
+    admission_task = asyncio.create_task(NodeAdmission(service, credentials.raft_client).run_admission_loop())
     member_urls_task = asyncio.create_task(_save_member_urls(folder, consensus))
     background_tasks: list[asyncio.Task[None]] = []
     moves: AddressMonitor | None = None
@@ -321,8 +321,8 @@ class _Credentials:
             return cls(
                 config.node_info(fingerprint),
                 tls.https_context(*files),
-                tls.raft_server_context(*files),
-                tls.raft_client_context(*files),
+                certificates.mutual_context(ssl.PROTOCOL_TLS_SERVER, *files),
+                certificates.mutual_context(ssl.PROTOCOL_TLS_CLIENT, *files),
             )
         except CertificateError as error:
             raise NodeError(str(error)) from error

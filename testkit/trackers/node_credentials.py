@@ -6,7 +6,7 @@ import ssl
 from pathlib import Path
 
 from cluster.api import certificates
-from cluster.node.certificates.authority import ClusterAuthority, raft_client_context, raft_server_context
+from cluster.node.certificates.authority import ClusterAuthority
 
 
 class Credentials:
@@ -25,7 +25,7 @@ class Credentials:
         self.fingerprint = certificates.key_fingerprint(key.public_key())
 
     def server(self) -> ssl.SSLContext:
-        return raft_server_context(self.ca, self.certificate, self.key)
+        return certificates.mutual_context(ssl.PROTOCOL_TLS_SERVER, self.ca, self.certificate, self.key)
 
     def client(self) -> ssl.SSLContext:
-        return raft_client_context(self.ca, self.certificate, self.key)
+        return certificates.mutual_context(ssl.PROTOCOL_TLS_CLIENT, self.ca, self.certificate, self.key)

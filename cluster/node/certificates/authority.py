@@ -243,19 +243,6 @@ def https_context(ca: Path, certificate: Path, key: Path) -> ssl.SSLContext:
     return context
 
 
-def raft_server_context(ca: Path, certificate: Path, key: Path) -> ssl.SSLContext:
-    """Return the mutual TLS context for incoming Raft connections.
-
-    The caller must also check the remote key against the membership.
-    """
-    return certificates.mutual_context(ssl.PROTOCOL_TLS_SERVER, ca, certificate, key)
-
-
-def raft_client_context(ca: Path, certificate: Path, key: Path) -> ssl.SSLContext:
-    """Return the mutual TLS context for outgoing Raft connections. The caller must check the remote key."""
-    return certificates.mutual_context(ssl.PROTOCOL_TLS_CLIENT, ca, certificate, key)
-
-
 # --- building -----------------------------------------------------------------------------------
 
 # These excluded subtrees match every host, so a peer CA cannot certify any (RFC 5280, section 4.2.1.10).

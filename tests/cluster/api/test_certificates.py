@@ -264,7 +264,10 @@ async def test_peers_authenticate_each_other(files: Files, tmp_path: Path) -> No
 
 async def test_nodes_authenticate_each_other(files: Files) -> None:
     one, two = files.node("n1", ["localhost"]), files.node("n2", ["localhost"])
-    seen, shown = await meet(tls.raft_server_context(files.ca, *one), tls.raft_client_context(files.ca, *two))
+    seen, shown = await meet(
+        certs.mutual_context(ssl.PROTOCOL_TLS_SERVER, files.ca, *one),
+        certs.mutual_context(ssl.PROTOCOL_TLS_CLIENT, files.ca, *two),
+    )
     ca = files.authority.certificate
     fingerprint = certs.key_fingerprint(certs.load_key(two[1]).public_key())
     certificates = [certs.remote_certificate(end) for end in (seen, shown)]
@@ -277,7 +280,8 @@ async def test_nodes_authenticate_each_other(files: Files) -> None:
     assert tls.issued_by(certificates[0], ca)
     # A peer's certificate is from the same cluster, but must not pass as a node's.
     seen, _ = await meet(
-        tls.raft_server_context(files.ca, *one), tls.raft_client_context(files.ca, *files.peer()[1])
+        certs.mutual_context(ssl.PROTOCOL_TLS_SERVER, files.ca, *one),
+        certs.mutual_context(ssl.PROTOCOL_TLS_CLIENT, files.ca, *files.peer()[1]),
     )
     certificate = certs.remote_certificate(seen)
     assert certificate is not None

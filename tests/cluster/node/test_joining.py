@@ -210,7 +210,9 @@ class Joiner:
             (self.folder / name).write_text(content)
 
     async def listens(self) -> asyncio.Server:
-        context = tls.raft_server_context(*(self.folder / name for name in ("ca", "certificate", "key")))
+        context = certs.mutual_context(
+            ssl.PROTOCOL_TLS_SERVER, *(self.folder / name for name in ("ca", "certificate", "key"))
+        )
         return await asyncio.start_server(hang_up, "127.0.0.1", self.port, ssl=context)
 
 
@@ -231,7 +233,8 @@ async def test_only_the_invited_node_is_admitted_once_it_responds_and_only_once(
             raise failures.pop()
 
     monkeypatch.setattr(inviter.service.consensus, "add_node", add_node)
-    admit = NodeAdmission(first.folder, inviter.service).admit
+    files = first.folder.ca, first.folder.certificate, first.folder.key
+    admit = NodeAdmission(inviter.service, certs.mutual_context(ssl.PROTOCOL_TLS_CLIENT, *files)).admit
     joiner, other = Joiner(tmp_path / "n2", "n2"), Joiner(tmp_path / "n3", "n3")
     await joiner.joins(inviter)
     await other.joins(inviter)
