@@ -90,7 +90,7 @@ async def fetch_node_status(
 ) -> StatusResponse | None:
     """Query all URLs, and return the status from a node whose key fingerprint is in `node_keys`, or None."""
     tls = await asyncio.to_thread(TrustedCa, ca, None, node_keys)
-    async with peer_session(tls) as http:
+    async with peer_session() as http:
         attempts = [
             Exchange(http, tls).send(
                 url,

@@ -34,7 +34,7 @@ class ApiProblem(TrackerError):
     def __init__(self, problem: Problem) -> None:
         super().__init__(
             problem.detail or problem.title,
-            code=problem.code or problem.type.rsplit("/", 1)[-1],
+            code=problem.code,
             outcome=problem.outcome,
             hint=problem.hint,
         )

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from contextlib import aclosing, suppress
 from pathlib import Path
 from typing import Any, BinaryIO
@@ -106,9 +106,9 @@ class TrackerPool:
             )
         self._on_discovered = on_discovered
         self._clock = clock
-        self._candidates = Candidates(urls, jitter)
+        self.candidates = Candidates(urls, jitter)
         self._set_discovered(discovered)
-        self._trusted_ca = TrustedCa(ca, client_certificate)
+        self.trusted_ca = TrustedCa(ca, client_certificate)
         self._http = aiohttp.ClientSession(
             connector=LifoConnector(
                 limit=0,
@@ -122,25 +122,13 @@ class TrackerPool:
         # By default, aiohttp retries GET, PUT and DELETE when a connection breaks. That would hide whether
         # the first attempt may have taken effect, so only `Failover` retries.
         self._http._retry_connection = False
-        self._exchange = Exchange(self._http, self._trusted_ca)
-        self._failover = Failover(self._exchange, self._candidates, clock)
+        self._exchange = Exchange(self._http, self.trusted_ca)
+        self._failover = Failover(self._exchange, self.candidates, clock)
         # A discovery is a call of `status`, which passes its response to `update_from_status`. `_discover` awaits one and
         # ignores its errors, and `_start_discovery` runs that in the background.
         # -inf makes the first successful call start a discovery. `close` sets inf, which means never.
         self._next_discovery_at = float("-inf")
         self._discovery_task: asyncio.Task[None] | None = None
-
-    @property
-    def urls(self) -> list[str]:
-        """The URLs of all known trackers, configured ones first."""
-        return self._candidates.urls()
-
-    def shuffle_trackers(self) -> None:
-        """Try the trackers in a random order from now on, to balance the load of many clients."""
-        self._candidates.shuffle()
-
-    async def pin(self, node_keys: Collection[str]) -> None:
-        await asyncio.to_thread(self._trusted_ca.pin, node_keys)
 
     async def close(self) -> None:
         self._next_discovery_at = float("inf")
@@ -158,10 +146,10 @@ class TrackerPool:
         except ApiProblem as error:
             if not is_node_local_rejection(error.problem):
                 raise
-            if self._candidates.node_count is not None:
+            if self.candidates.node_count is not None:
                 raise  # `Failover` knew the cluster size, so it has asked a second node if there is one.
             await self._discover(request.login)
-            if (self._candidates.node_count or 1) == 1:
+            if (self.candidates.node_count or 1) == 1:
                 raise  # There is no second node to ask, or the discovery failed.
             response = await self._failover.call(request, deadline_seconds)
         if self._clock() >= self._next_discovery_at:
@@ -209,7 +197,7 @@ class TrackerPool:
     async def download(self, request: Request, file: BinaryIO) -> None:
         """Download the response into `file`, trying each tracker until one succeeds. Raises `TrackerError`."""
         failures = []
-        for url in self.urls:
+        for url in self.candidates.urls():
             result = await self._exchange.download(url, request, file)
             if isinstance(result, Rejected):
                 raise ApiProblem(result.problem)
@@ -231,12 +219,12 @@ class TrackerPool:
     async def update_from_status(self, response: StatusResponse) -> None:
         """Update the known nodes and the trusted CA from an authenticated status response."""
         self._next_discovery_at = self._clock() + LEARN_SECONDS
-        self._candidates.node_count = len(response.nodes)
+        self.candidates.node_count = len(response.nodes)
         self._set_discovered([*response.addresses, *(node.address for node in response.nodes)])
         if self._on_discovered is not None:
-            await self._on_discovered(self.urls, response)
+            await self._on_discovered(self.candidates.urls(), response)
         # Adopt the new CA after a rotation.
-        await asyncio.to_thread(self._trusted_ca.switch_to, response.ca_pem)
+        await asyncio.to_thread(self.trusted_ca.switch_to, response.ca_pem)
 
     async def watch(
         self, request: Callable[[int], Request], since: int, silence_seconds: float
@@ -246,7 +234,7 @@ class TrackerPool:
         `request` builds the request that resumes after a given revision. A tracker that sends no heartbeat or
         event for `silence_seconds` counts as failed.
         """
-        watch = WatchStream(self._exchange, self._candidates, self._clock, silence_seconds)
+        watch = WatchStream(self._exchange, self.candidates, self._clock, silence_seconds)
         async with aclosing(watch.messages(request, since)) as stream:
             async for item in stream:
                 # Key events signal membership changes. A new node first adds its signing key, and may soon be
@@ -269,7 +257,7 @@ class TrackerPool:
         for address in addresses:
             with suppress(Unavailable):
                 urls.append(tracker_url(address))
-        self._candidates.set_discovered(urls)
+        self.candidates.set_discovered(urls)
 
     async def _discover(self, login: Login | None) -> None:
         with suppress(TrackerError):

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import socket
-import ssl
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from ipaddress import ip_address
@@ -38,14 +37,14 @@ async def connect_to_host(host: str, connect: Callable[[str], Awaitable[T]]) -> 
     return await connect(last)
 
 
-def peer_session(tls: ssl.SSLContext | bool = True, **options: Any) -> aiohttp.ClientSession:
+def peer_session(**options: Any) -> aiohttp.ClientSession:
     """Return an HTTP client for peers' addresses, which does not reuse or limit its connections.
 
     The buffers are small, because a hostile peer can fill those of hundreds of connections. `options` are passed
     to `aiohttp.ClientSession`.
     """
     # With its cache, aiohttp never cancels a lookup, so the queue of lookups would grow without limit.
-    connector = _Connector(ssl=tls, limit=0, force_close=True, resolver=_Resolver(), use_dns_cache=False)
+    connector = _Connector(limit=0, force_close=True, resolver=_Resolver(), use_dns_cache=False)
     return aiohttp.ClientSession(
         connector=connector,
         cookie_jar=aiohttp.DummyCookieJar(),
