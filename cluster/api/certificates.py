@@ -70,12 +70,16 @@ def parse_key(data: bytes, where: str) -> ec.EllipticCurvePrivateKey:
     return key
 
 
-def load_key(path: Path) -> ec.EllipticCurvePrivateKey:
+def read_file(path: Path, what: str) -> bytes:
+    """Return the content of a file. Raises `CertificateError`; `what` names the content in it."""
     try:
-        data = path.read_bytes()
+        return path.read_bytes()
     except OSError as error:
-        raise CertificateError(f"cannot read the private key {path}: {error.strerror}") from error
-    return parse_key(data, str(path))
+        raise CertificateError(f"cannot read the {what} {path}: {error.strerror}") from error
+
+
+def load_key(path: Path) -> ec.EllipticCurvePrivateKey:
+    return parse_key(read_file(path, "private key"), str(path))
 
 
 def load_or_make_key(path: Path) -> ec.EllipticCurvePrivateKey:
@@ -149,11 +153,7 @@ def parse_certificate(pem: bytes | str, where: str = "the certificate") -> x509.
 
 
 def load_certificate(path: Path) -> x509.Certificate:
-    try:
-        data = path.read_bytes()
-    except OSError as error:
-        raise CertificateError(f"cannot read the certificate {path}: {error.strerror}") from error
-    return parse_certificate(data, str(path))
+    return parse_certificate(read_file(path, "certificate"), str(path))
 
 
 def parse_certificates(pem: bytes) -> list[x509.Certificate]:
@@ -164,17 +164,14 @@ def parse_certificates(pem: bytes) -> list[x509.Certificate]:
         return []
 
 
-def _uris_of(certificate: x509.Certificate) -> list[str]:
+def identity_in_certificate(certificate: x509.Certificate, prefix: str) -> str | None:
+    """Return the identity that follows `prefix` (such as `PEER_URI`), or None unless there is exactly one."""
     try:
         names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except x509.ExtensionNotFound:
-        return []
-    return names.get_values_for_type(x509.UniformResourceIdentifier)
-
-
-def identity_in_certificate(certificate: x509.Certificate, prefix: str) -> str | None:
-    """Return the identity that follows `prefix` (such as `PEER_URI`), or None unless there is exactly one."""
-    found = [uri[len(prefix) :] for uri in _uris_of(certificate) if uri.startswith(prefix)]
+        return None
+    uris = names.get_values_for_type(x509.UniformResourceIdentifier)
+    found = [uri.removeprefix(prefix) for uri in uris if uri.startswith(prefix)]
     return found[0] if len(found) == 1 else None
 
 

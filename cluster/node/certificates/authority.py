@@ -123,10 +123,9 @@ class ClusterAuthority(CertificateAuthority):
     @classmethod
     def load(cls, certificate: Path, key: Path) -> ClusterAuthority:
         """Read the published CA certificate and `ca/ca.key`, as in `parse`. Raises `CertificateError`."""
-        try:
-            return cls.parse(key.read_bytes(), certificates.load_certificate(certificate))
-        except OSError as error:
-            raise CertificateError(f"cannot read the private key {key}: {error.strerror}") from error
+        return cls.parse(
+            certificates.read_file(key, "private key"), certificates.load_certificate(certificate)
+        )
 
     def save(self, certificate: Path, key: Path) -> None:
         write_durably(key, self.key_pem, mode=0o600)
