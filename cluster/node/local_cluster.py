@@ -210,9 +210,8 @@ class LocalCluster:
         line = await process.stdout.readline()
         if not line:
             raise _startup_failure(config, await process.wait())
-        node = orjson.loads(line)
         self._watchers.append(asyncio.create_task(self._watch(config.node_id, process)))
-        return RunningNode(**{**node, "data_dir": Path(node["data_dir"])})
+        return RunningNode(**orjson.loads(line))
 
     async def _watch(self, node_id: str, process: asyncio.subprocess.Process) -> None:
         code = await process.wait()

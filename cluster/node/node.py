@@ -195,7 +195,7 @@ async def open_node(config: NodeConfig, on_fatal: Callable[[str], None]) -> Asyn
         background_tasks.append(asyncio.create_task(_propose_addresses(credentials.node, moves, consensus)))
         site = LimitedSite(runner, listener, credentials.https, service)
         await site.start()
-        yield RunningNode(config.node_id, config.http, str(config.raft), os.getpid(), config.data_dir)
+        yield RunningNode(config.node_id, config.http, str(config.raft), os.getpid(), str(config.data_dir))
         # The graceful shutdown, which an exception skips. Stop proposing membership changes before the
         # transfer.
         await cancel_and_wait(*background_tasks)
@@ -332,7 +332,7 @@ class _Credentials:
 
 
 def _print_ready(node: RunningNode) -> None:
-    sys.stdout.write(orjson.dumps(node.document()).decode() + "\n")
+    sys.stdout.write(orjson.dumps(node).decode() + "\n")
     sys.stdout.flush()
 
 

@@ -17,9 +17,8 @@ import socket
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
 from datetime import UTC, datetime
-from pathlib import Path
 
 from cluster.api.safe_logs import SafeFormatter, redact_secrets
 from cluster.node.data_folder import ClusterIdentity, DataFolder
@@ -37,10 +36,7 @@ class RunningNode:
     http: str
     raft: str
     pid: int
-    data_dir: Path
-
-    def document(self) -> dict[str, object]:
-        return asdict(self) | {"data_dir": str(self.data_dir)}
+    data_dir: str
 
 
 @contextmanager

@@ -262,7 +262,7 @@ async def main():
         lambda node_id, code: print(node_id, code, file=sys.stderr, flush=True),
     )
     await cluster.start()
-    print(orjson.dumps(dict(nodes=[node.document() for node in cluster.nodes], ca=str(cluster.ca))).decode(), flush=True)
+    print(orjson.dumps(dict(nodes=cluster.nodes, ca=str(cluster.ca))).decode(), flush=True)
     await asyncio.Event().wait()
 
 asyncio.run(main())

@@ -82,7 +82,7 @@ async def local(
     for config in prepare(folder, nodes, base_port, environment=os.environ):
         if process := lock_holder(config.data_dir):
             running.append(
-                RunningNode(config.node_id, config.http, str(config.raft), process.pid, config.data_dir)
+                RunningNode(config.node_id, config.http, str(config.raft), process.pid, str(config.data_dir))
             )
         else:
             stopped.append(config)
@@ -98,7 +98,7 @@ async def local(
         record_data_folder(common.home_folder, folder)
         all_nodes = sorted(running + cluster.nodes, key=lambda node: node.id)
         out.result(
-            {"nodes": [node.document() for node in all_nodes], "ca": str(cluster.ca)},
+            {"nodes": all_nodes, "ca": str(cluster.ca)},
             lambda: _print_cluster(out, cluster, all_nodes),
         )
         await cluster.wait()
