@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from cluster.api import types as t
 from peer.daemon.lifecycle import Daemon
+from peer.paths import path_in_share
 from peer.rpc.dispatch import dispatch
 from peer.settings import Timings
 from peer.sync.planning.situation import RunHook
@@ -161,6 +162,17 @@ class Device:
     def base(self) -> t.FileView | None:
         engine = self._daemon.running_engine
         return next((live.copy.base for live in engine.sync.copies), None) if engine else None
+
+    def unserved_paths(self) -> list[str]:
+        """Return the paths in the folder whose files the daemon does not serve."""
+        engine = self._daemon.running_engine
+        copies = [live.copy for live in engine.sync.copies] if engine else []
+        return [
+            path_in_share(path)
+            for copy in copies
+            if engine
+            for path in engine.store.index.unserved_paths(copy)
+        ]
 
     def has_manifest(self, version: t.FileView) -> bool:
         return self._daemon.home.manifest_file(version.manifest_id).exists()

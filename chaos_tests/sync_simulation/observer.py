@@ -173,7 +173,9 @@ class Observer:
 
         async def obstacle() -> str:
             one, other = map(self.read, pair)
-            available = edits_in(one) | edits_in(other) | {DIRECTORY.edit}
+            available = (
+                self._served_edits(pair[0], one) | self._served_edits(pair[1], other) | {DIRECTORY.edit}
+            )
             missing = [path for path, entry in self._newest_tree(pair).items() if entry.edit not in available]
             trees = map(self._contents.in_version, self._versions.values())
             unpublished = (available - {DIRECTORY.edit}).difference(*map(edits_in, trees))
@@ -192,6 +194,19 @@ class Observer:
             self._trace.event("", "waits after a withdrawal", problem)
         else:
             self._trace.fail("no liveness", problem)
+
+    def _served_edits(self, device: Device, disk: Tree) -> set[int]:
+        """Return the edits on a device, except those that it no longer serves because of a withdrawal."""
+        withdrawn = [self._contents.in_version(self._versions[number]) for number in self._withdrawn]
+        doubtful = set().union(*map(edits_in, withdrawn))
+        unserved = device.unserved_paths() if doubtful else []
+        return edits_in(
+            {
+                path: entry
+                for path, entry in disk.items()
+                if entry.edit not in doubtful or path not in unserved
+            }
+        )
 
     def _has_nothing_to_build_on(self, device: Device, online: list[Device]) -> bool:
         """Whether a device's base was withdrawn, and no online device has the manifest of a version that replaces it."""
