@@ -21,6 +21,7 @@ from cluster.api import types as t
 from cluster.api.network.addresses import join_host_port
 from cluster.api.network.ports import free_port
 from cluster.api.tasks import KeyedLocks, TaskSet, cancel_and_wait
+from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
 from peer.download.downloads import Downloads
 from peer.download.driver import DownloadDriver
@@ -62,7 +63,6 @@ from peer.swarm.swarm import Swarm, Swarms
 from peer.sync.engine import SyncEngine
 from peer.tracker.agent import TrackerAgent
 from peer.tracker.local_addresses import LocalAddresses
-from peer.tracker.trackers import Trackers
 from trimaran.errors import Exit, TrimaranError, UnavailableError
 from trimaran.hints import command_line
 from trimaran.home import chosen_address
@@ -82,7 +82,7 @@ class Engine:
     home: Home
     database: StateDatabase
     identity: Identity
-    client: Trackers
+    client: TrackerClient
     _events: SessionEvents
 
     def __post_init__(self) -> None:

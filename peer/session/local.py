@@ -27,7 +27,6 @@ from peer.sync.status.folders import saved_folder_reports
 from peer.sync.status.transfers import saved_transfer_rows
 from peer.tracker.saved_permissions import clear_saved_permissions
 from peer.tracker.tracker_search import TrackerSearch
-from peer.tracker.trackers import Trackers
 from trimaran.errors import TrimaranError
 from trimaran.reports import (
     Limits,
@@ -153,7 +152,7 @@ class LocalSession(AccountSession):
 
     # --- trackers -------------------------------------------------------------------------------
 
-    def _trackers_for_engine(self) -> Trackers:
+    def _trackers_for_engine(self) -> TrackerClient:
         """Return a tracker client for the logged-in user. Raises `TrimaranError` if no user is logged in."""
         self._user_client = self.logged_in_client()
         return self._user_client

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from cluster.api import certificates
 from cluster.api.durable_files import write_durably
+from cluster.client.client import TrackerClient
 from peer.bitfield import PieceSet
 from peer.caches import evict_oldest
 from peer.home.home import Home
@@ -29,7 +30,6 @@ from peer.session.local import LocalSession
 from peer.settings import PeerSettings
 from peer.swarm.connection import SwarmConnection
 from peer.tracker.saved_permissions import clear_saved_permissions
-from peer.tracker.trackers import Trackers
 from trimaran.structs import FrozenStruct
 
 # The most peers whose progress is remembered. A holder of the link can create any number of them.
@@ -80,7 +80,7 @@ class LinkSession(LocalSession):
         self._sent: dict[str, PieceSet] = {}
         self._link_trackers = SendLinkTrackers(keys, self.identity.peer_id, context, link, places)
 
-    def _trackers_for_engine(self) -> Trackers:
+    def _trackers_for_engine(self) -> TrackerClient:
         return self._link_trackers
 
     async def start_engine(self, *, resume: bool = False) -> Engine:

@@ -10,8 +10,8 @@ from typing import Final
 from msgspec import Struct
 
 from cluster.api import types as t
+from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
-from peer.tracker.trackers import Trackers
 from state_machine.schema.names import is_key_user
 from trimaran.errors import ConflictError, DeniedError, TrimaranError
 from trimaran.hints import command_line
@@ -28,7 +28,7 @@ class FilePermissions(Struct, frozen=True):
     editors: t.EDITORS | None = None
 
     @classmethod
-    async def fetch(cls, trackers: Trackers, group: str, user: str) -> FilePermissions:
+    async def fetch(cls, trackers: TrackerClient, group: str, user: str) -> FilePermissions:
         """Ask the trackers for the user's role and the group's setting. Both are None if a request fails."""
         quick = trackers.with_timeout(ASK_SECONDS_MAX)
         try:

@@ -14,6 +14,7 @@ from typing import Final, TypeVar
 
 from cluster.api import types as t
 from cluster.api.tasks import TaskSet, cancel_and_wait
+from cluster.client.client import TrackerClient
 from cluster.client.errors import Unavailable
 from peer.home.home import record_owner_name
 from peer.home.identity import Identity
@@ -32,7 +33,6 @@ from peer.tracker.reachability import Reachability
 from peer.tracker.relay_client import RelayClient
 from peer.tracker.saved_permissions import SavedPermissions
 from peer.tracker.swarm_listeners import SwarmListeners
-from peer.tracker.trackers import Trackers
 
 T = TypeVar("T")
 
@@ -49,7 +49,7 @@ class TrackerAgent:
     def __init__(
         self,
         *,
-        client: Trackers,
+        client: TrackerClient,
         identity: Identity,
         database: StateDatabase,
         authorizer: Authorizer,

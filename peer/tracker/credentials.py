@@ -17,6 +17,7 @@ from typing import Final
 
 from cluster.api.certificates import CertificateError
 from cluster.api.tasks import TaskSet
+from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
 from peer.errors import is_rejection, translate_tracker_error
 from peer.home.identity import Identity
@@ -24,7 +25,6 @@ from peer.home.records import GroupKey
 from peer.swarm.cluster_clock import ClusterClock
 from peer.tracker.events import TrackerEvents
 from peer.tracker.saved_permissions import SavedPermissions, SavedToken
-from peer.tracker.trackers import Trackers
 from trimaran.errors import DeniedError
 from trimaran.hints import command_line
 
@@ -42,7 +42,7 @@ NOT_A_MEMBER: Final = "this user is no longer a member of the group"
 class Credentials:
     """The credentials of one peer. Use only from the event loop."""
 
-    _client: Trackers
+    _client: TrackerClient
     _identity: Identity
     _rights: SavedPermissions
     _clock: ClusterClock
@@ -170,7 +170,7 @@ class Credentials:
         # A token dated in the future is also due. The local clock was ahead and has since been corrected.
         return not saved.issued_at_ms <= self._clock.now_ms() <= due_at_ms
 
-    async def _renew_token(self, group: str, client: Trackers) -> str:
+    async def _renew_token(self, group: str, client: TrackerClient) -> str:
         generation = self._generations.setdefault(group, object())
         response = await client.issue_token(group, self._identity.peer_id)
         self._clock.update_skew(response.issued_at_ms)

@@ -22,13 +22,13 @@ from msgspec.structs import replace
 
 from cluster.api import types as t
 from cluster.api.tasks import TaskSet, cancel_and_wait
+from cluster.client.client import TrackerClient
 from cluster.client.errors import ApiProblem, TrackerError
 from peer.errors import is_outage
 from peer.home.records import GroupKey
 from peer.home.saved_setting import SavedSetting, write_rate_pause
 from peer.home.state_db import StateDatabase
 from peer.tracker.retries import retry_seconds
-from peer.tracker.trackers import Trackers
 from state_machine.recovery import REVISIONS_AHEAD
 
 log = logging.getLogger("trimaran.peer.trackers")
@@ -220,7 +220,7 @@ Subscriber = Callable[[GroupView, Collection[int] | None], None]
 class GroupViews:
     """The views of all of a user's groups. Use only from the event loop."""
 
-    def __init__(self, client: Trackers, database: StateDatabase, user: str, tasks: TaskSet) -> None:
+    def __init__(self, client: TrackerClient, database: StateDatabase, user: str, tasks: TaskSet) -> None:
         self._client = client
         self._user = user
         self._tasks = tasks

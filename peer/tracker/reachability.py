@@ -19,13 +19,13 @@ from typing import Final
 from urllib.parse import urlsplit
 
 from cluster.api import types as t
+from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
 from peer.settings import Timings
 from peer.swarm.cluster_clock import ClusterClock
 from peer.tracker.announcer import Announcer
 from peer.tracker.local_addresses import is_loopback
 from peer.tracker.relay_client import RelayClient
-from peer.tracker.trackers import Trackers
 
 log = logging.getLogger("trimaran.peer.trackers")
 
@@ -41,7 +41,7 @@ CERTIFICATE_AHEAD_MS_MAX: Final = 2 * 86_400_000
 class Reachability:
     """Runs the dial-back check and keeps its latest result. Use only from the event loop."""
 
-    _client: Trackers
+    _client: TrackerClient
     _peer_id: str
     _announcer: Announcer
     _clock: ClusterClock

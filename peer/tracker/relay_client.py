@@ -25,11 +25,11 @@ from cluster.api.network.acceptor import ConnectionSlots, client_network
 from cluster.api.network.addresses import host_and_port
 from cluster.api.network.backoff import backoff_seconds
 from cluster.api.tasks import TaskSet, cancel_and_wait
+from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
 from peer.tracker.announcer import Announcer
 from peer.tracker.events import TrackerEvents
 from peer.tracker.local_addresses import is_loopback
-from peer.tracker.trackers import Trackers
 
 log = logging.getLogger("trimaran.peer.trackers")
 
@@ -49,7 +49,7 @@ _Addresses: TypeAlias = Sequence[tuple[socket.AddressFamily, socket.SocketKind, 
 class RelayClient:
     """Maintains a relay while one is wanted. Call `stop` at shutdown. Use only from the event loop."""
 
-    _client: Trackers
+    _client: TrackerClient
     _peer_id: str
     _announcer: Announcer
     _events: TrackerEvents

@@ -35,12 +35,12 @@ from msgspec import Struct
 from cluster.api import types as t
 from cluster.api.network.backoff import backoff_seconds
 from cluster.api.tasks import wait_for_event
+from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError, Unavailable
 from peer.errors import is_rejection
 from peer.home.saved_setting import SavedSetting
 from peer.home.state_db import StateDatabase
 from peer.settings import Timings
-from peer.tracker.trackers import Trackers
 from state_machine import limits
 from state_machine.schema.sync_reports import notes_bytes
 from trimaran.formatting import printable
@@ -236,7 +236,7 @@ class Reporter:
     """Delivers the latest status of each group, by name, with rate limiting, retries and periodic repeats."""
 
     def __init__(
-        self, client: Trackers, database: StateDatabase, peer_id: str, user: str, timings: Timings
+        self, client: TrackerClient, database: StateDatabase, peer_id: str, user: str, timings: Timings
     ) -> None:
         self._client = client
         self._peer_id = peer_id

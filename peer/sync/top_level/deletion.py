@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from cluster.api import types as t
 from cluster.api.tasks import finish_in_thread
+from cluster.client.client import TrackerClient
 from peer.errors import translated_errors
 from peer.home.records import FolderConfig, GroupKey, WorkingCopy
 from peer.sharing.offers import Offers
@@ -34,7 +35,6 @@ from peer.sync.scan.scanner import Scanner
 from peer.sync.state import metadata
 from peer.sync.state.copies import LiveCopy, WorkingCopies
 from peer.tracker.agent import TrackerAgent
-from peer.tracker.trackers import Trackers
 from trimaran.errors import ConflictError, NotFoundError
 
 log = logging.getLogger("trimaran.peer.sync")
@@ -143,7 +143,9 @@ def _has_seen_name(copy: WorkingCopy, head: t.FileView) -> bool:
     return copy.top == head.name or copy.is_renamed_locally
 
 
-async def automatic_removals(client: Trackers, group: GroupKey, share_id: int = 0) -> list[t.RemovedView]:
+async def automatic_removals(
+    client: TrackerClient, group: GroupKey, share_id: int = 0
+) -> list[t.RemovedView]:
     with translated_errors():
         removed = await client.list_removed(group.name, file_id=share_id)
     return [share for share in removed.files if share.is_automatic]
