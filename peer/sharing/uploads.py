@@ -18,7 +18,6 @@ from aiohttp import web
 from cluster.api.network.abort import abort
 from cluster.api.tokens import Claims
 from peer.strategy.bandwidth import RateLimiter
-from peer.strategy.upload_slots import UploadSlots
 from peer.swarm.swarm import Swarm
 
 WRITE_BYTES: Final = 256 << 10  # The size of one write without a rate limit.
@@ -28,7 +27,6 @@ WRITE_SECONDS_MAX: Final = 30.0  # A peer that does not read for this long loses
 BLOCK_BYTES_MAX: Final = 64 << 10
 BLOCK_BYTES_MIN: Final = 1 << 10
 BLOCK_SECONDS: Final = 0.1
-RATE_UNKNOWN: Final = 1e6  # The bytes per second to assume before a rate has been measured.
 # SO_LINGER with a zero timeout makes `close` send a TCP reset.
 _LINGER_RESET: Final = struct.pack("ii", 1, 0)
 
@@ -36,10 +34,9 @@ _LINGER_RESET: Final = struct.pack("ii", 1, 0)
 class Uploads:
     """Sends and tracks all running uploads. `seconds_left` returns the remaining lifetime of a token."""
 
-    def __init__(self, *, seconds_left: Callable[[Claims], float], slots: UploadSlots) -> None:
+    def __init__(self, *, seconds_left: Callable[[Claims], float]) -> None:
         self.limiter = RateLimiter()  # Shared by all uploads.
         self._seconds_left = seconds_left
-        self._slots = slots
         self._loop = asyncio.get_running_loop()
         # The token claims and manifest id of each upload.
         self._active: dict[asyncio.Transport, tuple[Claims, str]] = {}
@@ -55,13 +52,6 @@ class Uploads:
 
     def stop(self) -> None:
         self.recheck(lambda claims, manifest_id: False)
-
-    def seconds_for(self, size_bytes: int) -> float:
-        """Estimate how many seconds an upload of this size takes."""
-        rate = (
-            self.limiter.bytes_per_second or self._slots.bytes_per_second(self._loop.time()) or RATE_UNKNOWN
-        )
-        return size_bytes / rate
 
     async def send(
         self,
@@ -90,7 +80,6 @@ class Uploads:
                     await response.write(data)
                     if not remaining:
                         await response.write_eof()
-                self._slots.add_bytes(count, self._loop.time())
                 if is_piece:
                     swarm.upload_rate.add(count, self._loop.time())
         except BaseException:

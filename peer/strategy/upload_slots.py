@@ -18,7 +18,6 @@ from typing import Final
 
 from msgspec import Struct
 
-from peer.strategy.bandwidth import RateMeter
 from state_machine.schema.names import is_key_user
 
 SLOTS: Final = 8
@@ -64,7 +63,6 @@ class UploadSlots:
         self._sending: dict[str, tuple[int, float]] = {}
         self._waiting: dict[str, deque[int]] = {}  # Waiting tickets per downloader, in round-robin order.
         self._seconds_per_send = 0.0  # An exponential moving average of the upload duration.
-        self._rate = RateMeter()
 
     def request(
         self, downloader: str, ticket: int, now: float, *, user: str | None = None, group: str = ""
@@ -107,8 +105,6 @@ class UploadSlots:
         _decrement(self._slot_counts, user)
         weight = 0.125 if self._seconds_per_send else 1.0  # The first sample initializes the average.
         self._seconds_per_send += (now - since - self._seconds_per_send) * weight
-        if not self._sending:
-            self._rate.idle(now)
         return self._grant_free_slots(now)
 
     def ticket_to_preempt(self, user: str, group: str) -> int | None:
@@ -129,13 +125,6 @@ class UploadSlots:
 
     def _slots_by_group(self) -> Counter[str]:
         return Counter(self._groups[ticket] for ticket, _ in self._sending.values())
-
-    def add_bytes(self, count: int, now: float) -> None:
-        self._rate.add(count, now)
-
-    def bytes_per_second(self, now: float) -> float:
-        """Return the rate of all sends together; 0 before the first one."""
-        return self._rate.bytes_per_second(now)
 
     @property
     def sending(self) -> int:
@@ -165,7 +154,6 @@ class UploadSlots:
         self._sending[downloader] = ticket, now
         user, _ = self._tickets[ticket]
         self._slot_counts[user] += 1
-        self._rate.busy(now)
 
     def _grant_free_slots(self, now: float) -> list[int]:
         """Grant slots in turn, starting with the users who have the fewest, and among those by their groups' slots."""

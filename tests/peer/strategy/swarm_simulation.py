@@ -654,7 +654,7 @@ class Swarm:
             self._reject(flow, Failure.REJECTED)
             return
         if flow.index < 0:
-            index = server.choice.pick(asker.name, flow.want & server.state.have, self.now)
+            index = server.choice.pick(flow.want & server.state.have, self.now)
             if index is None:
                 self._reject(flow, Failure.NOTHING_TO_CHOOSE)
                 return
@@ -663,9 +663,7 @@ class Swarm:
             self._reject(flow, Failure.BUSY, RETRY_AFTER_SECONDS)
             return
         length = min(self.piece_bytes, self.size_bytes - flow.index * self.piece_bytes)
-        server.choice.send_started(
-            asker.name, flow.index, self.now, length * (len(server.sending) + 1) / server.up
-        )
+        server.choice.send_started(asker.name, flow.index, self.now)
         server.sent.append(flow.index)
         flow.remaining = length + HEADER_BYTES
         flow.updated_at = self.now

@@ -6,7 +6,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from peer.bitfield import full_mask, mask_indices
-from peer.strategy.seed_picker import SeedPicker
+from peer.strategy.seed_picker import UNCONFIRMED_SECONDS, SeedPicker
 
 
 def test_each_piece_is_sent_once_and_then_nothing_is_left_to_choose() -> None:
@@ -14,63 +14,62 @@ def test_each_piece_is_sent_once_and_then_nothing_is_left_to_choose() -> None:
     sent = []
     for number in range(100):
         downloader = f"a{number % 3}"
-        index = picker.pick(downloader, full_mask(100), 0.0)
+        index = picker.pick(full_mask(100), 0.0)
         assert index is not None
-        picker.send_started(downloader, index, 0.0, 1.0)
+        picker.send_started(downloader, index, 0.0)
         sent.append(index)
     assert sorted(sent) == list(range(100))
-    assert picker.pick("a9", full_mask(100), 0.0) is None
+    assert picker.pick(full_mask(100), 0.0) is None
 
 
 def test_a_send_that_is_never_confirmed_stops_counting() -> None:
     picker = SeedPicker("s", "m", 4)
     for _ in range(4):
-        index = picker.pick("liar", full_mask(4), 0.0)
+        index = picker.pick(full_mask(4), 0.0)
         assert index is not None
-        picker.send_started("liar", index, 0.0, 0.1)
-    assert picker.pick("other", full_mask(4), 1.0) is None
-    assert picker.pick("other", full_mask(4), 2.5) is not None
+        picker.send_started("liar", index, 0.0)
+    assert picker.pick(full_mask(4), 1.0) is None
+    assert picker.pick(full_mask(4), 2.5) is not None
 
 
 def test_sends_of_pieces_requested_by_index_use_no_memory_after_they_end() -> None:
     picker = SeedPicker("s", "m", 1000)
     picker.peer_connected("alone", 0)
     for index in range(1000):
-        picker.send_started("alone", index, float(index), 0.1)
+        picker.send_started("alone", index, float(index))
         picker.peer_has("alone", 1 << index)
-    picker.send_started("alone", 5, 1000.0, 0.1)
-    assert len(picker._deadlines) <= 2
-    assert not picker._sends
+    picker.send_started("alone", 5, 1000.0)
+    assert len(picker._sends) <= 2
 
 
 def test_a_confirmed_copy_counts_until_its_peer_leaves() -> None:
     picker = SeedPicker("s", "m", 1)
     picker.peer_connected("a", 0)
-    picker.send_started("a", 0, 0.0, 0.1)
+    picker.send_started("a", 0, 0.0)
     picker.peer_has("a", 1)
-    assert picker.pick("b", 1, 100.0) is None
+    assert picker.pick(1, 100.0) is None
     picker.peer_disconnected("a")
-    assert picker.pick("b", 1, 100.0) == 0
+    assert picker.pick(1, 100.0) == 0
 
 
 def test_a_failed_send_stops_counting_and_copies_of_seeders_do_not_count() -> None:
     picker = SeedPicker("s", "m", 2)
     picker.peer_connected("seeder", 0b11)
-    picker.send_started("a", 0, 0.0, 1.0)
-    picker.send_started("a", 1, 0.0, 1.0)
-    assert picker.pick("b", 0b11, 0.0) is None
+    picker.send_started("a", 0, 0.0)
+    picker.send_started("a", 1, 0.0)
+    assert picker.pick(0b11, 0.0) is None
     picker.end_send("a", 1)
-    assert picker.pick("b", 0b11, 0.0) == 1
+    assert picker.pick(0b11, 0.0) == 1
 
 
 def test_picks_only_pieces_that_the_downloader_wants_and_lacks() -> None:
     picker = SeedPicker("s", "m", 8)
     picker.peer_connected("a", 0b00000001)
-    assert {picker.pick("a", 0b10000111, 0.0) for _ in range(50)} == {1, 2, 7}
+    assert {picker.pick(0b10000111, 0.0) for _ in range(50)} == {1, 2, 7}
 
 
 def test_different_seeders_begin_with_different_pieces() -> None:
-    firsts = {SeedPicker(f"s{n}", "m", 4096).pick("a", full_mask(4096), 0.0) for n in range(20)}
+    firsts = {SeedPicker(f"s{n}", "m", 4096).pick(full_mask(4096), 0.0) for n in range(20)}
     assert len(firsts) > 15
 
 
@@ -78,7 +77,6 @@ def test_different_seeders_begin_with_different_pieces() -> None:
 @given(st.lists(st.tuples(st.integers(0, 5), st.integers(0, 3), st.integers(0, 255)), max_size=60))
 def test_the_picker_agrees_with_a_naive_model(steps: list[tuple[int, int, int]]) -> None:
     picker = SeedPicker("s", "m", 8)
-    known: dict[str, set[int]] = {}
     counted: dict[str, set[int]] = {}
     sends: dict[tuple[str, int], float] = {}
     now = 0.0
@@ -89,18 +87,13 @@ def test_the_picker_agrees_with_a_naive_model(steps: list[tuple[int, int, int]])
         match what:
             case 0:
                 picker.peer_connected(peer, value)
-                known[peer] = set(pieces)
                 counted[peer] = set() if value == 255 else set(pieces)
             case 1:
                 picker.peer_has(peer, value)
-                if peer in known:
-                    for index in pieces - known[peer]:
-                        sends.pop((peer, index), None)
-                    counted[peer] |= pieces - known[peer]
-                    known[peer] |= pieces
+                if peer in counted:
+                    counted[peer] |= pieces
             case 2:
                 picker.peer_disconnected(peer)
-                known.pop(peer, None)
                 counted.pop(peer, None)
             case 3:
                 picker.end_send(peer, value % 8)
@@ -108,9 +101,9 @@ def test_the_picker_agrees_with_a_naive_model(steps: list[tuple[int, int, int]])
             case _:
                 sends = {key: end for key, end in sends.items() if end > now}
                 out = {index for _, index in sends} | set().union(*counted.values())
-                candidates = pieces - known.get(peer, set()) - out
-                chosen = picker.pick(peer, value, now)
+                candidates = pieces - out
+                chosen = picker.pick(value, now)
                 assert (chosen in candidates) if candidates else chosen is None
                 if chosen is not None:
-                    picker.send_started(peer, chosen, now, 1.0)
-                    sends[(peer, chosen)] = now + 4.0
+                    picker.send_started(peer, chosen, now)
+                    sends[(peer, chosen)] = now + UNCONFIRMED_SECONDS
