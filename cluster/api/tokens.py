@@ -202,35 +202,38 @@ class Revocations:
     """
 
     def __init__(self) -> None:
-        # Maps group -> (user, manifest id) -> epoch. None in the scope means all users or all versions.
-        self._epochs: dict[str, dict[tuple[str | None, str | None], int]] = {}
+        # Maps group -> (user, manifest id) -> epoch. "" in the scope means all users or all versions.
+        self.epochs: dict[str, dict[tuple[str, str], int]] = {}
 
     def __len__(self) -> int:
-        return sum(map(len, self._epochs.values()))
+        return sum(map(len, self.epochs.values()))
 
-    def add(self, group: str, epoch: int, *, user: str | None = None, manifest_id: str | None = None) -> None:
+    def add(self, group: str, epoch: int, *, user: str = "", manifest_id: str = "") -> None:
         """Add a revocation. Within one scope, the highest epoch wins."""
-        epochs = self._epochs.setdefault(group, {})
-        scope = (user or None, manifest_id or None)  # Trackers send "" to mean all.
-        epochs[scope] = max(epoch, epochs.get(scope, epoch))
+        epochs = self.epochs.setdefault(group, {})
+        epochs[user, manifest_id] = max(epoch, epochs.get((user, manifest_id), 0))
 
     def replace(self, group: str, revocations: Iterable[tuple[str, str, int]]) -> None:
         """Replace a group's revocations with a tracker's list of (user, manifest id, epoch)."""
-        self._epochs.pop(group, None)
+        self.epochs.pop(group, None)
         for user, manifest_id, epoch in revocations:
             self.add(group, epoch, user=user, manifest_id=manifest_id)
 
-    def lift(self, group: str, *, manifest_id: str) -> None:
-        """Remove the revocation of one version of a file, because the version was published again.
+    def lift(self, group: str, manifest_id: str, revision: int) -> bool:
+        """Remove the revocation of a version that was published again at `revision`. Return whether there was one.
 
-        This ignores the epoch. The caller must check that the revocation is older than the new publication.
+        A later revocation, which may have been delivered ahead of the stream order, stays in force.
         """
-        self._epochs.get(group, {}).pop((None, manifest_id), None)
+        epochs, scope = self.epochs.get(group, {}), ("", manifest_id)
+        is_lifted = scope in epochs and epochs[scope] <= revision
+        if is_lifted:
+            del epochs[scope]
+        return is_lifted
 
-    def is_revoked(self, claims: Claims, manifest_id: str | None = None) -> bool:
+    def is_revoked(self, claims: Claims, manifest_id: str = "") -> bool:
         """Return whether the token is revoked, either entirely or for the file version `manifest_id`."""
-        epochs = self._epochs.get(claims.group, {})
+        epochs = self.epochs.get(claims.group, {})
         # A revocation names a user or a version, never both.
-        whole_group, this_user, this_version = (None, None), (claims.user, None), (None, manifest_id)
+        whole_group, this_user, this_version = ("", ""), (claims.user, ""), ("", manifest_id)
         scopes = (whole_group, this_user, this_version)
         return any(claims.epoch < epochs[scope] for scope in scopes if scope in epochs)

@@ -147,7 +147,8 @@ def test_revocation_covers_older_tokens_in_its_scope() -> None:
     known.add("boats", 18, manifest_id="m")
     assert known.is_revoked(CLAIMS, "m")
     assert not known.is_revoked(CLAIMS, "n")
-    known.lift("boats", manifest_id="m")
+    assert not known.lift("boats", "m", 17), "the revocation is newer than the publication"
+    assert known.lift("boats", "m", 18)
     assert not known.is_revoked(CLAIMS, "m")
     known.add("boats", 20, user="anna")
     known.add("boats", 19, user="anna")
