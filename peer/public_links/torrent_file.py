@@ -56,7 +56,7 @@ async def write_torrent(
     await asyncio.to_thread(write_durably, path, _torrent(link, info, links.url), mode=0o600)
     link.torrent = str(path)
     link.info_hash = hashlib.sha1(bencode(info)).hexdigest()  # noqa: S324 - BEP 3 requires SHA-1
-    await links.save_changes()
+    await links.save("No link was created.")
 
 
 async def _hash_pieces(

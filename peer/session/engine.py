@@ -180,7 +180,7 @@ class Engine:
             connect=self.connections.accept,
             limits_by_network=settings.is_send_link,
         )
-        self.public_links = PublicLinks(agent, database, offers, tasks, settings.public_links)
+        self.public_links = PublicLinks(agent, database, offers, settings.public_links)
         self.public_link_server = PublicLinkServer(
             self.public_links,
             store,
@@ -237,6 +237,7 @@ class Engine:
         self.run_in_background(self.cleaner.keep_absorbing())
         self.run_in_background(self.readings.run_cleanup())
         self.run_in_background(self.public_links.run_revalidation())
+        self.run_in_background(self.public_links.setting.run_autosave())
         await self.agent.start()
         self.sync.reconciler.start()
         if resume:
