@@ -30,7 +30,6 @@ from urllib.parse import quote, unquote, urlsplit
 from aiohttp import web
 from msgspec.structs import replace
 
-from cluster.api.network.acceptor import client_network
 from cluster.api.tasks import KeyedLocks, TaskSet, finish_even_if_cancelled
 from peer.home.records import GroupKey
 from peer.manifest import FileEntry, FolderEntry, LinkEntry, Manifest
@@ -39,7 +38,7 @@ from peer.public_links import pages
 from peer.public_links.links import PublicLink, PublicLinks
 from peer.public_links.ranges import content_range, requested_range
 from peer.settings import PublicLinkAddress
-from peer.sharing.listener import SERVER_NAME, LimitedServer
+from peer.sharing.listener import SERVER_NAME, LimitedServer, connection_of
 from peer.sharing.uploads import Uploads, reset
 from peer.storage.store import Store
 from peer.swarm.swarm import Swarms
@@ -176,7 +175,8 @@ class PublicLinkServer:
             return _not_found()
         assert self._http is not None
         # A valid secret authenticates the connection for the purpose of the connection limits.
-        self._http.mark_authenticated(request.protocol, client_network(request.remote or ""))
+        connection = connection_of(request)
+        self._http.mark_authenticated(connection, connection.network)
         manifest = await self._run_for(link, lambda: self._store.manifest(link.manifest_id))
         group = self._links.group_if_servable(link)  # The link's group, or None while the link is suspended.
         if group is None or manifest is None:

@@ -18,7 +18,7 @@ import socket
 import ssl
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from aiohttp import web
 
@@ -77,28 +77,22 @@ class LimitedServer(web.Server):
         self._handler = handler
         self._allows_pipelining = allows_pipelining
         self._time_slices = TimeSlices()
-        self._networks: dict[web.RequestHandler, str] = {}
         self.tls = tls  # May be replaced with another context, which applies to new connections.
         slots = min(slots_max, connections_max())
         self._handshakes = Acceptor(partial(self._serve, self), pending_max=slots // 8, log=log)
         self._unauthenticated: ConnectionSlots[web.RequestHandler] = ConnectionSlots(slots // 8)
         self._users: ConnectionSlots[web.RequestHandler] = ConnectionSlots(slots - 2 * (slots // 8))
-        # The timer that closes each unauthenticated connection.
-        self._deadlines: dict[web.RequestHandler, asyncio.TimerHandle] = {}
-        self._peer_ids: dict[web.RequestHandler, str] = {}
         self._relayed_handshakes = Acceptor(self._relayed_handshake, pending_max=slots // 8, log=log)
-        # The remote IP address of each relayed connection.
-        self._relayed: dict[web.RequestHandler, str] = {}
         self._socket: socket.socket | None = None
 
-    def __call__(self) -> web.RequestHandler:
+    def __call__(self) -> Connection:
         """Create the handler of a new connection. asyncio calls this."""
-        return _Connection(self, allows_pipelining=self._allows_pipelining)
+        return Connection(self, allows_pipelining=self._allows_pipelining)
 
     async def _handle(self, request: web.BaseRequest) -> web.StreamResponse:
-        connection = request.protocol
+        connection = connection_of(request)
         # User names cannot contain "/", so a network never collides with a user.
-        owner = self._users.owner_of(connection) or f"/{self.remote_network(connection)}"
+        owner = self._users.owner_of(connection) or f"/{connection.network}"
         return await self._time_slices.run(owner, self._handler(request))
 
     async def listen(self, host: str, port: int) -> tuple[str, int]:
@@ -127,15 +121,14 @@ class LimitedServer(web.Server):
 
     def close_relayed(self) -> None:
         """Close each relayed connection after its current response, so that the peer reconnects directly."""
-        for connection in list(self._relayed):
-            connection.close()
+        for connection in self.connections:
+            if cast(Connection, connection).relayed_caller:
+                connection.close()
 
     async def _relayed_handshake(self, opened: socket.socket, caller: str) -> None:
         connection = self()
-        self._relayed[connection] = caller
+        connection.relayed_caller = caller
         await self._serve(lambda: connection, opened, caller)
-        if connection.transport is None:  # The handshake failed, or the connection is already lost.
-            self._relayed.pop(connection, None)
 
     async def _serve(
         self, make_connection: Callable[[], web.RequestHandler], opened: socket.socket, address: str
@@ -148,50 +141,49 @@ class LimitedServer(web.Server):
     def connection_made(self, handler: web.RequestHandler, transport: asyncio.Transport) -> None:
         """Give a new connection an unauthenticated slot. aiohttp calls this after the handshake."""
         super().connection_made(handler, transport)
-        self._peer_ids[handler] = remote_peer_id(transport.get_extra_info("ssl_object")) or ""
+        connection = cast(Connection, handler)
+        connection.peer_id = remote_peer_id(transport.get_extra_info("ssl_object")) or ""
         address, *_ = transport.get_extra_info("peername") or ("",)
-        address = self._relayed.get(handler, address)
-        self._networks[handler] = client_network(str(address))
-        abort_connection(self._unauthenticated.take(handler, self._networks[handler]))
-        self._deadlines[handler] = asyncio.get_running_loop().call_later(
-            UNAUTHENTICATED_SECONDS_MAX, abort_connection, handler
+        connection.network = client_network(connection.relayed_caller or str(address))
+        abort_connection(self._unauthenticated.take(connection, connection.network))
+        connection.deadline = asyncio.get_running_loop().call_later(
+            UNAUTHENTICATED_SECONDS_MAX, abort_connection, connection
         )
 
     def connection_lost(self, handler: web.RequestHandler, exc: BaseException | None = None) -> None:
         super().connection_lost(handler, exc)
-        self._end_deadline(handler)
-        self._peer_ids.pop(handler, None)
-        self._networks.pop(handler, None)
-        self._relayed.pop(handler, None)
-        self._unauthenticated.release(handler)
-        self._users.release(handler)
+        self._release(cast(Connection, handler))
 
-    def remote_peer_id(self, connection: web.RequestHandler) -> str:
-        """Return the remote peer's id, or "" if it has no peer certificate."""
-        return self._peer_ids.get(connection, "")
-
-    def remote_network(self, connection: web.RequestHandler) -> str:
-        """Return the `client_network` of the remote peer, even behind a relay, or "" if the connection is lost."""
-        return self._networks.get(connection, "")
-
-    def mark_authenticated(self, connection: web.RequestHandler, user: str, *, is_link: bool = False) -> None:
+    def mark_authenticated(self, connection: Connection, user: str, *, is_link: bool = False) -> None:
         """Move a connection to the authenticated pool, or refresh its age. `is_link` marks a swarm connection."""
-        if self._unauthenticated.release(connection) or self._users.release(connection):
-            self._end_deadline(connection)
+        if self._release(connection):
             abort_connection(self._users.take(connection, f"{user}/links" if is_link else user))
 
-    def _end_deadline(self, connection: web.RequestHandler) -> None:
-        if (deadline := self._deadlines.pop(connection, None)) is not None:
-            deadline.cancel()
+    def _release(self, connection: Connection) -> bool:
+        """Free the slot of a connection. Return False if it has none, because it was evicted or lost."""
+        if connection.deadline is not None:
+            connection.deadline.cancel()
+        return self._unauthenticated.release(connection) or self._users.release(connection)
 
 
-class _Connection(BoundedConnection):
+class Connection(BoundedConnection):
+    """A connection of a `LimitedServer`."""
+
+    relayed_caller = ""  # The remote IP address, if a relay forwards the connection.
+    network = ""  # The `client_network` of the remote peer, even behind a relay.
+    peer_id = ""  # The remote peer's id, or "" if it has no peer certificate.
+    deadline: asyncio.TimerHandle | None = None  # Closes the connection unless it is authenticated in time.
+
     async def finish_response(
         self, request: web.BaseRequest, resp: web.StreamResponse, start_time: float | None
     ) -> tuple[web.StreamResponse, bool]:
         """Hide software versions in the Server header, even in aiohttp's responses to malformed requests."""
         resp.headers["Server"] = SERVER_NAME
         return await super().finish_response(request, resp, start_time)
+
+
+def connection_of(request: web.BaseRequest) -> Connection:
+    return cast(Connection, request.protocol)
 
 
 def connections_max() -> int:
