@@ -45,7 +45,6 @@ class Failure(Enum):
     STALLED = "the peer stopped sending"
     DISCONNECTED = "the connection failed"
     MALFORMED = "the response does not follow the protocol"
-    LOCAL = "this peer has no memory or disk space"  # The remote peer is not at fault.
 
 
 class Fault(Enum):

@@ -36,7 +36,6 @@ REPORT_AFTER_STALLS: Final = 2
 REPORT_AFTER_DISCONNECTS: Final = 6
 DROP_AFTER_MALFORMED_ANSWERS: Final = 3
 REJECTED_SECONDS_MIN: Final = 1.0  # The minimum backoff after a rejection or a malformed response.
-LOCAL_FAILURE_SECONDS: Final = 0.5
 # A download that will finish within this time opens no new connections. In a large swarm, each new seeder
 # would otherwise be flooded by downloads that are nearly done.
 CONNECTION_SECONDS_MIN: Final = 2.0
@@ -79,7 +78,6 @@ class PieceScheduler:
         self._check_at = 0.0  # When to check for stalled requests next.
         self._find_peers_at = 0.0  # The earliest time for the next `FindPeers`.
         self._find_peers_seconds = FIND_PEERS_SECONDS  # The backoff after that, which grows with each one.
-        self._paused_until = 0.0  # Requests pause after a local disk or memory failure.
         self._progress = RateMeter()  # The rate of verified bytes.
         self._progress_at = 0.0  # When the latest piece was verified.
         # When to start replacing peers that have no needed piece. None unless that is why the download waits.
@@ -108,8 +106,7 @@ class PieceScheduler:
         if not self.picker.is_complete:
             self._check_requests(now)
             if self._has_valid_token:
-                if now >= self._paused_until:
-                    self._planner.make_requests(now)
+                self._planner.make_requests(now)
                 self._open_connections(now)
         if self._unannounced:
             self._actions.append(ev.PushHave(self._unannounced))
@@ -285,8 +282,6 @@ class PieceScheduler:
                     self.peers.report(source, Fault.UNREACHABLE)
             case Failure.MALFORMED:
                 self._on_malformed_response(source, now)
-            case Failure.LOCAL:
-                self._paused_until = max(self._paused_until, now + LOCAL_FAILURE_SECONDS)
 
     def _on_malformed_response(self, source: SourcePeer, now: float) -> None:
         source.request_failed(now, self._rng, REJECTED_SECONDS_MIN)
@@ -404,8 +399,6 @@ class PieceScheduler:
             return None
         times = [self._check_at] if self.requests else []
         if self._has_valid_token:
-            if self._paused_until > now:
-                times.append(self._paused_until)
             if self._replace_useless_at is not None and self._replace_useless_at > now:
                 times.append(self._replace_useless_at)
             if self.peers.connect_at is not None:
