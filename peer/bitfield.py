@@ -33,12 +33,7 @@ def full_mask(pieces: int) -> PieceSet:
 def mask_from_indices(indices: Iterable[int]) -> PieceSet:
     """Return the set of the given piece indices. They may be unordered or repeated, but not negative."""
     listed = list(indices)
-    if len(listed) < 8:
-        mask = 0
-        for index in listed:
-            mask |= 1 << index
-        return mask
-    bits = bytearray(max(listed) // 8 + 1)
+    bits = bytearray(max(listed, default=0) // 8 + 1)
     for index in listed:
         bits[index >> 3] |= 1 << (index & 7)
     return int.from_bytes(bits, "little")

@@ -118,7 +118,6 @@ class PeerList:
             source.connect_at = min(source.connect_at, now)  # New addresses end the backoff.
         source.is_listed = True
         if not source.is_connected:
-            source.is_leaving = False
             # Believe the trackers, and believe PEX only about a peer that is known from nothing else.
             if not event.unverified or event.peer_id in self._unverified:
                 source.is_complete = event.complete
@@ -149,7 +148,6 @@ class PeerList:
             self.connection_count += 1
         source.addresses = event.addresses or source.addresses
         source.connect_failures = 0
-        source.is_leaving = False
         source.have = event.have
         source.is_complete = self._picker.is_full(event.have)
         source.can_choose = True
@@ -164,7 +162,6 @@ class PeerList:
         self._stop_connecting(source)
         self._disconnect(source)
         if event.leaving:
-            source.is_leaving = True
             source.is_listed = False
         else:
             source.connection_failed(now, self._rng)

@@ -49,7 +49,6 @@ class SourcePeer:
     contact: ConnectionState = ConnectionState.NONE
     connect_failures: int = 0  # Consecutive failures.
     connect_at: float = 0.0  # The earliest time to connect again.
-    is_leaving: bool = False  # The peer has said that it is leaving the swarm.
     have: PieceSet = 0  # Empty while the peer is not connected.
     is_complete: bool = False  # The peer is a seeder. Before it connects, this is only a hint.
     can_choose: bool = True  # Whether `RequestNext` may still yield a piece.
@@ -77,7 +76,7 @@ class SourcePeer:
         return tuple(dict.fromkeys(self.addresses + self.unverified_addresses))
 
     def is_available(self, now: float) -> bool:
-        return self.is_connected and not self.is_leaving and now >= self.available_at
+        return self.is_connected and now >= self.available_at
 
     def has_pipeline_capacity(self, piece_bytes: int, connection_count: int) -> bool:
         return self.in_flight < self._pipeline_depth(piece_bytes, connection_count)

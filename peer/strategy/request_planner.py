@@ -34,8 +34,6 @@ LIMITED_AHEAD_SECONDS: Final = 2.0  # Seconds of data to keep requested, at the 
 # Each request must get this much of the local download limit. Senders abort a transfer that is read at about
 # half this rate.
 BYTES_PER_SECOND_PER_REQUEST_MIN: Final = 16384.0
-# A shortcut: a shorter silence is below every stall timeout, so the peer's timeout need not be computed.
-SILENCE_SECONDS_MIN: Final = 1.0
 
 
 @dataclass(eq=False)
@@ -73,9 +71,7 @@ class RequestPlanner:
             silence = now - request.last_received_at
             has_started = request.stage is Stage.RECEIVING
             source = self._peers[request.peer_id]
-            is_silent = silence >= SILENCE_SECONDS_MIN and silence >= source.silence_seconds_max(
-                now, has_started, limit_share
-            )
+            is_silent = silence >= source.silence_seconds_max(now, has_started, limit_share)
             if is_silent or request.is_too_slow(now, limit_share):
                 yield request
 
