@@ -335,7 +335,7 @@ class Readings:
             return
         reading.end(error)
         reading.swarm.read_names = ()
-        self._offers.leave_if_unused(reading.swarm, "the read has ended")
+        self._offers.leave_if_unused(reading.swarm)
 
         async def close() -> None:
             await reading.stop()

@@ -566,20 +566,20 @@ class Offers:
         finally:
             self._fetching.remove(key)
             self._sync_swarm(key)
-            self.leave_if_unused(swarm, "paused")
+            self.leave_if_unused(swarm)
 
     def keep_pieces(self, swarm: Swarm) -> None:
         """Keep offering the pieces of a finished download while its files are moved into place."""
         for held in self._by_swarm.get(swarm.key, ()):
             held.have = to_wire(swarm.have, swarm.pieces)
 
-    def leave_if_unused(self, swarm: Swarm, reason: str) -> None:
+    def leave_if_unused(self, swarm: Swarm) -> None:
         """Leave a swarm that is not offered. While the version is being read, stay connected without pieces."""
         if swarm.names:
             return
         is_fetching = swarm.key in self._fetching
         if not swarm.read_names:
-            self._connections.leave_swarm(swarm, reason)
+            self._connections.leave_swarm(swarm)
             if not is_fetching:
                 self._swarms.remove(swarm)
         elif not is_fetching:
@@ -622,7 +622,7 @@ class Offers:
         for name in dropped_names:
             self._agent.announcer.withdraw(ShareKey(group.name, name, manifest_id))
         if dropped_names:
-            self.leave_if_unused(swarm, "it is no longer seeded")
+            self.leave_if_unused(swarm)
             self._on_withdrawn()
 
     def _set_pieces(self, swarm: Swarm, have: PieceSet) -> None:

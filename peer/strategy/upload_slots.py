@@ -31,7 +31,6 @@ class Busy(Struct, frozen=True):
     """The queue is full: the downloader should try again later."""
 
     retry_after_seconds: float
-    queue: int  # The number of waiting requests.
 
 
 class UploadSlots:
@@ -78,7 +77,7 @@ class UploadSlots:
             waits_already = self._ticket_counts[user] > self._slot_counts[user]
             is_full = self.queued >= self._queue_max and waits_already
             if is_full or len(self._waiting.get(downloader, ())) >= self._queue_per_downloader_max:
-                return Busy(self.retry_after_seconds(downloader, now), self.queued)
+                return Busy(self.retry_after_seconds(downloader, now))
         self._tickets[ticket] = user, downloader
         self._groups[ticket] = group
         self._ticket_counts[user] += 1

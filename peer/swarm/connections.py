@@ -115,7 +115,7 @@ class SwarmConnections:
         if self._maintenance is not None:
             self._maintenance.cancel()
         for swarm in self._connected_swarms():
-            self.leave_swarm(swarm, "this peer is stopping")
+            self.leave_swarm(swarm)
         await cancel_and_wait(*self._opening.values())
         if self._readers:
             await asyncio.wait(self._readers, timeout=STOP_SECONDS)
@@ -369,9 +369,9 @@ class SwarmConnections:
 
     # --- Closing ---
 
-    def leave_swarm(self, swarm: Swarm, reason: str) -> None:
+    def leave_swarm(self, swarm: Swarm) -> None:
         """Send `gone` on a swarm's connections, and close them shortly afterwards."""
-        frame = encode(GoneFrame(reason[:200]))
+        frame = encode(GoneFrame())
         for connection in list(swarm.connections.values()):
             connection.send(frame)
             asyncio.get_running_loop().call_later(GOODBYE_SECONDS, connection.close)

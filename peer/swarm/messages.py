@@ -76,8 +76,6 @@ class TokenFrame(Struct, frozen=True, tag="token", array_like=True):
 class GoneFrame(Struct, frozen=True, tag="gone", array_like=True):
     """The sender leaves the swarm. This is not a fault."""
 
-    reason: Annotated[str, Meta(max_length=200)]
-
 
 Frame: TypeAlias = Hello | HaveFrame | PexFrame | TokenFrame | GoneFrame
 

@@ -29,7 +29,7 @@ FRAMES: dict[str, m.Frame] = {
     "have as a bitmap": m.have_frame(MANY_PIECES, PIECES),
     "pex": m.PexFrame(peers=[m.PexPeer(peer_id=PEER_ID, addresses=ADDRESSES, complete=True)]),
     "token": m.TokenFrame(token="example"),
-    "gone": m.GoneFrame(reason="stopping"),
+    "gone": m.GoneFrame(),
 }
 REQUESTS = {
     "pages request": m.PagesBody(pages=[0, 2]),

@@ -29,7 +29,7 @@ def test_full_queue_returns_busy_with_a_retry_estimate() -> None:
     assert slots.request("a", 2, 2.0) is True
     assert [slots.request("a", ticket, 2.0) for ticket in (3, 4)] == [False, False]
     busy = slots.request("a", 5, 2.0)
-    assert isinstance(busy, Busy) and busy.queue == 2
+    assert isinstance(busy, Busy) and slots.queued == 2
     assert slots.request("b", 6, 2.0) is False
     busy = slots.request("b", 7, 2.0)
     assert isinstance(busy, Busy)
