@@ -19,7 +19,6 @@ from msgspec import Struct
 from cluster.api import types as t
 from cluster.api.batching import batched
 from cluster.api.tasks import cancel_and_wait, wait_for_event
-from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
 from peer.download.downloads import Downloads
 from peer.download.space import DiskSpace
@@ -128,11 +127,6 @@ class Replica:
         self._earliest_full_round_at = 0.0  # A requested full round waits until this time.
         self._renew_claims_at = 0.0
 
-    @property
-    def _client(self) -> TrackerClient:
-        assert isinstance(self._agent.client, TrackerClient), "a replica always belongs to a cluster"
-        return self._agent.client
-
     # --- Events ---
 
     def mark_dirty(self, name: str) -> None:
@@ -225,10 +219,10 @@ class Replica:
         """Tell the trackers that the directory is unavailable, so that other replicas take over."""
         with suppress(TrackerError):  # The next round tries again.
             if (own := await self._own_listing()) is not None and own.counts:
-                await self._client.change_claims(self._group_name, own.peer_id, is_stopped=True)
+                await self._agent.client.change_claims(self._group_name, own.peer_id, is_stopped=True)
 
     async def _own_listing(self) -> t.ReplicaView | None:
-        replicas = (await self._client.list_replicas(self._group_name)).replicas
+        replicas = (await self._agent.client.list_replicas(self._group_name)).replicas
         return next((replica for replica in replicas if replica.peer_id == self._agent.peer_id), None)
 
     def _access_problem(self) -> Problem | None:
@@ -314,10 +308,10 @@ class Replica:
             if own.stopped:  # The directory is back.
                 await self._send_claims({}, [])
             return None
-        removed = await self._client.list_removed(group)
+        removed = await self._agent.client.list_removed(group)
         # Search for orphans only once per era, because the search may send a request for every share.
         if removed.era != self._checked_era:
-            heads = (await self._client.list_files(group)).files
+            heads = (await self._agent.client.list_files(group)).files
             await self.inventory.find_orphans({head.file_id: head for head in heads}, removed)
             self._checked_era = removed.era
         if own is None:
@@ -333,8 +327,8 @@ class Replica:
         """Run a full round: handle deleted and orphaned shares, then all listed shares, smallest first."""
         inventory, downloads = self.inventory, self.downloads
         # In this order, a share that is restored between the two requests is not missing from both lists.
-        removed = await self._client.list_removed(self._group_name)
-        heads = (await self._client.list_files(self._group_name)).files
+        removed = await self._agent.client.list_removed(self._group_name)
+        heads = (await self._agent.client.list_files(self._group_name)).files
         listed_ids = {head.file_id for head in heads}
         await downloads.cancel(
             [job for job in downloads.jobs.values() if job.version.file_id not in listed_ids]
@@ -367,7 +361,9 @@ class Replica:
             if is_stored != any(replica.peer_id == peer_id for replica in removal.replicas):
                 corrections.append((removal.removal, is_stored))
         for batch in batched(corrections, CLAIMS_PER_REQUEST_MAX):
-            await self._client.change_claims(self._group_name, peer_id, removed=batch, is_full=self._is_full)
+            await self._agent.client.change_claims(
+                self._group_name, peer_id, removed=batch, is_full=self._is_full
+            )
 
     async def _reconcile_shares(self, names: list[str]) -> t.AssignmentsResponse:
         """Fetch the assignments of the named shares in batches, act on them, and return the last response.
@@ -376,7 +372,7 @@ class Replica:
         """
         while True:
             batch = names[:CLAIMS_PER_REQUEST_MAX]
-            response = await self._client.list_assignments(self._group_name, self._agent.peer_id, batch)
+            response = await self._agent.client.list_assignments(self._group_name, self._agent.peer_id, batch)
             self._full_round_seconds = min(self._agent.timings.rescan_seconds, response.patience_seconds / 2)
             self.downloads.retry_seconds = self._full_round_seconds
             for name in batch[: response.answered]:
@@ -456,7 +452,7 @@ class Replica:
 
     async def _send_claims(self, claims: dict[str, int], releases: list[str]) -> t.ClaimsResponse:
         """Send claims and releases. Each request also says whether this replica is full."""
-        response = await self._client.change_claims(
+        response = await self._agent.client.change_claims(
             self._group_name, self._agent.peer_id, tuple(claims.items()), tuple(releases), self._is_full
         )
         for name in response.deferred:
