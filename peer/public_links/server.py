@@ -16,7 +16,6 @@ verifies hashes.
 from __future__ import annotations
 
 import asyncio
-import errno
 import hashlib
 import logging
 import re
@@ -31,6 +30,7 @@ from aiohttp import web
 from msgspec.structs import replace
 
 from cluster.api.tasks import KeyedLocks, TaskSet, finish_even_if_cancelled
+from peer.errors import cannot_listen_error
 from peer.home.records import GroupKey
 from peer.manifest import FileEntry, FolderEntry, LinkEntry, Manifest
 from peer.paths import base_name
@@ -43,7 +43,7 @@ from peer.sharing.uploads import Uploads, reset
 from peer.storage.store import Store
 from peer.swarm.swarm import Swarms
 from peer.tracker.local_addresses import LocalAddresses
-from trimaran.errors import Exit, TrimaranError, UsageError
+from trimaran.errors import TrimaranError, UsageError
 from trimaran.hints import command_line
 
 log = logging.getLogger("trimaran.peer.public_links")
@@ -120,12 +120,9 @@ class PublicLinkServer:
         try:
             _, self._port = await http.listen(host.strip("[]"), int(port or 0))
         except OSError as error:
-            in_use = error.errno == errno.EADDRINUSE
-            raise TrimaranError(
-                f"Public links cannot be served at {address.listen}: "
-                + ("the port is in use." if in_use else f"{error.strerror or error}."),
-                exit_code=Exit.CONFLICT if in_use else Exit.USAGE,
-                code="cannot-listen",
+            raise cannot_listen_error(
+                f"Public links cannot be served at {address.listen}",
+                error,
                 hint="Set link_listen to another address. Links that you have already sent will stop working.",
             ) from error
         self._http = http

@@ -8,7 +8,6 @@ single pieces, and `file_threads` runs long jobs such as hashing a share, so tha
 from __future__ import annotations
 
 import asyncio
-import errno
 import os
 import socket
 from collections.abc import Coroutine, Iterator, Sequence
@@ -32,7 +31,7 @@ from peer.download.peer_discovery import PeerDiscovery
 from peer.download.queue import DownloadQueue
 from peer.download.readings import Readings
 from peer.download.space import DiskSpace
-from peer.errors import as_sentence, not_signed_in_error
+from peer.errors import as_sentence, cannot_listen_error, not_signed_in_error
 from peer.home.home import Home
 from peer.home.identity import Identity
 from peer.home.records import ShareKey, WorkingCopy
@@ -63,7 +62,7 @@ from peer.swarm.swarm import Swarm, Swarms
 from peer.sync.engine import SyncEngine
 from peer.tracker.agent import TrackerAgent
 from peer.tracker.local_addresses import LocalAddresses
-from trimaran.errors import Exit, TrimaranError, UnavailableError
+from trimaran.errors import UnavailableError
 from trimaran.hints import command_line
 from trimaran.home import chosen_address
 from trimaran.reports import Limits
@@ -290,12 +289,9 @@ class Engine:
                 host.strip("[]"), int(port or 0), self.identity.server_context()
             )
         except (OSError, ValueError) as error:
-            in_use = isinstance(error, OSError) and error.errno == errno.EADDRINUSE
-            reason = "the port is in use" if in_use else getattr(error, "strerror", None) or error
-            raise TrimaranError(
-                f"The daemon cannot listen on {self.settings.listen}: {reason}.",
-                exit_code=Exit.CONFLICT if in_use else Exit.USAGE,
-                code="cannot-listen",
+            raise cannot_listen_error(
+                f"The daemon cannot listen on {self.settings.listen}",
+                error,
                 hint=f"Choose another address: {command_line('config', 'listen', 'HOST:PORT')}",
             ) from error
         self.listen_address = join_host_port(bound_host, bound_port)
