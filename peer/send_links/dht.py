@@ -20,8 +20,8 @@ import msgspec
 
 from cluster.api.network.addresses import host_and_port
 from peer.bencoding import bdecode, bencode
-from peer.send_links.discovery import Found
 from peer.send_links.keys import SendLinkKeys
+from peer.send_links.peer_search import Found
 from peer.tracker.local_addresses import peer_url
 from trimaran.reports import OnNote
 
@@ -44,62 +44,62 @@ _DATAGRAM_BYTES_MAX: Final = 1500
 _ID_BYTES: Final = 20
 
 
-class Dht:
-    """Implements `DiscoveryMethod`. Each lookup starts at the bootstrap nodes `first_nodes`, which may be host names.
+async def search_dht(
+    first_nodes: Sequence[Address],
+    on_note: OnNote,
+    keys: SendLinkKeys,
+    own_addresses: Callable[[], list[str]],
+    found: Found,
+) -> None:
+    """Announce this peer and look for others. With the first two arguments bound, this is a `DiscoveryMethod`.
 
-    `on_note` is told whether the DHT responds: after the first lookup, and whenever that changes.
+    Each lookup starts at the bootstrap nodes `first_nodes`, which may be host names. `on_note` is told whether the
+    DHT responds: after the first lookup, and whenever that changes.
     """
+    pause_seconds, last_note = PAUSE_SECONDS, ""
+    while True:
+        # Without an address of its own, this peer only looks up others.
+        port = next((host_and_port(url)[1] for url in own_addresses()), 0)
+        families = (socket.AF_INET, socket.AF_INET6)
+        counts = await asyncio.gather(
+            *(
+                _look_up_and_announce(first_nodes, family, info_hash, port, found)
+                for family in families
+                for info_hash in keys.rendezvous_keys()
+            )
+        )
+        note = REACHABLE if any(counts) else UNREACHABLE
+        if note != last_note:
+            on_note(note)
+            last_note = note
+        await asyncio.sleep(pause_seconds)
+        pause_seconds = min(2 * pause_seconds, PAUSE_SECONDS_MAX)
 
-    def __init__(self, first_nodes: Sequence[Address], on_note: OnNote) -> None:
-        self._first_nodes = first_nodes
-        self._on_note = on_note
 
-    async def announce_and_search(
-        self, keys: SendLinkKeys, own_addresses: Callable[[], list[str]], found: Found
-    ) -> None:
-        pause_seconds, last_note = PAUSE_SECONDS, ""
-        while True:
-            # Without an address of its own, this peer only looks up others.
-            port = next((host_and_port(url)[1] for url in own_addresses()), 0)
-            families = (socket.AF_INET, socket.AF_INET6)
-            counts = await asyncio.gather(
+async def _look_up_and_announce(
+    first_nodes: Sequence[Address], family: socket.AddressFamily, info_hash: bytes, port: int, found: Found
+) -> int:
+    """Look up an info hash, and announce `port` (unless 0) to the closest nodes. Return the number of those nodes."""
+    loop = asyncio.get_running_loop()
+    first: list[Address] = []
+    for host, node_port in first_nodes:
+        with suppress(OSError, UnicodeError):
+            resolved = await loop.getaddrinfo(host, node_port, family=family, type=socket.SOCK_DGRAM)
+            first += [(str(ip), node_port) for *_, (ip, *_) in resolved]
+    try:
+        transport, queries = await loop.create_datagram_endpoint(_Queries, family=family)
+    except OSError:  # This device does not support the address family.
+        return 0
+    with closing(transport):
+        tokens = await _look_up(queries, family, info_hash, first, found)
+        if port:
+            await asyncio.gather(
                 *(
-                    self._look_up_and_announce(family, info_hash, port, found)
-                    for family in families
-                    for info_hash in keys.rendezvous_keys()
+                    queries.ask(node, b"announce_peer", info_hash=info_hash, port=port, token=token)
+                    for node, token in tokens.items()
                 )
             )
-            note = REACHABLE if any(counts) else UNREACHABLE
-            if note != last_note:
-                self._on_note(note)
-                last_note = note
-            await asyncio.sleep(pause_seconds)
-            pause_seconds = min(2 * pause_seconds, PAUSE_SECONDS_MAX)
-
-    async def _look_up_and_announce(
-        self, family: socket.AddressFamily, info_hash: bytes, port: int, found: Found
-    ) -> int:
-        """Look up an info hash, and announce `port` (unless 0) to the closest nodes. Return the number of those nodes."""
-        loop = asyncio.get_running_loop()
-        first: list[Address] = []
-        for host, node_port in self._first_nodes:
-            with suppress(OSError, UnicodeError):
-                resolved = await loop.getaddrinfo(host, node_port, family=family, type=socket.SOCK_DGRAM)
-                first += [(str(ip), node_port) for *_, (ip, *_) in resolved]
-        try:
-            transport, queries = await loop.create_datagram_endpoint(_Queries, family=family)
-        except OSError:  # This device does not support the address family.
-            return 0
-        with closing(transport):
-            tokens = await _look_up(queries, family, info_hash, first, found)
-            if port:
-                await asyncio.gather(
-                    *(
-                        queries.ask(node, b"announce_peer", info_hash=info_hash, port=port, token=token)
-                        for node, token in tokens.items()
-                    )
-                )
-        return len(tokens)
+    return len(tokens)
 
 
 async def _look_up(

@@ -18,8 +18,8 @@ from zeroconf import Error, ServiceStateChange
 from zeroconf.asyncio import AsyncServiceBrowser, AsyncServiceInfo, AsyncZeroconf
 
 from cluster.api.network.addresses import host_and_port
-from peer.send_links.discovery import Found
 from peer.send_links.keys import SendLinkKeys
+from peer.send_links.peer_search import Found
 from peer.tracker.local_addresses import LocalAddresses, peer_url
 
 log = logging.getLogger("trimaran.peer.lan")
@@ -31,20 +31,16 @@ ANSWER_MS: Final = 1000
 NAMES_MAX: Final = 256
 
 
-class Lan:
-    """Implements `DiscoveryMethod`."""
-
-    async def announce_and_search(
-        self, keys: SendLinkKeys, own_addresses: Callable[[], list[str]], found: Found
-    ) -> None:
-        while True:
-            try:
-                async with AsyncZeroconf() as mdns:
-                    await _visit_until_change(mdns, keys, own_addresses, found)
-            # `RuntimeError` means that the device has no network.
-            except (OSError, RuntimeError, Error) as error:
-                log.warning("local peer discovery failed: %s", error)
-                await asyncio.sleep(RETRY_SECONDS)
+async def search_lan(keys: SendLinkKeys, own_addresses: Callable[[], list[str]], found: Found) -> None:
+    """Publish this peer in the local network, and look for others. This is a `DiscoveryMethod`."""
+    while True:
+        try:
+            async with AsyncZeroconf() as mdns:
+                await _visit_until_change(mdns, keys, own_addresses, found)
+        # `RuntimeError` means that the device has no network.
+        except (OSError, RuntimeError, Error) as error:
+            log.warning("local peer discovery failed: %s", error)
+            await asyncio.sleep(RETRY_SECONDS)
 
 
 async def _visit_until_change(

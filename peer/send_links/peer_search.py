@@ -9,21 +9,26 @@ from __future__ import annotations
 
 import asyncio
 import ssl
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Sequence
 from dataclasses import dataclass
-from typing import Final
+from typing import Any, Final, TypeAlias
 
 from cluster.api.certificates import remote_peer_id
 from cluster.api.network.addresses import host_and_port
 from cluster.api.network.resolver import connect_to_host
 from cluster.api.tasks import cancel_and_wait, wait_for_event
 from cluster.api.types import SwarmPeer
-from peer.send_links.discovery import DiscoveryMethod
 from peer.send_links.keys import SendLinkKeys
 
 CONNECT_SECONDS_MAX: Final = 4.0
 SEARCH_SECONDS_MAX: Final = 20.0  # How long to wait for discovery to find the first peer.
 ADDRESSES_MAX: Final = 64  # The most unverified addresses to keep, because anyone can publish addresses.
+
+Found: TypeAlias = Callable[[Iterable[str]], None]  # Receives the untrusted URLs of other peers.
+# Publishes this peer's current URLs under the link's rendezvous keys, and looks up other peers, until cancelled.
+DiscoveryMethod: TypeAlias = Callable[
+    [SendLinkKeys, Callable[[], list[str]], Found], Coroutine[Any, Any, None]
+]
 
 
 @dataclass(eq=False, repr=False)
@@ -52,10 +57,8 @@ class PeerSearch:
     def start_discovery(self) -> None:
         if not self._visits:
             self._visits = [
-                asyncio.create_task(
-                    place.announce_and_search(self.keys, lambda: self.own_addresses, self.add_addresses)
-                )
-                for place in self.discovery_methods
+                asyncio.create_task(discover(self.keys, lambda: self.own_addresses, self.add_addresses))
+                for discover in self.discovery_methods
             ]
 
     async def find_first_peer(self) -> None:

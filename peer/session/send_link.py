@@ -19,10 +19,9 @@ from peer.bitfield import PieceSet
 from peer.caches import evict_oldest
 from peer.home.home import Home
 from peer.home.identity import SignIn
-from peer.send_links.discovery import DiscoveryMethod
 from peer.send_links.keys import SendLinkKeys
 from peer.send_links.link import SendLink
-from peer.send_links.peer_search import token_user_name
+from peer.send_links.peer_search import DiscoveryMethod, token_user_name
 from peer.send_links.trackers import SendLinkTrackers
 from peer.session.engine import Engine
 from peer.session.events import SessionEvents

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import asyncio
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from peer.bencoding import bdecode, bencode
-from peer.send_links.dht import REACHABLE, UNREACHABLE, Dht
+from peer.send_links.dht import REACHABLE, UNREACHABLE, search_dht
 from peer.send_links.keys import SendLinkKeys
 from testkit.network_namespaces import Host
 from testkit.torrents import private_dht
@@ -54,17 +55,13 @@ async def test_one_peer_finds_the_port_that_another_announced(
     found: list[str] = []
     notes: list[str] = []
     with private_dht(Host("loopback", host), tmp_path / "dht.log") as (_, port):
-        dht = Dht([liar.get_extra_info("sockname")[:2], (ip, port)], notes.append)
+        dht = partial(search_dht, [liar.get_extra_info("sockname")[:2], (ip, port)], notes.append)
         visits = [
+            asyncio.create_task(dht(KEYS, lambda: ["https://laptop:7400"], lambda _: None)),
             asyncio.create_task(
-                dht.announce_and_search(KEYS, lambda: ["https://laptop:7400"], lambda _: None)
+                dht(SendLinkKeys(b"another link"), lambda: ["https://laptop:1"], lambda _: None)
             ),
-            asyncio.create_task(
-                dht.announce_and_search(
-                    SendLinkKeys(b"another link"), lambda: ["https://laptop:1"], lambda _: None
-                )
-            ),
-            asyncio.create_task(dht.announce_and_search(KEYS, list, found.extend)),
+            asyncio.create_task(dht(KEYS, list, found.extend)),
         ]
         await until(lambda: found and REACHABLE in notes, 30)
         assert all([visit.cancel() for visit in visits])  # noqa: C419
@@ -86,8 +83,8 @@ async def test_an_unreachable_dht_is_reported_once(monkeypatch: pytest.MonkeyPat
     silent, _ = await asyncio.get_running_loop().create_datagram_endpoint(
         asyncio.DatagramProtocol, local_addr=("127.0.0.1", 0)
     )
-    dht = Dht([silent.get_extra_info("sockname")], notes.append)
-    visit = asyncio.create_task(dht.announce_and_search(KEYS, own_addresses, lambda _: None))
+    dht = partial(search_dht, [silent.get_extra_info("sockname")], notes.append)
+    visit = asyncio.create_task(dht(KEYS, own_addresses, lambda _: None))
     await until(lambda: len(lookups) > 3)
     visit.cancel()
     silent.close()
