@@ -126,12 +126,11 @@ class TrackerAgent:
 
     # --- groups ---------------------------------------------------------------------------------
 
-    async def ensure_token(self, group: str) -> str:
-        """Return a valid token for the group, and start watching the group. Raises `TrackerError`."""
-        token = await self.credentials.ensure_token(group, fail_fast=self.is_outage_confirmed)
+    async def ensure_token(self, group: str) -> None:
+        """Obtain a valid token for the group, and start watching the group. Raises `TrackerError`."""
+        await self.credentials.ensure_token(group, fail_fast=self.is_outage_confirmed)
         self._identify_by_token(group)
         self.join_group(group)
-        return token
 
     def _identify_by_token(self, group: str) -> None:
         """Tell the views of a new group without waiting for the watch. A token of an older group is ignored."""

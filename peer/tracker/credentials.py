@@ -139,24 +139,21 @@ class Credentials:
         """Return whether `group_id` is known to be a former group whose name has been reused."""
         return self.group_id(group) not in (None, group_id)
 
-    async def ensure_token(self, group: str, *, fail_fast: bool = False) -> str:
-        """Return a valid token, renewing it first if that is due. Raises `TrackerError`.
+    async def ensure_token(self, group: str, *, fail_fast: bool = False) -> None:
+        """Renew the group's token if it is missing, expired or due. Raises `TrackerError`.
 
-        If the renewal fails because of an outage, a token that is still valid is returned. With `fail_fast`,
-        the request has a short deadline even if there is no token to fall back on.
+        An outage is no error while the token is still valid. With `fail_fast`, the request has a short deadline
+        even if there is no token to fall back on.
         """
-        token = self.token(group)
-        if token is None:
-            return await self._renew_token(
-                group, self._client.with_timeout(RENEW_SECONDS_MAX) if fail_fast else self._client
-            )
-        if self._is_renewal_due(group):
-            try:
-                return await self._renew_token(group, self._client.with_timeout(RENEW_SECONDS_MAX))
-            except TrackerError as error:
-                if is_rejection(error):
-                    raise
-        return token
+        has_token = self.token(group) is not None
+        if has_token and not self._is_renewal_due(group):
+            return
+        client = self._client.with_timeout(RENEW_SECONDS_MAX) if has_token or fail_fast else self._client
+        try:
+            await self._renew_token(group, client)
+        except TrackerError as error:
+            if is_rejection(error) or not has_token:
+                raise
 
     def _is_renewal_due(self, group: str) -> bool:
         saved = self._rights.tokens.get(group)
@@ -170,7 +167,7 @@ class Credentials:
         # A token dated in the future is also due. The local clock was ahead and has since been corrected.
         return not saved.issued_at_ms <= self._clock.now_ms() <= due_at_ms
 
-    async def _renew_token(self, group: str, client: TrackerClient) -> str:
+    async def _renew_token(self, group: str, client: TrackerClient) -> None:
         generation = self._generations.setdefault(group, object())
         response = await client.issue_token(group, self._identity.peer_id)
         self._clock.update_skew(response.issued_at_ms)
@@ -189,7 +186,6 @@ class Credentials:
             self._up_to_date.discard(group)
         self._expired.discard(group)
         self._events.token_renewed(group)
-        return response.token
 
     async def _try_to_renew_token(self, group: str) -> None:
         try:

@@ -60,10 +60,9 @@ async def test_a_slow_tracker_is_awaited_if_the_cache_cannot_answer(
     monkeypatch.setattr("peer.tracker.agent.UNREACHABLE_SECONDS_MAX", 0.0)
     ensure_token = agent.ensure_token
 
-    async def get_token_slowly(group: str) -> str:
-        token = await ensure_token(group)
+    async def get_token_slowly(group: str) -> None:
+        await ensure_token(group)
         agent.trackers_unreachable = True
-        return token
 
     monkeypatch.setattr(agent, "ensure_token", get_token_slowly)
     assert (await ben.get("boats/hull.bin", tmp_path / "there")).received_bytes == 1000
