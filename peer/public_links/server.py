@@ -20,6 +20,7 @@ import hashlib
 import logging
 import re
 import ssl
+from collections import Counter
 from collections.abc import Callable, Sequence
 from concurrent.futures import Executor, ThreadPoolExecutor
 from dataclasses import dataclass
@@ -307,7 +308,7 @@ def _folder_page(link: PublicLink, manifest: Manifest, folder: list[str]) -> str
 def _list_folder(manifest: Manifest, folder: list[str]) -> list[tuple[str, int, bool]]:
     """Return (name, total size in bytes, whether it is a folder) for each child of a folder. Blocks."""
     prefix = "".join(f"{part}/" for part in folder)
-    found: dict[tuple[str, bool], int] = {}
+    found: Counter[tuple[str, bool]] = Counter()
     for entry, _ in manifest.entries_below("/".join(folder)):
         if isinstance(entry, LinkEntry):
             continue
@@ -316,7 +317,7 @@ def _list_folder(manifest: Manifest, folder: list[str]) -> list[tuple[str, int, 
         )
         if path.startswith(prefix) and path != prefix:
             name, slash, _ = path.removeprefix(prefix).partition("/")
-            found[name, bool(slash)] = found.get((name, bool(slash)), 0) + size_bytes
+            found[name, bool(slash)] += size_bytes
     return [(name, size_bytes, is_folder) for (name, is_folder), size_bytes in sorted(found.items())]
 
 

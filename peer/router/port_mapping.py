@@ -48,17 +48,16 @@ class PortMapping:
                 self._mapping = await asyncio.to_thread(protocol, self._port, external_port, LEASE_SECONDS)
             except OSError as error:
                 reasons.append(str(error))
-            else:
-                self._protocol = protocol
-                if not ip_address(self._mapping.host).is_global:
-                    self._publish_result(
-                        "",
-                        f"The router's external address {self._mapping.host} is private: it is behind another NAT.",
-                    )
-                    return
-                address = f"{self._mapping.host}:{self._mapping.port}"
+                continue
+            self._protocol, host = protocol, self._mapping.host
+            if ip_address(host).is_global:
+                address = f"{host}:{self._mapping.port}"
                 self._publish_result(address, f"The router forwards {address} to {self._target}.")
-                return
+            else:
+                self._publish_result(
+                    "", f"The router's external address {host} is private: it is behind another NAT."
+                )
+            return
         self._publish_result("", f"The router opened no port: {'; '.join(reasons)}.")
 
     def _publish_result(self, address: str, report: str) -> None:
