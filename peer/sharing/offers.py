@@ -15,7 +15,7 @@ import asyncio
 import logging
 import time
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Collection, Container, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Container, Iterable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from typing import Final
@@ -26,12 +26,19 @@ from cluster.client.errors import TrackerError
 from peer.bitfield import PieceSet, from_wire, full_mask, to_wire, without
 from peer.errors import is_unreachable_or_unknown, translate_tracker_error
 from peer.home.records import GroupKey, ShareKey
-from peer.manifest import Manifest, Page
+from peer.manifest import Manifest
 from peer.sharing.held import (
     OfferedManifest,
     OfferState,
     load_offered,
     save_offered,
+)
+from peer.sharing.offer_rules import (
+    has_expired,
+    hashes_only_in,
+    have_common_version,
+    next_state,
+    version_labels,
 )
 from peer.storage.index import ContentScope
 from peer.storage.store import Store
@@ -39,8 +46,7 @@ from peer.swarm.authorization import Authorizer
 from peer.swarm.connections import SwarmConnections
 from peer.swarm.swarm import Swarm, SwarmKey, Swarms
 from peer.tracker.agent import TrackerAgent
-from peer.tracker.group_view import GroupView, position_of
-from state_machine import limits
+from peer.tracker.group_view import GroupView
 
 log = logging.getLogger("trimaran.peer.sharing")
 
@@ -51,9 +57,6 @@ MEASURE_PAUSE_SECONDS: Final = 1.0  # The shortest pause before a background pas
 MEASURE_PAUSE_FACTOR: Final = 20  # The pause is at least this many times as long as the pass before it.
 LACK_SECONDS: Final = 10.0  # The shortest interval between measurements that a missing chunk triggers.
 EXPIRY_SECONDS: Final = 3600.0  # The interval between searches for rows that are no longer needed.
-# Without a working copy, how long the row of a deleted share stays, and how long a row without pieces stays.
-UNLISTED_RETENTION_SECONDS: Final = limits.REMOVED_RETENTION_MS / 1000
-EMPTY_RETENTION_SECONDS: Final = 86_400.0
 
 
 @dataclass(eq=False)
@@ -178,7 +181,7 @@ class Offers:
                 have=to_wire(0, manifest.pieces),
             )
             self._add(held)
-        elif not _have_common_version(held.versions, [version]):
+        elif not have_common_version(held.versions, [version]):
             listed = held.versions if held.state is OfferState.LISTED else []
             held.versions = sorted([*listed, version], key=lambda known: known.version_id)
             held.state, held.era = OfferState.LISTED, era
@@ -325,8 +328,8 @@ class Offers:
         changed, withdrawn, unlisted, relisted = [], [], [], []
         for held in rows:
             listed = by_manifest.get(held.manifest_id, [])
-            before = held.state, held.era, _labels(held.versions)
-            state = _next_state(held, listed, history, view)
+            before = held.state, held.era, version_labels(held.versions)
+            state = next_state(held, listed, history, view)
             if state is None:
                 withdrawn.append(held)
                 continue
@@ -336,9 +339,9 @@ class Offers:
                 elif held.state is OfferState.REMOVED and state is OfferState.LISTED:
                     relisted.append(held)
                 held.state, held.changed_at = state, time.time()
-            if state is OfferState.LISTED and _have_common_version(held.versions, listed):
+            if state is OfferState.LISTED and have_common_version(held.versions, listed):
                 held.versions, held.era = listed, view.era
-            if (held.state, held.era, _labels(held.versions)) != before:
+            if (held.state, held.era, version_labels(held.versions)) != before:
                 changed.append(held)
         if changed or withdrawn:
             self._apply_changes(view.key, share_id, withdrawn, changed, unlisted, relisted)
@@ -376,8 +379,8 @@ class Offers:
                 store.fetched.remove(held.swarm_key)
 
         def write() -> None:
-            lost = _hashes_only_in(store, [held.manifest_id for held in unlisted], remaining)
-            regained = _hashes_only_in(store, [held.manifest_id for held in relisted], [])
+            lost = hashes_only_in(store, [held.manifest_id for held in unlisted], remaining)
+            regained = hashes_only_in(store, [held.manifest_id for held in relisted], [])
             with self._store.database.transaction():
                 store.index.set_scope(group, share_id, lost, ContentScope.WITHDRAWN)
                 store.index.set_scope(group, share_id, regained, ContentScope.GROUP)
@@ -481,7 +484,7 @@ class Offers:
                 held
                 for rows in self._by_swarm.values()
                 for held in rows
-                if _has_expired(held) and held.swarm_key not in bases
+                if has_expired(held) and held.swarm_key not in bases
                 # The history of each file in a folder is derived from the folder's manifests.
                 if (held.state is OfferState.LISTED and held.newest.kind == "file")
                 or (held.group, held.share_id) not in shares
@@ -633,61 +636,3 @@ class Offers:
             self._connections.reopen(swarm)
         elif have != previous:
             self._connections.push_have(swarm)
-
-
-def _hashes_only_in(store: Store, manifest_ids: Sequence[str], other_ids: Sequence[str]) -> set[bytes]:
-    """Return the file hashes that are in these manifests, but in none of the others. Blocks."""
-
-    def pages_of(ids: Iterable[str]) -> Iterator[Page]:
-        return (page for manifest in map(store.manifest, ids) if manifest for page in manifest.pages)
-
-    if not manifest_ids:
-        return set()
-    others = {page.hash: page.fingerprints for page in pages_of(other_ids)}
-    pages = (page for page in pages_of(manifest_ids) if page.hash not in others)
-    found = {hash(entry.file_hash): entry.file_hash for page in pages for entry in page.entries.files}
-    return {found[fingerprint] for fingerprint in set(found).difference(*others.values())}
-
-
-def _next_state(
-    held: OfferedManifest, listed: Sequence[t.FileView], history: Sequence[t.FileView], view: GroupView
-) -> OfferState | None:
-    """Return the state of a row, or None if its versions were withdrawn or pruned.
-
-    `history` is empty if the group has no such share. `listed` are the versions in it that have the row's
-    manifest.
-    """
-    if _have_common_version(held.versions, listed):
-        return OfferState.LISTED
-    newest = held.newest
-    if held.era != view.era:
-        # The trackers were restored from a snapshot. If they list a child of this version, or a later version
-        # from the same era, the snapshot included this version, so it was withdrawn or pruned, not lost.
-        last_restored_id = next((version.parent_id for version in history if version.era > newest.era), 0)
-        was_in_snapshot = newest.version_id == last_restored_id or any(
-            version.era == newest.era and version.version_id > newest.version_id for version in history
-        )
-        if was_in_snapshot:
-            return None
-        return OfferState.REMOVED if held.state is OfferState.REMOVED else OfferState.ORPHANED
-    known_revision = max(view.revision, history[-1].modified_revision if history else 0)
-    if newest.version_id > known_revision:
-        return held.state  # The view is older than this version, so its absence means nothing.
-    return None if history else OfferState.REMOVED
-
-
-def _have_common_version(some: Iterable[t.FileView], others: Iterable[t.FileView]) -> bool:
-    return not set(map(position_of, some)).isdisjoint(map(position_of, others))
-
-
-def _labels(versions: Iterable[t.FileView]) -> list[tuple[int, str, int]]:
-    """Return the fields of versions whose change requires a save. Peer counts change too often for that."""
-    return [(version.version_id, version.name, version.version) for version in versions]
-
-
-def _has_expired(held: OfferedManifest) -> bool:
-    """Return whether a row has been unlisted, or has no pieces, and is past its retention period."""
-    age_seconds = time.time() - held.changed_at
-    if held.state is not OfferState.LISTED:
-        return age_seconds > UNLISTED_RETENTION_SECONDS
-    return not held.is_whole and not any(held.have) and age_seconds > EMPTY_RETENTION_SECONDS

@@ -39,7 +39,7 @@ async def test_unneeded_manifests_are_deleted(
     assert {path.name for path in manifests.iterdir()} == set(versions)
     for path in manifests.iterdir():
         os.utime(path, (0, 0))
-    monkeypatch.setattr("peer.sharing.offers.EMPTY_RETENTION_SECONDS", 0)
+    monkeypatch.setattr("peer.sharing.offer_rules.EMPTY_RETENTION_SECONDS", 0)
     monkeypatch.setattr("peer.sharing.cleanup.CLEAN_SECONDS", 0.1)
     await ada.stop()
     await ada.start()

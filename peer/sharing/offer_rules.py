@@ -1,0 +1,76 @@
+"""The rules by which `Offers` decides that a held version was withdrawn, lost or has expired, and which files that affects."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final
+
+from cluster.api import types as t
+from peer.manifest import Page
+from peer.sharing.held import OfferedManifest, OfferState
+from peer.storage.store import Store
+from peer.tracker.group_view import GroupView, position_of
+from state_machine import limits
+
+# Without a working copy, how long the row of a deleted share stays, and how long a row without pieces stays.
+UNLISTED_RETENTION_SECONDS: Final = limits.REMOVED_RETENTION_MS / 1000
+EMPTY_RETENTION_SECONDS: Final = 86_400.0
+
+
+def hashes_only_in(store: Store, manifest_ids: Sequence[str], other_ids: Sequence[str]) -> set[bytes]:
+    """Return the file hashes that are in these manifests, but in none of the others. Blocks."""
+
+    def pages_of(ids: Iterable[str]) -> Iterator[Page]:
+        return (page for manifest in map(store.manifest, ids) if manifest for page in manifest.pages)
+
+    if not manifest_ids:
+        return set()
+    others = {page.hash: page.fingerprints for page in pages_of(other_ids)}
+    pages = (page for page in pages_of(manifest_ids) if page.hash not in others)
+    found = {hash(entry.file_hash): entry.file_hash for page in pages for entry in page.entries.files}
+    return {found[fingerprint] for fingerprint in set(found).difference(*others.values())}
+
+
+def next_state(
+    held: OfferedManifest, listed: Sequence[t.FileView], history: Sequence[t.FileView], view: GroupView
+) -> OfferState | None:
+    """Return the state of a row, or None if its versions were withdrawn or pruned.
+
+    `history` is empty if the group has no such share. `listed` are the versions in it that have the row's
+    manifest.
+    """
+    if have_common_version(held.versions, listed):
+        return OfferState.LISTED
+    newest = held.newest
+    if held.era != view.era:
+        # The trackers were restored from a snapshot. If they list a child of this version, or a later version
+        # from the same era, the snapshot included this version, so it was withdrawn or pruned, not lost.
+        last_restored_id = next((version.parent_id for version in history if version.era > newest.era), 0)
+        was_in_snapshot = newest.version_id == last_restored_id or any(
+            version.era == newest.era and version.version_id > newest.version_id for version in history
+        )
+        if was_in_snapshot:
+            return None
+        return OfferState.REMOVED if held.state is OfferState.REMOVED else OfferState.ORPHANED
+    known_revision = max(view.revision, history[-1].modified_revision if history else 0)
+    if newest.version_id > known_revision:
+        return held.state  # The view is older than this version, so its absence means nothing.
+    return None if history else OfferState.REMOVED
+
+
+def have_common_version(some: Iterable[t.FileView], others: Iterable[t.FileView]) -> bool:
+    return not set(map(position_of, some)).isdisjoint(map(position_of, others))
+
+
+def version_labels(versions: Iterable[t.FileView]) -> list[tuple[int, str, int]]:
+    """Return the fields of versions whose change requires a save. Peer counts change too often for that."""
+    return [(version.version_id, version.name, version.version) for version in versions]
+
+
+def has_expired(held: OfferedManifest) -> bool:
+    """Return whether a row has been unlisted, or has no pieces, and is past its retention period."""
+    age_seconds = time.time() - held.changed_at
+    if held.state is not OfferState.LISTED:
+        return age_seconds > UNLISTED_RETENTION_SECONDS
+    return not held.is_whole and not any(held.have) and age_seconds > EMPTY_RETENTION_SECONDS
