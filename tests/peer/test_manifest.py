@@ -28,16 +28,15 @@ from peer.compression import DecompressionError, compress, decompress, zstd
 from peer.manifest import (
     KIB,
     MIB,
-    PAGE_BYTES_MAX,
     SIZE_BYTES_MAX,
     BusyPath,
     FileEntry,
     LinkEntry,
     Manifest,
     ManifestError,
-    ManifestMismatchError,
     piece_bytes_for,
 )
+from peer.manifest_pages import PAGE_BYTES_MAX, ManifestMismatchError
 from peer.swarm.pieces import PieceError, unpack
 from state_machine.limits import PIECES_PER_FILE_MAX
 from testkit.peers.manifests import Content, Shared, decode_manifest

@@ -11,17 +11,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from peer.chunks import blake3_digest
-from peer.manifest import (
-    Entry,
-    FileEntry,
-    FolderEntry,
-    LinkEntry,
-    Manifest,
-    ManifestError,
-    ManifestMismatchError,
-    path_of,
-)
+from peer.manifest import Entry, FileEntry, FolderEntry, LinkEntry, Manifest, ManifestError, path_of
 from peer.manifest_folder import ManifestFolder, page_name
+from peer.manifest_pages import ManifestMismatchError
 from testkit.peers.manifests import cut_pages, decode_manifest, forge
 
 

@@ -151,7 +151,7 @@ async def test_scattered_duplicates_do_not_cost_a_page_decode_each(
         for path in (f"a/{number:04}", f"b/{number % 48}/{number}"):
             files.append(FileEntry(path, chunks.size_bytes, chunks.file_hash))
     await mal.publish("data", Manifest.of("folder", files), lists)
-    monkeypatch.setattr("peer.manifest.decompress", decodes := Mock(wraps=decompress))
+    monkeypatch.setattr("peer.manifest_pages.decompress", decodes := Mock(wraps=decompress))
     with disk_space(total_bytes=1 << 40, free_bytes=1 << 40):
         await download_automatically(devices, ben, crew, role)
         await until(lambda: any(crew.glob(".trimaran/*.part/*" if role == "sync" else "*.part/*")))
@@ -172,7 +172,7 @@ async def test_a_download_does_not_decode_its_pages_in_the_event_loop(
         threads.append(threading.current_thread())
         return decompress(compressed, bytes_max)
 
-    monkeypatch.setattr("peer.manifest.decompress", record_thread)
+    monkeypatch.setattr("peer.manifest_pages.decompress", record_thread)
     with disk_space(total_bytes=1 << 40, free_bytes=1 << 40):
         await download_automatically(devices, ben, crew, role)
         await until(lambda: any(download.has_begun for download in ben.internals.engine.downloads.active))
@@ -256,7 +256,7 @@ async def test_rejected_manifests_are_freed_without_the_garbage_collector(
     try:
         await ben.sync.add("boats", tmp_path / "crew", mode="receive-only")
         await ben.until_sync(lambda report: [row.code for row in report.skipped] == ["bad-manifest"] * count)
-        decoded = tracemalloc.take_snapshot().filter_traces([tracemalloc.Filter(True, "*/peer/manifest.py")])
+        decoded = tracemalloc.take_snapshot().filter_traces([tracemalloc.Filter(True, "*/peer/manifest*.py")])
     finally:
         tracemalloc.stop()
         gc.enable()

@@ -15,7 +15,8 @@ from aiohttp import web
 from cluster.api.tasks import cancel_and_wait
 from peer.chunks import blake3_digest
 from peer.compression import compress
-from peer.manifest import FORMAT, PAGE_BYTES_MAX, FileEntry, Manifest
+from peer.manifest import FORMAT, FileEntry, Manifest
+from peer.manifest_pages import PAGE_BYTES_MAX
 from peer.swarm.messages import PAGES_MAX
 from testkit.files import write
 from testkit.peers.devices import Devices
