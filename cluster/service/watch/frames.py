@@ -13,7 +13,7 @@ from cluster.service.watch.views import Scope, View, path_prefixes
 from state_machine.events import Change, Event
 
 
-def encode_frame(revision: int, events: Iterable[Event]) -> bytes:
+def _encode_frame(revision: int, events: Iterable[Event]) -> bytes:
     """Encode the events of one revision as a server-sent event (WHATWG HTML, 9.2.5)."""
     document = {"revision": revision, "events": _documents(events)}
     return b"id: %d\ndata: %b\n\n" % (revision, orjson.dumps(document))
@@ -34,7 +34,7 @@ def _documents(events: Iterable[Event]) -> list[dict[str, object]]:
 
 
 class Batch:
-    """A run of changes from the history, encoded once for all watchers with the same view and prefixes.
+    """A run of changes, encoded once for all watchers with the same view and prefixes.
 
     With `is_ahead`, the changes are revocations that are sent out of order, in a single frame.
     """
@@ -74,6 +74,6 @@ class Batch:
             if self._is_ahead and visible_changes:
                 data = _ahead_frame(event for _, events in visible_changes for event in events)
             else:
-                data = b"".join(encode_frame(revision, events) for revision, events in visible_changes)
+                data = b"".join(_encode_frame(revision, events) for revision, events in visible_changes)
             self._encoded[view, prefixes] = data
         return self._encoded[view, prefixes]

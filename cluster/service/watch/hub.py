@@ -29,10 +29,9 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Collection, Iterable
 from dataclasses import dataclass
-from typing import Final, Literal, NamedTuple, Protocol
+from typing import Final, Literal, Protocol
 
 import orjson
 
@@ -40,10 +39,9 @@ from cluster.api.logins import LoginClaims
 from cluster.service.rate_limits import resolve_quota_owner
 from cluster.service.settings import ServiceSettings
 from cluster.service.watch.fair_queue import FairQueue
-from cluster.service.watch.frames import Batch, encode_frame
+from cluster.service.watch.frames import Batch
 from cluster.service.watch.history import HistoryGoneError, WatchHistory
 from cluster.service.watch.swarm_rate import SwarmEventLimiter
-from cluster.service.watch.views import Scope, audience_path, path_prefixes
 from state_machine.events import Change
 from state_machine.machine import StateMachine
 
@@ -115,14 +113,6 @@ class Watcher:
         return self.login.user
 
 
-class _Topic(NamedTuple):
-    """A key that groups the events of one change that have the same audience."""
-
-    prefix: str
-    audience_path: str  # The same for all paths that the same users may see.
-    former_members: frozenset[str]  # Users who may see the event although they are no longer members.
-
-
 def normalize_prefix(prefix: str) -> str | None:
     """Strip the trailing slash from a watch prefix, so that "/" becomes "". Returns None if it is invalid."""
     if not prefix.startswith("/") or "//" in prefix or len(prefix) > 1024:
@@ -149,16 +139,15 @@ class WatchHub:
         # The lagging watchers that wait for their turn in `catch_up`. They keep their place between calls.
         self._due_events = FairQueue[Watcher]()
         self._due_revocations = FairQueue[Watcher]()
-        # Spent by `_frames`, refilled when `catch_up` has no backlog. When it runs out, all watchers lag.
+        # Spent by `_deliver`, refilled when `catch_up` has no backlog. When it runs out, all watchers lag.
         self._immediate_budget = _IMMEDIATE_DELIVERIES_MAX
         self.swarm_rate = SwarmEventLimiter(monotonic)
         self._by_prefix: dict[str, set[Watcher]] = {}
         self._by_user: dict[str, set[Watcher]] = {}
         self._closing: set[Sink] = set()  # The sinks of ended streams that may still have unsent data.
         self._unsent_bytes = 0  # An upper bound on the bytes queued in all sinks. `_limit_unsent` recounts.
-        self.ended_stream_counts: dict[str, int] = dict.fromkeys(
-            _HINTS, 0
-        )  # Metric: streams closed by the hub, by reason.
+        # Metric: streams closed by the hub, by reason.
+        self.ended_stream_counts: dict[str, int] = dict.fromkeys(_HINTS, 0)
         # Called after each applied change and each restored snapshot.
         self.on_revision_change: Callable[[], None] = lambda: None
 
@@ -235,14 +224,14 @@ class WatchHub:
 
     def remove(self, watcher: Watcher) -> None:
         """Unsubscribe a watcher without closing its connection. Idempotent."""
-        watcher.has_ended = True
-        if watcher not in self._watchers:
+        if watcher.has_ended:
             return
+        watcher.has_ended = True
         self._watchers.remove(watcher)
         self._synced.discard(watcher)
-        _discard(self._by_user, watcher.user, watcher)
+        _unindex(self._by_user, watcher.user, watcher)
         for prefix in watcher.prefixes:
-            _discard(self._by_prefix, prefix, watcher)
+            _unindex(self._by_prefix, prefix, watcher)
 
     def end_stream(self, watcher: Watcher, reason: CloseReason) -> None:
         """Close a stream with a final `end` event that gives the reason and a hint."""
@@ -333,16 +322,14 @@ class WatchHub:
     def _is_full(self, watcher: Watcher) -> bool:
         return watcher.sink.queued_bytes() > self._settings.watch_queue_bytes_max
 
-    def _write(self, watcher: Watcher, data: bytes) -> bool:
-        """Write to a watcher's sink, and return whether the stream is still open."""
+    def _write(self, watcher: Watcher, data: bytes) -> None:
+        """Write to a watcher's sink. This may close the stream, or other streams."""
         try:
-            if data:
-                watcher.sink.write(data)
+            watcher.sink.write(data)
         except Exception:
             log.exception("closing a stream after a failed write")
             self.end_stream(watcher, "history-lost")
         self._count_unsent(len(data))
-        return not watcher.has_ended
 
     def catch_up(self) -> bool:
         """Do a bounded amount of work for the lagging watchers. Returns whether more work is ready."""
@@ -428,12 +415,23 @@ class WatchHub:
         if self._immediate_budget <= 0:
             for watcher in list(self._synced):
                 self._mark_lagging(watcher, change)
-        for watcher, data in self._frames(change):
+        batch = Batch([change], change.revision)
+        watchers = {
+            watcher
+            for prefix in batch.prefixes
+            if prefix in self._by_prefix
+            for watcher in self._by_prefix[prefix] & self._synced
+        }
+        # This runs while the Raft log is applied, so a change that may be expensive is left to `catch_up`.
+        is_expensive = len(watchers) * len(change.events) > _STEP_WORK_MAX
+        for watcher in watchers:
             if watcher.has_ended:
                 continue
-            if self._is_full(watcher):
+            if is_expensive or self._is_full(watcher):
                 self._mark_lagging(watcher, change)
-            elif self._write(watcher, data):
+            else:
+                # The budget is in writes, not work units.
+                self._immediate_budget -= max(1, self._send(batch, watcher) // _WRITE_WORK)
                 watcher.revision = change.revision
         for event in change.events:
             if event.type == "logins.revoked":
@@ -450,63 +448,8 @@ class WatchHub:
         self._synced.discard(watcher)
         watcher.revision = change.revision - 1
 
-    def _frames(self, change: Change) -> list[tuple[Watcher, bytes]]:
-        """Return (watcher, SSE frame) for each synced watcher that should receive part of a change.
 
-        Charges the work to `_immediate_budget`. This runs while the Raft log is applied, so if the change is
-        too expensive to deliver now, its watchers are marked as lagging and the result is empty.
-        """
-        indexes_by_topic = self._group_by_topic(change)
-
-        # Step 1: find the topics that each watcher may see. A change can have thousands of events, but all
-        # events of a topic have the same audience, so the first event stands for the rest.
-        examples = {topic: change.events[indexes[0]] for topic, indexes in indexes_by_topic.items()}
-        scope = Scope(examples.values(), change.revision)
-        permission_checks = sum(len(self._by_prefix[topic.prefix]) for topic in examples)
-        if permission_checks > _STEP_WORK_MAX:
-            for prefix in {topic.prefix for topic in examples}:
-                for watcher in self._by_prefix[prefix] & self._synced:
-                    self._mark_lagging(watcher, change)
-            return []
-        topics_by_watcher: defaultdict[Watcher, list[_Topic]] = defaultdict(list)
-        for topic, example in examples.items():
-            for watcher in self._by_prefix[topic.prefix] & self._synced:
-                self._immediate_budget -= 1
-                if scope.user_view(self._machine.state, watcher.user).may_see(example, change.revision):
-                    topics_by_watcher[watcher].append(topic)
-
-        # Step 2: encode one frame for all watchers with the same topics.
-        watchers_by_topics: defaultdict[tuple[_Topic, ...], list[Watcher]] = defaultdict(list)
-        for watcher, visible_topics in topics_by_watcher.items():
-            watchers_by_topics[tuple(visible_topics)].append(watcher)
-        encoding_work = sum(len(indexes_by_topic[topic]) for topics in watchers_by_topics for topic in topics)
-        self._immediate_budget -= encoding_work // _WRITE_WORK  # The budget is in writes, not work units.
-        if encoding_work > _STEP_WORK_MAX:
-            for watcher in topics_by_watcher:
-                self._mark_lagging(watcher, change)
-            return []
-        frames: list[tuple[Watcher, bytes]] = []
-        for topics, watchers in watchers_by_topics.items():
-            # An event can be in several of the topics. Send it once, and keep the original order.
-            indexes = sorted({index for topic in topics for index in indexes_by_topic[topic]})
-            data = encode_frame(change.revision, [change.events[index] for index in indexes])
-            frames += [(watcher, data) for watcher in watchers]
-        return frames
-
-    def _group_by_topic(self, change: Change) -> dict[_Topic, list[int]]:
-        """Return the indexes into `change.events` for each topic whose prefix has a subscriber."""
-        indexes_by_topic: defaultdict[_Topic, list[int]] = defaultdict(list)
-        for index, event in enumerate(change.events):
-            for prefix in path_prefixes(event.path):
-                if prefix in self._by_prefix:
-                    topic = _Topic(prefix, audience_path(event.path), event.former_members)
-                    indexes_by_topic[topic].append(index)
-        return indexes_by_topic
-
-
-def _discard(index: dict[str, set[Watcher]], key: str, watcher: Watcher) -> None:
-    watchers = index.get(key)
-    if watchers is not None:
-        watchers.discard(watcher)
-        if not watchers:
-            del index[key]
+def _unindex(index: dict[str, set[Watcher]], key: str, watcher: Watcher) -> None:
+    index[key].remove(watcher)
+    if not index[key]:
+        del index[key]

@@ -123,14 +123,6 @@ class Scope:
         )
 
 
-def audience_path(path: str) -> str:
-    """Return a canonical path with the same audience as `path`. All files and swarms of a group share one."""
-    match path.split("/", 4):
-        case ["", "groups", group, "files", _]:
-            return f"/groups/{group}/files"
-    return path
-
-
 def path_prefixes(path: str) -> Iterator[str]:
     """Yield a path and all its ancestors, for example "/a/b", "/a" and the empty root prefix."""
     while path:
