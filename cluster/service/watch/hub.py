@@ -148,8 +148,6 @@ class WatchHub:
         self._unsent_bytes = 0  # An upper bound on the bytes queued in all sinks. `_limit_unsent` recounts.
         # Metric: streams closed by the hub, by reason.
         self.ended_stream_counts: dict[str, int] = dict.fromkeys(_HINTS, 0)
-        # Called after each applied change and each restored snapshot.
-        self.on_revision_change: Callable[[], None] = lambda: None
 
     def __len__(self) -> int:
         return len(self._watchers)
@@ -166,26 +164,20 @@ class WatchHub:
 
         The state machine calls this right after applying it.
         """
-        if change.events:
-            try:
-                if events := tuple(filter(self.swarm_rate.admits, change.events)):
-                    change = Change(change.revision, events)
-                    self._history.add(change)
-                    if self._watchers:
-                        self._deliver(change)
-            except Exception:  # An exception such as MemoryError would otherwise stop the node.
-                log.exception(
-                    "the events of revision %s could not be delivered; closing all streams", change.revision
-                )
-                self._reset_history()
-        self.on_revision_change()
+        try:
+            if events := tuple(filter(self.swarm_rate.admits, change.events)):
+                change = Change(change.revision, events)
+                self._history.add(change)
+                if self._watchers:
+                    self._deliver(change)
+        except Exception:  # An exception such as MemoryError would otherwise stop the node.
+            log.exception(
+                "the events of revision %s could not be delivered; closing all streams", change.revision
+            )
+            self.reset_history()
 
-    def on_snapshot_restored(self) -> None:
-        """Close all streams after a snapshot has replaced the state, because the skipped events are unknown."""
-        self._reset_history()
-        self.on_revision_change()
-
-    def _reset_history(self) -> None:
+    def reset_history(self) -> None:
+        """Forget all events and close all streams, because some events are unknown, as after loading a snapshot."""
         self._history = WatchHistory(self._settings, self._machine.revision)
         self.end_all_streams("history-lost")
 
