@@ -28,7 +28,6 @@ _THRESHOLDS: Final = {
     "NAMED_SWARMS_MAX": (1, 16),
     "_SMALL_SWARM_SIZE": (0, 0, 1, 2),
     "_QUEUES": (1, 3),
-    "_CHUNK_ROWS": (1, 3),
 }
 
 

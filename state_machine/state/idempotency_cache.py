@@ -17,9 +17,8 @@ and `floor_ms` is the one for all callers.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Container, Iterable, Iterator
+from collections.abc import Container, Iterator
 from itertools import chain
-from operator import attrgetter
 from typing import Final
 from zlib import crc32
 
@@ -35,7 +34,6 @@ from .undo_log import UndoLog
 HASH_BYTES: Final = 32
 _ID_BYTES: Final = 16
 _ID_TIME_BYTES: Final = 6  # The timestamp at the start of a UUIDv7 (RFC 9562, section 5.7).
-_CHUNK_ROWS: Final = 512
 _QUEUES: Final = 64
 _ROW_BYTES: Final = 256  # The memory overhead of an entry, in addition to its two byte strings.
 
@@ -80,45 +78,6 @@ def request_key(caller: str, request_id: str) -> bytes:
     return bytes.fromhex(request_id.replace("-", "")) + caller.encode()
 
 
-class _Queue(msgspec.Struct):
-    """A FIFO queue of requests: first `oldest`, then the chunks of `middle`, then `newest`.
-
-    `newest` moves to `middle` when it is full, and `oldest` is refilled with a copy of the first chunk. The
-    chunks in `middle` therefore never change, and a copy of the queue for a snapshot can share them.
-    """
-
-    oldest: deque[CachedOutcome]
-    middle: deque[list[CachedOutcome]]
-    newest: list[CachedOutcome]
-    memory_bytes: int = 0
-
-    def __iter__(self) -> Iterator[CachedOutcome]:
-        return chain(self.oldest, *self.middle, self.newest)
-
-    def copy(self) -> _Queue:
-        return _Queue(self.oldest.copy(), self.middle.copy(), self.newest.copy(), self.memory_bytes)
-
-    def append(self, request: CachedOutcome) -> None:
-        self.newest.append(request)
-        self.memory_bytes += request.memory_bytes
-        if len(self.newest) == _CHUNK_ROWS:
-            self._end_chunk()
-
-    def pop_oldest(self) -> CachedOutcome:
-        """Remove and return the oldest request. The queue must not be empty."""
-        if not self.oldest:
-            if not self.middle:
-                self._end_chunk()
-            self.oldest = deque(self.middle.popleft())
-        request = self.oldest.popleft()
-        self.memory_bytes -= request.memory_bytes
-        return request
-
-    def _end_chunk(self) -> None:
-        self.middle.append(self.newest)
-        self.newest = []
-
-
 class IdempotencyCache:
     """The cached outcomes by request key, and the eviction watermarks."""
 
@@ -128,9 +87,13 @@ class IdempotencyCache:
         self.watermarks = Table(int, undo, shards=64)
         # The global watermark, which covers the callers that `prune` has removed from `watermarks`.
         self.floor_ms = 0
-        self.cached_bytes = 0
         self._by_key: dict[bytes, CachedOutcome] = {}
-        self._queues = [_Queue(deque(), deque(), []) for _ in range(_QUEUES)]
+        self._queues = [deque[CachedOutcome]() for _ in range(_QUEUES)]
+        self._queue_bytes = [0] * _QUEUES
+
+    @property
+    def cached_bytes(self) -> int:
+        return sum(self._queue_bytes)
 
     def __len__(self) -> int:
         return len(self._by_key)
@@ -160,7 +123,7 @@ class IdempotencyCache:
         assert request.key not in self._by_key, "a request is cached only once"
         self._by_key[request.key] = request
         self._queues[request.queue].append(request)
-        self.cached_bytes += request.memory_bytes
+        self._queue_bytes[request.queue] += request.memory_bytes
 
     def prune(self, before_ms: int, partitions: Container[int]) -> None:
         """Merge the watermarks of inactive callers into the global watermark.
@@ -179,30 +142,12 @@ class IdempotencyCache:
             self.watermarks.drop(caller)
             self.floor_ms = max(self.floor_ms, watermark_ms)
 
-    def freeze(self) -> list[Iterable[CachedOutcome]]:
-        """Return a snapshot of the queues. It shares the full chunks."""
-        return [queue.copy() for queue in self._queues]
-
-    def free_rows(self, rows_max: int) -> bool:
-        """Free some requests of a state that is no longer used. Return False once there are none.
-
-        Each request is referenced by `_by_key` and by a queue. A call frees up to `rows_max` entries of the
-        former, and one chunk of the latter. The two no longer match afterwards, so the cache is unusable.
-        """
-        for _ in range(min(rows_max, len(self._by_key))):
-            self._by_key.popitem()
-        if self._queues and self._queues[-1].middle:
-            self._queues[-1].middle.pop()
-        elif self._queues:
-            self._queues.pop()
-        return bool(self._by_key or self._queues)
-
     def _evict_oldest(self) -> None:
         """Evict the oldest request of the largest queue, and raise its caller's watermark."""
-        # Of equally large queues, `max` picks the first, so all nodes evict the same request.
-        request = max(self._queues, key=attrgetter("memory_bytes")).pop_oldest()
+        # Of equally large queues, `index` finds the first, so all nodes evict the same request.
+        request = self._queues[self._queue_bytes.index(max(self._queue_bytes))].popleft()
         del self._by_key[request.key]
-        self.cached_bytes -= request.memory_bytes
+        self._queue_bytes[request.queue] -= request.memory_bytes
         forgotten_ms = self.watermarks.get(request.caller)
         if forgotten_ms is None or request.created_ms > forgotten_ms:
             self.watermarks.put(request.caller, request.created_ms)
