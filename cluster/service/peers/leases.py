@@ -71,24 +71,21 @@ class LeaseTimer:
     def __init__(self, lease_seconds: float) -> None:
         self._lease_seconds = lease_seconds
         self.elections = 0  # How often this node has become the leader.
-        # Maps each shard to the value of `elections` at its last scan, and to its observations by peer id.
-        self._seen: dict[int, tuple[int, dict[str, _Observation]]] = {}
+        self._seen: dict[int, dict[str, _Observation]] = {}  # By shard and peer id.
 
     def __len__(self) -> int:
-        return sum(len(seen) for election, seen in self._seen.values() if election == self.elections)
+        return sum(map(len, self._seen.values()))
 
     def restart(self) -> None:
         """Restart all timers. Called when this node becomes the leader."""
         self.elections += 1
+        self._seen.clear()
 
     def observe(
         self, counters: Iterable[tuple[str, int]], now: float, part: int = 0
     ) -> list[tuple[str, int]]:
         """Record all (peer id, counter) pairs of a shard, and return the pairs whose lease has timed out."""
-        # Observations from an earlier time as the leader are discarded, which restarts their timers.
-        election, previous = self._seen.get(part, (0, {}))
-        if election != self.elections:
-            previous = {}
+        previous = self._seen.get(part, {})
         current: dict[str, _Observation] = {}
         expired: list[tuple[str, int]] = []
         cutoff = now - self._lease_seconds
@@ -100,7 +97,7 @@ class LeaseTimer:
                 current[peer_id] = known
                 if known.since <= cutoff:
                     expired.append((peer_id, counter))
-        self._seen[part] = (self.elections, current)
+        self._seen[part] = current
         return expired
 
 

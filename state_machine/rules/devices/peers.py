@@ -15,7 +15,6 @@ and its clones are removed: the peers whose home directory was copied from this 
 from __future__ import annotations
 
 from itertools import chain, count
-from typing import Any
 
 from msgspec.structs import replace
 
@@ -189,23 +188,16 @@ def _is_evictable(state: State, peer_id: str) -> bool:
 
 
 @rule
-def renew_peers(state: State, command: RenewPeers, draft: Draft) -> Any:
-    """Renew leases. Return the ids of the peers without a lease, which must send a full announcement."""
-    without_lease = []
+def renew_peers(state: State, command: RenewPeers, draft: Draft) -> None:
+    """Renew the leases that have not ended. Only an announcement begins a lease."""
     for peer_id in command.peer_ids:
-        if state.leases.get(peer_id) is None:
-            without_lease.append(peer_id)
-        else:
+        if peer_id in state.leases:
             state.leases.put(peer_id, draft.revision)
-    return tuple(without_lease)
 
 
 @rule
-def expire_peers(state: State, command: ExpirePeers, draft: Draft) -> Any:
-    """End the leases that were not renewed in the meantime. Return the ids of their peers."""
-    expired = []
+def expire_peers(state: State, command: ExpirePeers, draft: Draft) -> None:
+    """End the leases that were not renewed in the meantime."""
     for peer_id, counter in command.peers:
         if state.leases.get(peer_id) == counter:
             end_lease(state, peer_id, command.at_ms)
-            expired.append(peer_id)
-    return tuple(expired)
