@@ -14,7 +14,6 @@ from cluster.api.logins import LoginClaims
 from cluster.service.problems import ProblemError
 from cluster.service.request import Request
 from cluster.service.service import Service
-from state_machine.copies import CopyCounter
 from state_machine.errors import create_or_join_hint
 from state_machine.rules.permissions import require_admin
 from state_machine.rules.tracker_owners import is_uninvited
@@ -88,22 +87,6 @@ def check_access_key(request: Request) -> None:
     peer_id = request.params.get("peer_id")
     if peer_id not in (None, request.login.peer_id):
         raise peer_not_bound_error(request.params["peer_id"])
-
-
-def require_replica(service: Service, request: Request) -> CopyCounter:
-    """Return the group's `CopyCounter`.
-
-    Raises `ProblemError` unless the peer in the path is an active replica.
-    """
-    copy_counter = service.copy_counter(request.group)
-    if not copy_counter.is_active_replica(request.params["peer_id"]):
-        raise ProblemError(
-            kinds.DENIED,
-            f"This device is not an active replica of {request.group!r}.",
-            field="peer_id",
-            hint=f"List the replicas: {command_line('replica list', request.group)}",
-        )
-    return copy_counter
 
 
 def may_use_relay(service: Service, login: LoginClaims) -> bool:

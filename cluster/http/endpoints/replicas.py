@@ -14,7 +14,6 @@ from msgspec.structs import asdict
 from cluster.api import types as t
 from cluster.http.handlers import execute_command, handler
 from cluster.http.pagination import paginate
-from cluster.service.access import require_replica
 from cluster.service.replica_counts import ACCESSES_PER_ROW, file_histories
 from cluster.service.request import Request
 from cluster.service.service import Service
@@ -109,7 +108,8 @@ async def list_assignments(
     service: Service, request: Request, args: t.ListAssignments
 ) -> t.AssignmentsResponse:
     """Return a replica's assignments for the requested files, stopping early at the work limit."""
-    copy_counter, state, group = require_replica(service, request), service.state, args.group
+    copy_counter, state, group = service.copy_counter(args.group), service.state, args.group
+    copy_counter.require_active_replica(args.peer_id)
     service.row_rate.admit(request)
     assignments = []
     answered = versions = rows = 0
@@ -136,7 +136,8 @@ async def list_assignments(
 @handler
 async def change_claims(service: Service, request: Request, args: c.ChangeClaims) -> t.ClaimsResponse:
     """Propose a replica's claims and releases. The state machine decides which are granted."""
-    require_replica(service, request)  # Reject other peers before they cause a Raft log entry.
+    # Reject other peers before they cause a Raft log entry.
+    service.copy_counter(args.group).require_active_replica(args.peer_id)
     response: t.ClaimsResponse = await execute_command(service, request, args)
     return response
 

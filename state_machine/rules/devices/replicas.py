@@ -115,8 +115,7 @@ def change_claims(state: State, command: ChangeClaims, draft: Draft) -> Any:
         group, peer_id, replace(replica, is_full=command.is_full, is_stopped=command.is_stopped)
     )
     copy_counter = CopyCounter(state, group, command.at_ms, command.stale_after_ms)
-    if not copy_counter.is_active_replica(peer_id):
-        raise RuleError(Error.REPLICA_INACTIVE, group=group)
+    copy_counter.require_active_replica(peer_id)
     if replica.is_stopped != command.is_stopped:
         emit_replicas_changed(draft, group)
     key = replica_key(group, peer_id)
