@@ -44,10 +44,8 @@ Outcome = Applied | RuleRejection
 class DropReason(StrEnum):
     """Why an item of an announcement was not accepted."""
 
-    INVALID_ADDRESSES = auto()
     NOT_A_MEMBER = auto()
     VERSION_NOT_LISTED = auto()
-    TOO_MANY_FACTS = auto()
     FILE_QUOTA = auto()
     PEER_QUOTA = auto()
     USER_QUOTA = auto()
@@ -55,10 +53,8 @@ class DropReason(StrEnum):
 
 
 DROP_MESSAGES: Final[dict[str, str]] = {
-    DropReason.INVALID_ADDRESSES: "too many addresses, or one that is too long",
     DropReason.NOT_A_MEMBER: "not a member of the group",
     DropReason.VERSION_NOT_LISTED: "the group no longer lists this version under this name",
-    DropReason.TOO_MANY_FACTS: "too many items in one announcement",
     DropReason.FILE_QUOTA: "too many devices hold versions of this file; remove old versions",
     DropReason.PEER_QUOTA: "the peer is in too many swarms",
     DropReason.USER_QUOTA: "this user's devices are in too many swarms; remove an unused device",
@@ -67,7 +63,7 @@ DROP_MESSAGES: Final[dict[str, str]] = {
 
 
 class DroppedUpdate(msgspec.Struct, frozen=True, array_like=True):
-    """An item of an announcement that was not accepted. The names are "" if `reason` concerns the addresses."""
+    """An item of an announcement that was not accepted."""
 
     group: str
     name: str

@@ -2,7 +2,8 @@
 
 `plan_announcement` is read-only, and returns the response and the changes. `announce_peers` applies the
 changes. A node also calls `plan_announcement` before it proposes a command, because an announcement without
-changes needs no log entry. Most of the logic enforces the quotas on swarm entries.
+changes needs no log entry. Most of the logic enforces the quotas on swarm entries. The node that proposes an
+announcement has already validated its addresses and limited its size.
 
 Each `SwarmUpdate` of an announcement adds, changes or removes a swarm entry. A full announcement is a
 complete list rather than a delta, and `Peer.has_full_announcement` is reset with each new lease. A *hidden*
@@ -63,8 +64,7 @@ def plan_announcement(state: State, announcement: Announcement) -> tuple[Announc
         plan.ends_lease = has_lease
         return AnnounceResult(known=True, needs_full_announcement=False), plan
 
-    dropped: list[DroppedUpdate] = []
-    addresses = _valid_addresses(announcement, dropped) or peer.addresses
+    addresses = announcement.addresses or peer.addresses
     plan.has_returned = not has_lease or addresses != peer.addresses
     # The trackers know the peer's full list if this announcement is one, or is the last part of a split one
     # (`ends_full_announcement`). An earlier full list stays valid only as long as the lease under which it was sent.
@@ -80,6 +80,7 @@ def plan_announcement(state: State, announcement: Announcement) -> tuple[Announc
     changed = replace(peer, addresses=addresses, has_full_announcement=has_full_list, machine=machine)
     if changed != peer:
         plan.peer = changed
+    dropped: list[DroppedUpdate] = []
     _plan_swarm_entries(state, plan, announcement, dropped)
     return AnnounceResult(known=True, needs_full_announcement=not has_full_list, dropped=tuple(dropped)), plan
 
@@ -88,16 +89,6 @@ def _must_wait(state: State, announcement: Announcement, fact: SwarmUpdate) -> b
     """Return whether the user has rejoined a group before the peer's tombstoned entries there were swept."""
     is_tombstoned = state.is_tombstoned(fact.group, announcement.peer_id)
     return is_tombstoned and state.members.get(fact.group, announcement.user) is not None
-
-
-def _valid_addresses(announcement: Announcement, dropped: list[DroppedUpdate]) -> tuple[str, ...]:
-    """Return the announced addresses, or none if they are invalid."""
-    addresses = announcement.addresses
-    has_invalid_length = any(not 0 < len(address) <= limits.ADDRESS_CHARS_MAX for address in addresses)
-    if len(addresses) > limits.ADDRESSES_PER_PEER_MAX or has_invalid_length:
-        dropped.append(DroppedUpdate(group="", name="", manifest_id="", reason=DropReason.INVALID_ADDRESSES))
-        return ()
-    return addresses
 
 
 def _plan_swarm_entries(
@@ -152,10 +143,10 @@ def _announced_swarm_entries(
     given_up: dict[str, None] = {}
     added = 0  # The accepted new entries, which the counts in the state do not include yet.
     budget = WorkBudget(limits.ROWS_SCANNED_PER_COMMAND_MAX)
-    for index, fact in enumerate(announcement.updates):
+    for fact in announcement.updates:
         key = swarm_key(fact.group, fact.name, fact.manifest_id)
         is_new = not fact.gone and key not in joined and announced.get(key) is None
-        reason = _item_drop_reason(state, announcement.user, fact, index)
+        reason = _item_drop_reason(state, announcement.user, fact)
         if reason is None and state.is_tombstoned(fact.group, announcement.peer_id):
             continue  # The sweep must remove the old entries first; see `_must_wait`.
         if reason is None and is_new:
@@ -179,10 +170,8 @@ def _announced_swarm_entries(
     return announced | given_up
 
 
-def _item_drop_reason(state: State, user: str, fact: SwarmUpdate, index: int) -> DropReason | None:
-    """Return why the item at `index` of an announcement is invalid, or None."""
-    if index >= limits.UPDATES_PER_ANNOUNCE_MAX:
-        return DropReason.TOO_MANY_FACTS
+def _item_drop_reason(state: State, user: str, fact: SwarmUpdate) -> DropReason | None:
+    """Return why an item of an announcement is invalid, or None."""
     if state.members.get(fact.group, user) is None:
         return DropReason.NOT_A_MEMBER
     if state.newest_version_with_manifest(fact.group, fact.name, fact.manifest_id) is None:

@@ -294,6 +294,13 @@ async def test_an_announcement_with_thousands_of_facts_is_accepted(trackers: Tra
         assert not reply.json["needs_full_announcement"]
     swarm = await trackers.call("GET", f"{GROUPS}/boats/files/hull/swarm", login=trackers.anna)
     assert [peer["complete"] for peer in swarm.json["peers"]] == [True]
+    url = "http://127.0.0.1:1"
+    for addresses in (
+        [url] * (limits.ADDRESSES_PER_PEER_MAX + 1),
+        [url + "0" * limits.ADDRESS_CHARS_MAX],
+        [""],
+    ):
+        assert (await trackers.announce(peer, trackers.anna, addresses=addresses)).status == 400
     too_many = [fact] * (limits.UPDATES_PER_ANNOUNCE_MAX + 1)
     reply = await trackers.announce(peer, trackers.anna, updates=too_many)
     assert (reply.status, reply.json["field"]) == (400, "updates")
