@@ -62,13 +62,13 @@ DROP_MESSAGES: Final[dict[str, str]] = {
 }
 
 
-class DroppedUpdate(msgspec.Struct, frozen=True, array_like=True):
+class DroppedUpdate(msgspec.Struct, frozen=True):
     """An item of an announcement that was not accepted."""
 
     group: str
     name: str
     manifest_id: str
-    reason: DropReason
+    reason: str  # A `DropReason`. Clients must accept the reasons of later releases too.
 
 
 class AnnounceResult(msgspec.Struct, frozen=True, array_like=True):

@@ -74,7 +74,7 @@ def plan_announcement(state: State, announcement: Announcement) -> tuple[Announc
         or (peer.has_full_announcement and has_lease)
     )
     # Items that must wait for a sweep are not lost, because the peer is asked for a full announcement again.
-    if has_full_list and any(_must_wait(state, announcement, fact) for fact in announcement.updates):
+    if has_full_list and any(must_wait(state, announcement, fact.group) for fact in announcement.updates):
         has_full_list = False
     machine = announcement.machine or peer.machine
     changed = replace(peer, addresses=addresses, has_full_announcement=has_full_list, machine=machine)
@@ -85,10 +85,10 @@ def plan_announcement(state: State, announcement: Announcement) -> tuple[Announc
     return AnnounceResult(known=True, needs_full_announcement=not has_full_list, dropped=tuple(dropped)), plan
 
 
-def _must_wait(state: State, announcement: Announcement, fact: SwarmUpdate) -> bool:
+def must_wait(state: State, announcement: Announcement, group: str) -> bool:
     """Return whether the user has rejoined a group before the peer's tombstoned entries there were swept."""
-    is_tombstoned = state.is_tombstoned(fact.group, announcement.peer_id)
-    return is_tombstoned and state.members.get(fact.group, announcement.user) is not None
+    is_tombstoned = state.is_tombstoned(group, announcement.peer_id)
+    return is_tombstoned and state.members.get(group, announcement.user) is not None
 
 
 def _plan_swarm_entries(
@@ -148,7 +148,7 @@ def _announced_swarm_entries(
         is_new = not fact.gone and key not in joined and announced.get(key) is None
         reason = _item_drop_reason(state, announcement.user, fact)
         if reason is None and state.is_tombstoned(fact.group, announcement.peer_id):
-            continue  # The sweep must remove the old entries first; see `_must_wait`.
+            continue  # The sweep must remove the old entries first; see `must_wait`.
         if reason is None and is_new:
             reason = _quota_drop_reason(state, announcement, fact, key, added, budget)
             if reason is not None and (old_key := _swarm_to_leave(state, announcement, fact)) is not None:
