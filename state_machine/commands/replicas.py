@@ -7,7 +7,7 @@ from typing import Annotated
 from msgspec import Meta
 
 from state_machine import limits
-from state_machine.schema.fields import FileName, InRequest, Number, PeerId, Version, matching
+from state_machine.schema.fields import FileName, InRequest, Number, PeerId, Revision, Version, matching
 from state_machine.schema.operations import ApiResponse, Done, Operation, Route
 from state_machine.schema.sync_reports import SyncReport
 from state_machine.schema.timestamps import Milliseconds
@@ -97,14 +97,34 @@ class ChangeClaims(Command, Operation[ClaimsResponse], tag="replica.claims"):
     is_stopped: bool = False
 
 
-class PutSyncReport(Command, tag="sync_report.put"):
-    """Store the sync status of one of the actor's peers.
+class SyncReportResponse(ApiResponse):
+    """If `accepted` is false, send the report again with this response's `revision` as `after_revision`."""
 
-    A `report` of None means that the peer has stopped syncing.
+    accepted: bool
+
+
+@Route(
+    "PUT",
+    "/v1/groups/{group}/sync-reports/{peer_id}",
+    role="member",
+    own_peer=True,
+    allows_keys=True,
+    retry="safe",
+    counts_as_change=True,
+    body_bytes_max=64 << 10,
+)
+class PutSyncReport(Command, Operation[SyncReportResponse], tag="sync_report.put"):
+    """Report a device's sync status for a group.
+
+    A null `report` means that the device no longer syncs the group. `after_revision` makes the request a
+    compare-and-set: it is not accepted if another report of this peer was stored after that revision, so a
+    delayed request cannot overwrite a newer report. `is_repeated` promises that no earlier request is in flight,
+    so an unchanged report does not have to be written.
     """
 
     group: str
-    peer_id: str
+    peer_id: Annotated[str, InRequest(PeerId)]
     report: SyncReport | None
-    after_revision: int  # The report is ignored if the stored report was written after this revision.
-    actor: str
+    after_revision: Revision
+    actor: str = ""
+    is_repeated: bool = False

@@ -1,9 +1,6 @@
 """The sync status that a device reports to the trackers for one group.
 
-Log entries and snapshots contain these types, so new fields must be appended with a default.
-
-The status of a file comes from the first of these that covers it: a note, a span, or `others`. A file id is
-the revision of the file's first version.
+Requests, log entries and snapshots all contain these types, so a new field needs a default.
 """
 
 from __future__ import annotations
@@ -13,36 +10,41 @@ from typing import Literal
 
 from msgspec import Struct
 
+from .fields import Revision
+
 # "unwanted" means that the device does not sync the file.
 SyncStatus = Literal["done", "fetching", "failed", "unwanted"]
 
 
-class SyncNote(Struct, frozen=True, array_like=True, gc=False):
+class SyncNote(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, gc=False):
     """The sync status of one file."""
 
     name: str
     sync_status: SyncStatus
-    reason: str  # A reason to show to users, such as an error message.
+    reason: str = ""  # A reason to show to users, such as an error message.
 
 
-class SyncSpan(Struct, frozen=True, array_like=True, gc=False):
-    """The sync status of all files in an inclusive range of file ids. A note overrides it."""
+class SyncSpan(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, gc=False):
+    """The sync status of all files in an inclusive range of `file_id`. A note overrides it."""
 
-    first_file_id: int
-    last_file_id: int
+    first_file_id: Revision
+    last_file_id: Revision
     sync_status: SyncStatus
 
 
-class SyncReport(Struct, frozen=True, array_like=True, gc=False):
-    """A device's sync status for the files that its group had at `seen_revision`."""
+class SyncReport(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, gc=False):
+    """A device's sync status for the files that its group had at `seen_revision`.
 
-    seen_revision: int
+    The status of a file comes from its entry in `notes`, or else from `spans`, or else from `others` and
+    `reason`. In `others`, `unwanted` does not apply to files that the peer has announced. With `has_patterns`,
+    the device may sync only part of a folder.
+    """
+
+    seen_revision: Revision
     notes: tuple[SyncNote, ...] = ()
-    # The status of the files that no note or span covers. With "unwanted", a file that the device has still
-    # counts as done.
     others: SyncStatus = "done"
-    reason: str = ""  # The reason for `others`.
-    has_patterns: bool = False  # The device filters by path, so it may sync only part of a folder.
+    reason: str = ""
+    has_patterns: bool = False
     spans: tuple[SyncSpan, ...] = ()
 
 

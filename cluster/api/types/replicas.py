@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Literal
+from typing import Annotated
 
 from msgspec import Meta, field
 
 from state_machine import limits
 from state_machine.commands import ClaimsResponse as ClaimsResponse
-from state_machine.schema.fields import FileName, Message, OptionalVersion, PeerId, Revision
-from state_machine.schema.operations import ApiResponse, Body, Operation, Page, Route
+from state_machine.commands import SyncReportResponse as SyncReportResponse
+from state_machine.schema.fields import FileName, OptionalVersion, PeerId
+from state_machine.schema.operations import ApiResponse, Operation, Page, Route
 from state_machine.schema.views import (
     AssignmentView,
     CopyCount,
@@ -130,78 +131,6 @@ class ListAssignments(Operation[AssignmentsResponse]):
     group: str
     peer_id: PeerId
     names: Annotated[list[FileName], Meta(max_length=limits.CLAIMS_PER_REQUEST_MAX)]
-
-
-# --- sync status --------------------------------------------------------------------------------
-
-# "unwanted" means that the device's options exclude the file.
-SYNC_STATUS = Literal["done", "fetching", "failed", "unwanted"]
-
-
-# `SyncNote`, `SyncSpan` and `SyncReport` are the JSON forms of the compact structs with the same names in
-# `state_machine.schema.sync_reports`. A new field must be added to both.
-class SyncNote(Body, kw_only=True):
-    """The sync status of one file. `reason` explains that status."""
-
-    name: FileName
-    sync_status: SYNC_STATUS
-    reason: Message = ""
-
-
-class SyncSpan(Body, kw_only=True):
-    """The sync status of all files in a range of `file_id`, except the files that have a note."""
-
-    first_file_id: Revision
-    last_file_id: Revision
-    sync_status: SYNC_STATUS
-
-
-class SyncReport(Body, kw_only=True):
-    """A device's sync status for the files that its group had at `seen_revision`.
-
-    The status of a file comes from its entry in `notes`, or else from `spans`, or else from `others` and
-    `reason`. In `others`, `unwanted` does not apply to files that the peer has announced. With `has_patterns`,
-    the device may sync only part of a folder.
-    """
-
-    seen_revision: Revision
-    notes: Annotated[list[SyncNote], Meta(max_length=limits.SYNC_NOTES_MAX)] = []
-    others: SYNC_STATUS = "done"
-    reason: Message = ""
-    has_patterns: bool = False
-    spans: Annotated[list[SyncSpan], Meta(max_length=limits.SYNC_SPANS_MAX)] = []
-
-
-class SyncReportResponse(ApiResponse):
-    """If `accepted` is false, send the report again with this response's `revision` as `after_revision`."""
-
-    accepted: bool
-
-
-@Route(
-    "PUT",
-    "/v1/groups/{group}/sync-reports/{peer_id}",
-    role="member",
-    own_peer=True,
-    allows_keys=True,
-    retry="safe",
-    counts_as_change=True,
-    body_bytes_max=64 << 10,
-)
-class PutSyncReport(Operation[SyncReportResponse]):
-    """Report a device's sync status for a group.
-
-    A null `report` means that the device no longer syncs the group. `after_revision` makes the request a
-    compare-and-set: it is not accepted if another report of this peer was stored after that revision, so a
-    delayed request cannot overwrite a newer report. `is_repeated` promises that no earlier request is in flight,
-    so an unchanged report does not have to be written.
-    """
-
-    group: str
-    peer_id: PeerId
-    report: SyncReport | None
-    after_revision: Revision
-    is_repeated: bool = False
 
 
 @Route("GET", "/v1/groups/{group}/files/{name}/rollout", role="member", allows_keys=True)

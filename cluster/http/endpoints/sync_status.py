@@ -1,12 +1,6 @@
-"""HTTP handlers for sync status: devices report how far they have synced, and members query a rollout.
-
-The dispatcher has already enforced the access checks that the routes declare. A report is not accepted if the stored
-one is newer than its `after_revision`.
-"""
+"""HTTP handlers for sync status: devices report how far they have synced, and members query a rollout."""
 
 from __future__ import annotations
-
-import msgspec
 
 from cluster.api import types as t
 from cluster.http.handlers import handler
@@ -16,24 +10,16 @@ from cluster.service.service import Service
 from state_machine import commands as c
 from state_machine import rollout
 from state_machine.rules.content.files import find_version
-from state_machine.schema.sync_reports import SyncReport
 
 
 @handler
-async def put_sync_report(service: Service, request: Request, args: t.PutSyncReport) -> t.SyncReportResponse:
-    """Store a device's sync status for a group.
-
-    A repeated, unchanged report is not written to the Raft log.
-    """
-    peer_id = args.peer_id
-    report = msgspec.convert(args.report, SyncReport | None, from_attributes=True)
-    stored = service.state.sync_reports.get(args.group, peer_id)
-    stored_report = stored.report if stored else None
+async def put_sync_report(service: Service, request: Request, args: c.PutSyncReport) -> t.SyncReportResponse:
+    """Store a device's sync status for a group. A repeated, unchanged report is not written to the Raft log."""
+    stored = service.state.sync_reports.get(args.group, args.peer_id)
     # `is_repeated` promises that no earlier report is in flight, which could still overwrite the stored one.
-    if args.is_repeated and report == stored_report:
+    if args.is_repeated and args.report == (stored.report if stored else None):
         return t.SyncReportResponse(accepted=True)
-    command = c.PutSyncReport(args.group, peer_id, report, args.after_revision, request.user)
-    outcome = await service.write_for(request, command)
+    outcome = await service.write_for(request, args)
     return t.SyncReportResponse(accepted=outcome.value, revision=outcome.revision)
 
 

@@ -42,7 +42,7 @@ from peer.home.saved_setting import SavedSetting
 from peer.home.state_db import StateDatabase
 from peer.settings import Timings
 from state_machine import limits
-from state_machine.schema.sync_reports import notes_bytes
+from state_machine.schema.sync_reports import SyncNote, SyncReport, SyncSpan, SyncStatus, notes_bytes
 from trimaran.formatting import printable
 
 log = logging.getLogger("trimaran.peer.sync")
@@ -64,7 +64,7 @@ class ShareStatus(NamedTuple):
     shared_at: str  # When the head was published. Newer shares have priority in a report.
     version: int
     # "done", "fetching", "failed", or "unwanted" if this device does not sync the share.
-    sync_status: t.SYNC_STATUS
+    sync_status: SyncStatus
     reason: str = ""  # The reason for the status, or "". Other members of the group can read it.
     file_id: int = 0  # The share's id, which spans refer to.
     shared_by: str = ""  # The member who published the head.
@@ -73,7 +73,7 @@ class ShareStatus(NamedTuple):
     modified_revision: int = 0
 
     @classmethod
-    def from_file(cls, head: t.FileView, sync_status: t.SYNC_STATUS, reason: str) -> ShareStatus:
+    def from_file(cls, head: t.FileView, sync_status: SyncStatus, reason: str) -> ShareStatus:
         return cls(
             head.shared_at,
             head.version,
@@ -93,14 +93,14 @@ class GroupSyncStatus(Struct, frozen=True):
     has_patterns: bool = False  # Include or exclude patterns apply, so a partial folder may count as held.
     failure: str = ""  # Why no share can be synced, or "". If it is set, every share is reported as failed.
 
-    def report(self) -> t.SyncReport:
+    def report(self) -> SyncReport:
         """Encode the status as a report that is within the trackers' size limits.
 
         Notes go to the newest shares that are fetching or failed, and then to the newest unwanted shares.
         Spans and `others` cover the remaining shares.
         """
         if self.failure:
-            return t.SyncReport(seen_revision=self.seen_revision, others="failed", reason=_line(self.failure))
+            return SyncReport(seen_revision=self.seen_revision, others="failed", reason=_line(self.failure))
         behind = [name for name, file in self.files.items() if file.sync_status in ("fetching", "failed")]
         unwanted = [name for name, file in self.files.items() if file.sync_status == "unwanted"]
         names = self._newest(behind, limits.SYNC_NOTES_MAX)
@@ -122,16 +122,16 @@ class GroupSyncStatus(Struct, frozen=True):
             if notes_bytes(with_reason.items()) <= limits.SYNC_NOTES_BYTES_MAX:
                 reasons = with_reason
         notes = [
-            t.SyncNote(name=name, sync_status=self.files[name].sync_status, reason=reasons[name])
+            SyncNote(name=name, sync_status=self.files[name].sync_status, reason=reasons[name])
             for name in sorted(names)
         ]
-        return t.SyncReport(
+        return SyncReport(
             seen_revision=self.seen_revision,
-            notes=notes,
+            notes=tuple(notes),
             others=others,
             reason="too many files to report this one" if others == "fetching" else "",
             has_patterns=self.has_patterns,
-            spans=spans,
+            spans=tuple(spans),
         )
 
     def _newest(self, names: Iterable[str], count: int) -> list[str]:
@@ -163,7 +163,7 @@ class GroupSyncStatus(Struct, frozen=True):
         return needs_newer_revision or self.has_patterns != sent.has_patterns
 
 
-def _spans(files: list[ShareStatus]) -> tuple[list[t.SyncSpan], t.SYNC_STATUS]:
+def _spans(files: list[ShareStatus]) -> tuple[list[SyncSpan], SyncStatus]:
     """Compress the status of `files` into at most `SYNC_SPANS_MAX` spans. Return the spans and `others`.
 
     `others` is the status of the shares outside the spans. The first encoding that fits is used:
@@ -175,13 +175,13 @@ def _spans(files: list[ShareStatus]) -> tuple[list[t.SyncSpan], t.SYNC_STATUS]:
     - "fetching", with as many of the other spans as fit. This loses information, but never reports a share as
       done when it is not.
     """
-    by_id: dict[int, t.SYNC_STATUS] = {file.file_id: file.sync_status for file in files}
+    by_id: dict[int, SyncStatus] = {file.file_id: file.sync_status for file in files}
     # Run-length encode the statuses in order of id. A span may also cover the id of a share that has a note,
     # which is harmless because the note takes precedence.
-    spans: list[t.SyncSpan] = []
+    spans: list[SyncSpan] = []
     for sync_status, run in groupby(sorted(by_id), key=by_id.__getitem__):
         ids = list(run)
-        spans.append(t.SyncSpan(first_file_id=ids[0], last_file_id=ids[-1], sync_status=sync_status))
+        spans.append(SyncSpan(first_file_id=ids[0], last_file_id=ids[-1], sync_status=sync_status))
     not_done = [span for span in spans if span.sync_status != "done"]
     if len(not_done) <= limits.SYNC_SPANS_MAX:
         return not_done, "done"
@@ -364,7 +364,7 @@ class Reporter:
         for _ in range(2):
             after_revision = max(row.revision, findings.seen_revision if findings else 0)
             response = await self._client.put_sync_report(
-                group, self._peer_id, report, after_revision, is_repeated
+                group, self._peer_id, report, after_revision, is_repeated=is_repeated
             )
             row.revision = response.revision
             if response.accepted:

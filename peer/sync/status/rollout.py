@@ -21,6 +21,7 @@ from peer.sync.status.reporter import GroupSyncStatus, Reporter, ShareStatus
 from peer.sync.top_level.discovery import TopLevel
 from peer.tracker.agent import TrackerAgent
 from peer.tracker.group_view import GroupView
+from state_machine.schema.sync_reports import SyncStatus
 from trimaran.reports import SyncState
 
 # The loop pauses this many times as long as it worked, which bounds its CPU use in very large groups.
@@ -28,7 +29,7 @@ PAUSE_FACTOR: Final = 5
 # A reason to wait is first reported when it has lasted this many times `Timings.status_report_seconds`.
 LASTING_REPORTS: Final = 1.5
 # If several folders sync one share, the status that comes first here is reported.
-_PRECEDENCE: Final[tuple[t.SYNC_STATUS, ...]] = ("failed", "fetching", "done", "unwanted")
+_PRECEDENCE: Final[tuple[SyncStatus, ...]] = ("failed", "fetching", "done", "unwanted")
 
 
 class DebouncedReason(Struct):
@@ -121,7 +122,7 @@ class Rollout:
             self._reporter.set_report(group, GroupSyncStatus(view.revision, {}, failure=failure))
             return
 
-        found: dict[int, tuple[t.SYNC_STATUS, str]] = {}
+        found: dict[int, tuple[SyncStatus, str]] = {}
         for folder in folders:
             for share in self._folder_reports.folder_shares(folder):
                 if (head := share.head) is not None:
@@ -137,7 +138,7 @@ class Rollout:
         has_patterns = any(folder.include or folder.exclude for folder in folders)
         self._reporter.set_report(group, GroupSyncStatus(view.revision, shares, has_patterns))
 
-    def _summarize(self, folder: FolderConfig, share: FolderShare) -> tuple[t.SYNC_STATUS, str]:
+    def _summarize(self, folder: FolderConfig, share: FolderShare) -> tuple[SyncStatus, str]:
         """Map the local status of a share to the status and the reason that are reported.
 
         Every member of the group can read the reason, so it must not reveal private paths.

@@ -13,7 +13,7 @@ from state_machine.rules.permissions import require_member
 from state_machine.rules.registry import rule
 from state_machine.rules.validation import check_range
 from state_machine.schema.names import message_error, name_error
-from state_machine.schema.sync_reports import notes_bytes
+from state_machine.schema.sync_reports import SyncReport, notes_bytes
 from state_machine.state.rows import SyncReportRow
 from state_machine.state.state import State
 
@@ -36,20 +36,24 @@ def put_sync_report(state: State, command: PutSyncReport, draft: Draft) -> bool:
         state.sync_reports.discard(group, peer_id)
         return True
     check_range(report.seen_revision, "seen_revision", 0, state.revision)
-    reasons = [report.reason, *(note.reason for note in report.notes)]
-    if len(report.notes) > limits.SYNC_NOTES_MAX or any(message_error(reason) for reason in reasons):
+    if not _has_valid_notes(report):
         raise RuleError(Error.INVALID_SYNC_STATUS, field="notes")
     if len(report.spans) > limits.SYNC_SPANS_MAX:
         raise RuleError(Error.INVALID_SYNC_STATUS, field="spans")
-    if notes_bytes((note.name, note.reason) for note in report.notes) > limits.SYNC_NOTES_BYTES_MAX:
-        raise RuleError(Error.INVALID_SYNC_STATUS, field="notes")
-    for note in report.notes:
-        if name_error(note.name, "file name"):
-            raise RuleError(Error.INVALID_SYNC_STATUS, field="notes")
     if before is None:
         _check_limits(state, command)
     state.sync_reports.put(group, peer_id, SyncReportRow(report, draft.revision))
     return True
+
+
+def _has_valid_notes(report: SyncReport) -> bool:
+    notes = report.notes
+    return (
+        len(notes) <= limits.SYNC_NOTES_MAX
+        and notes_bytes((note.name, note.reason) for note in notes) <= limits.SYNC_NOTES_BYTES_MAX
+        and not message_error(report.reason)
+        and not any(name_error(note.name, "file name") or message_error(note.reason) for note in notes)
+    )
 
 
 def _check_limits(state: State, command: PutSyncReport) -> None:
