@@ -12,12 +12,14 @@ from dataclasses import dataclass, field
 from operator import itemgetter
 from typing import Final, NamedTuple
 
+from trimaran.reports import Device, TrackerState
+
 from . import limits
 from .copies import CopyCounter
 from .rules.content.removed_files import may_see_removed
 from .schema.invites import TrackerGrant
 from .schema.timestamps import rfc3339
-from .schema.views import DeviceView, RemovedView, ReplicaView, TrackerState, WeakVersion
+from .schema.views import RemovedView, ReplicaView, WeakVersion
 from .state.rows import File, RemovedFile, replica_key
 from .state.state import State
 
@@ -75,7 +77,7 @@ def removed_view(
         is_automatic=row.is_automatic,
         has_withdrawals=bool(row.versions[-1].withdrawn_revision),
         replicas=[
-            DeviceView(**copy_counter.device_fields(peer_id))
+            Device(**copy_counter.device_fields(peer_id))
             for peer_id in state.replicas_storing_removed(group, row)
         ],
     )

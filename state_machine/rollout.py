@@ -16,13 +16,14 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterator
 from typing import Final, Literal
 
+from trimaran.reports import DeviceSyncStatus, Rollout
+
 from . import limits
 from .copies import CopyCounter
 from .rules.content.files import find_file
 from .rules.devices.access_keys import evictable_peers, eviction_candidates
 from .schema.invites import KeyGrant
 from .schema.sync_reports import SyncReport, SyncStatus
-from .schema.views import RolloutResponse, SyncStatusView
 from .state.rows import File, swarm_key
 from .state.state import State
 
@@ -43,7 +44,7 @@ def summarize(
     key: str,
     now_ms: int,
     is_locked_out: Callable[[str], bool],
-) -> RolloutResponse:
+) -> Rollout:
     """Count the devices by sync status, and list first the devices that need attention.
 
     If `key` is not empty, only the devices of the access key with that name count. `is_locked_out(peer_id)`
@@ -63,9 +64,10 @@ def summarize(
         rows.append(
             (_ORDER.index(kind), not reason, copy_counter.peer(peer_id).name, peer_id, sync_status, reason)
         )
-    return RolloutResponse(
+    return Rollout(
         group=group,
         name=name,
+        key=key,
         version=version.number,
         current_version=find_file(state, group, name).number,
         done=counts["done"],
@@ -76,7 +78,7 @@ def summarize(
         unwanted=counts["unwanted"],
         is_list_full=is_list_full(state, group, key),
         devices=[
-            SyncStatusView(
+            DeviceSyncStatus(
                 **copy_counter.device_fields(peer_id),
                 sync_status=sync_status,
                 reason=reason,

@@ -126,7 +126,7 @@ class Fleet:
 
     async def done(self, key: ShareKey) -> int:
         """Return how many peers have the version, according to `trimaran rollout`."""
-        return (await retry_until_available(lambda: self.owner.show_rollout(GROUP, key.name))).done
+        return (await retry_until_available(lambda: self.owner.show_rollout(GROUP, key.name))).rollout.done
 
     async def count_seeders(self, key: ShareKey) -> int:
         """Return how many peers the trackers list as seeders of the version, not counting the publisher."""

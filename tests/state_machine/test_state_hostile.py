@@ -208,11 +208,14 @@ FORBIDDEN = {
     "peer", "platform", "pysyncobj", "random", "secrets", "select", "signal", "socket", "ssl", "structlog",
     "subprocess", "sys", "tempfile", "threading", "time", "trimaran", "uuid",
 }  # fmt: skip
+# The state machine may import these modules of the library, so the files that it uses of them must be pure too.
+LIBRARY_MODULES = {"trimaran.hints", "trimaran.structs", "trimaran.reports"}
+LIBRARY_FILES = ("hints", "structs", "reports/common", "reports/files", "reports/replicas", "reports/sync")
 
 
 @pytest.mark.parametrize(
     "path",
-    [*sorted(ROOT.rglob("*.py")), ROOT.parent / "trimaran/hints.py"],
+    [*sorted(ROOT.rglob("*.py")), *(ROOT.parent / f"trimaran/{name}.py" for name in LIBRARY_FILES)],
     ids=lambda path: str(path.relative_to(ROOT.parent)),
 )
 def test_the_state_machine_is_pure(path: Path) -> None:
@@ -223,7 +226,7 @@ def test_the_state_machine_is_pure(path: Path) -> None:
         if isinstance(node, ast.Import):
             imported |= {alias.name.split(".")[0] for alias in node.names}
         elif isinstance(node, ast.ImportFrom) and node.level == 0:
-            imported.add("hints" if node.module == "trimaran.hints" else (node.module or "").split(".")[0])
+            imported.add("library" if node.module in LIBRARY_MODULES else (node.module or "").split(".")[0])
         elif isinstance(node, ast.Call) and isinstance(node.func, ast.Name):
             assert node.func.id not in {"open", "print", "input", "id", "hash", "exec", "eval", "__import__"}
         elif isinstance(node, ast.Attribute):

@@ -1,7 +1,7 @@
 """The results of the library's methods, one module per subject. They are also the output of `--json`.
 
-Times are RFC 3339 strings. Sizes are in bytes, and rates in bytes per second. Some types have the same fields as a response
-of the trackers. They are declared separately, so that neither the library nor the state machine depends on the other.
+Times are RFC 3339 strings. Sizes are in bytes, and rates in bytes per second. The trackers' HTTP API also returns some of
+these types, such as `CopyCount`, `Device` and `Rollout`, so changing them changes that API too.
 """
 
 from .common import *

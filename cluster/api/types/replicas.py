@@ -11,21 +11,15 @@ from state_machine.commands import ClaimsResponse as ClaimsResponse
 from state_machine.commands import SyncReportResponse as SyncReportResponse
 from state_machine.schema.fields import FileName, OptionalVersion, PeerId
 from state_machine.schema.operations import ApiResponse, Operation, Page, Route
-from state_machine.schema.views import (
-    AssignmentView,
-    CopyCount,
-    HolderView,
-    ReplicaView,
-    RolloutResponse,
-    WeakVersion,
-)
+from state_machine.schema.views import AssignmentView, ReplicaView, WeakVersion
+from trimaran.reports import CopyCount, Holder, Rollout
 
 
 class CopiesResponse(Page):
     """The copy counts of a version, and one page of the peers that have all of it."""
 
     copies: CopyCount
-    holders: list[HolderView]
+    holders: list[Holder]
 
 
 @Route("GET", "/v1/groups/{group}/files/{name}/copies", role="member", allows_keys=True)
@@ -131,6 +125,15 @@ class ListAssignments(Operation[AssignmentsResponse]):
     group: str
     peer_id: PeerId
     names: Annotated[list[FileName], Meta(max_length=limits.CLAIMS_PER_REQUEST_MAX)]
+
+
+class RolloutResponse(ApiResponse):
+    """In `rollout`, `long_offline` counts the devices in `offline` that have been offline for at least an hour.
+
+    If `is_list_full` is true, a limit was reached and devices may be missing.
+    """
+
+    rollout: Rollout
 
 
 @Route("GET", "/v1/groups/{group}/files/{name}/rollout", role="member", allows_keys=True)

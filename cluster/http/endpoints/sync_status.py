@@ -29,7 +29,7 @@ async def show_rollout(service: Service, request: Request, args: t.ShowRollout) 
     # Version 0 means the current version.
     version = find_version(state, group, name, args.version or None)
     service.row_rate.take(request, len(state.sync_reports.rows(group)) // COPIES_PER_ROW)
-    return rollout.summarize(
+    summary = rollout.summarize(
         state,
         service.copy_counter(group),
         group,
@@ -39,3 +39,4 @@ async def show_rollout(service: Service, request: Request, args: t.ShowRollout) 
         now_ms=service.wall_ms(),
         is_locked_out=service.key_peers.is_throttled,
     )
+    return t.RolloutResponse(rollout=summary)

@@ -18,7 +18,6 @@ from trimaran.client import Client
 from trimaran.errors import ConflictError, NotFoundError, UnavailableError, UnfinishedError, usage_error
 from trimaran.formatting import format_names
 from trimaran.hints import command_line
-from trimaran.structs import convert_struct
 from trimaran.values import parse_shared_name, split_version
 
 POLL_SECONDS: Final = 0.2  # The initial polling interval.
@@ -74,8 +73,7 @@ async def rollout(
 
 
 async def _ask(host: Host, group: str, name: str, version: int | None, key: str) -> r.Rollout:
-    answer = await host.read(t.ShowRollout(group, name, version=version, key_name=key))
-    return convert_struct(answer, r.Rollout, key=key)
+    return (await host.read(t.ShowRollout(group, name, version=version, key_name=key))).rollout
 
 
 def _has_ended(report: r.Rollout, expect: int) -> bool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -10,7 +11,7 @@ from cluster.api import types as t
 from peer.rpc.host import Host
 from peer.tracker.agent import SILENCE_SECONDS_MAX
 from trimaran.errors import TrimaranError
-from trimaran.reports import SyncFolder, SyncState
+from trimaran.reports import Device, SyncFolder, SyncState
 
 SHARES_MAX: Final = 10  # Each share that is examined costs two requests.
 _NO_SOURCE_CODES: Final = ("no-peers", "missing-pieces", "unreachable", "stalled")
@@ -44,12 +45,12 @@ async def _possible_only_copies(host: Host, report: SyncFolder) -> list[str]:
 
 async def _awaited_devices(
     host: Host, peer_id: str, report: SyncFolder, name: str, *, is_stalled: bool
-) -> list[t.HolderView] | list[t.SyncStatusView]:
+) -> Sequence[Device]:
     """Return the sources of a stalled share, or the devices that need an only copy, which is added to `report`."""
     response = await host.read(t.ListCopies(report.group, name))
     if response.copies.uncounted or any(holder.peer_id != peer_id for holder in response.holders):
         return response.holders if is_stalled else []
-    devices = (await host.read(t.ShowRollout(report.group, name))).devices
+    devices = (await host.read(t.ShowRollout(report.group, name))).rollout.devices
     if is_stalled:
         # No device has the whole version, because it builds on content that an absent device never sent.
         return [device for device in devices if device.offline_since]

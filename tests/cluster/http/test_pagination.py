@@ -25,7 +25,7 @@ FILES = "/v1/groups/boats/files"
 SHORT_LISTS = {
     *("status", "list_nodes", "list_operators", "list_signing_keys"),
     *("list_replicas", "list_unconfirmed_peers"),
-    *("show_rollout", "show_risk", "count_last_copies", "show_swarm"),
+    *("show_risk", "count_last_copies", "show_swarm"),
 }
 
 
