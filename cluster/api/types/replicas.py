@@ -77,7 +77,7 @@ class ShowRisk(Operation[RiskResponse]):
 
 
 class LastCopiesResponse(ApiResponse):
-    """The data that exists only on the peer given by `on`, or by default only on the caller's peers.
+    """The data that exists only on the peer given by `on`, or by default only on the peers of `user`.
 
     `files` counts current versions, and `names` lists the first of them.
     """
@@ -90,10 +90,11 @@ class LastCopiesResponse(ApiResponse):
 
 @Route("GET", "/v1/groups/{group}/last-copies", role="member", allows_keys=True)
 class CountLastCopies(Operation[LastCopiesResponse]):
-    """Count the versions that exist only on one device, or only on the caller's devices."""
+    """Count the versions that exist only on one device, or only on one member's devices."""
 
     group: str
-    on: Annotated[str | None, Meta(description="The id of a peer; default: all peers of the caller")] = None
+    on: Annotated[str | None, Meta(description="The id of a peer; default: all peers of `user`")] = None
+    user: Annotated[str | None, Meta(description="A member; default: the caller")] = None
 
 
 class AssignmentsResponse(ApiResponse):

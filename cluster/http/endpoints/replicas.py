@@ -72,7 +72,9 @@ async def count_last_copies(
     service: Service, request: Request, args: t.CountLastCopies
 ) -> t.LastCopiesResponse:
     copy_counter, state, group = service.copy_counter(args.group), service.state, args.group
-    peers = {args.on} if args.on else set(state.peers_by_user.get(request.user, ()))
+    peers = {args.on} if args.on else set(state.peers_by_user.get(args.user or request.user, ()))
+    if args.user and not state.is_trusted_member(group, args.user):
+        peers = set()  # Those copies do not count, and an access key has too many peers to check.
     service.row_rate.take(request, len(state.removed_files.rows(group)))
     removed = redundancy.count_removed_only_on(state, copy_counter, group, request.user, peers)
     names, earlier_versions = [], 0

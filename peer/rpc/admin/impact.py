@@ -10,8 +10,6 @@ The handlers change nothing, and must be kept consistent with these membership r
 
 from __future__ import annotations
 
-from typing import Final
-
 from cluster.api import types as t
 from peer.rpc.admin import access_keys, accounts, groups, invites, replication
 from peer.rpc.host import Host, handles
@@ -21,9 +19,6 @@ from trimaran.formatting import format_count, format_names
 from trimaran.rpc.devices import Devices
 from trimaran.rpc.groups import Groups
 from trimaran.structs import convert_struct
-
-DEVICES_COUNTED_MAX: Final = 4  # Per member. Each count scans all files of the group.
-NOT_COUNTED: Final = "The trackers could not count the last copies."
 
 
 @handles(Groups.impact)
@@ -52,10 +47,8 @@ async def impact_of_group_action(host: Host, group: str, action: r.DryRunAction,
     own_invite_count = sum(invite.made_by == user for invite in group_invites)
     if action == "member":
         return r.Impact(invites=own_invite_count, keys=keys)
-    replicas = [
-        replica for replica in (await replication.replicas(host, group)).replicas if replica.user == user
-    ]
-    names = list(map(replication.device_label, replicas))
+    replicas = (await replication.replicas(host, group)).replicas
+    names = [replication.device_label(replica) for replica in replicas if replica.user == user]
     if action == "leave":
         last = await _last_copies(host, group, "all")
         return r.Impact(
@@ -64,7 +57,7 @@ async def impact_of_group_action(host: Host, group: str, action: r.DryRunAction,
     # Removing a member revokes every invite. Demoting one to reader leaves the read-only invites valid.
     writable_invites = [invite for invite in group_invites if not invite.read_only]
     revoked = len(group_invites if action == "remove-member" else writable_invites)
-    last = await _last_copies_of_member(host, group, user, replicas)
+    last = await _last_copies(host, group, "all", user)
     return r.Impact(invites=revoked, keys=keys, replicas=names, last_copies=last)
 
 
@@ -90,19 +83,20 @@ async def _keys(host: Host, group: str) -> list[r.AccessKey]:
     return [convert_struct(key, r.AccessKey) for key in keys if not key.is_expired]
 
 
-async def _last_copies(host: Host, group: str, device: str, subject: str = "") -> list[str]:
-    """Return warnings about the last copies on a device, which is "this", "all" (the user's) or a peer id.
+async def _last_copies(host: Host, group: str, device: str, member: str | None = None) -> list[str]:
+    """Return warnings about the last copies on a device, which is "this", "all", a replica or a peer id.
 
-    `subject` starts each sentence, and includes the verb. By default it is derived from `device`.
+    "all" means the devices of `member` together, or by default the user's own.
     """
     try:
-        found = await replication.last_copies(host, group, device)
+        peer_id = await replication.find_peer_id(host, group, device)
+        found = await host.read(t.CountLastCopies(group, peer_id, member))
     except NotFoundError:
         return []  # The group has no such device or replica.
     except TrimaranError:
-        return [NOT_COUNTED]
-    subjects = {"this": "This device has", "all": "Your devices have"}
-    subject = subject or subjects.get(device, "That device has")
+        return ["The trackers could not count the last copies."]
+    subjects = {"this": "This device has", "all": f"{member} has" if member else "Your devices have"}
+    subject = subjects.get(device, "That device has")
     at_risk = []
     if found.files:
         are_all_named = found.files == len(found.names)
@@ -112,26 +106,3 @@ async def _last_copies(host: Host, group: str, device: str, subject: str = "") -
     if found.removed_files:
         at_risk.append(format_count(found.removed_files, "removed file"))
     return [f"{subject} the last copy of {what} in {group}." for what in at_risk]
-
-
-async def _last_copies_of_member(
-    host: Host, group: str, user: str, replicas: list[t.ReplicaView]
-) -> list[str]:
-    """Return warnings about the last copies on another member's devices.
-
-    The trackers do not list those devices, so this checks the member's replicas and the holders of files at risk.
-    """
-    devices = {replica.peer_id: replica.device for replica in replicas}
-    try:
-        async with host.account() as account:
-            trackers = account.trackers.with_timeout(replication.RISK_SECONDS_MAX)
-            for name in (await trackers.show_risk(group)).names:
-                holders = (await trackers.list_copies(group, name)).holders
-                devices |= {holder.peer_id: holder.device for holder in holders if holder.user == user}
-    except TrimaranError:
-        return [NOT_COUNTED]
-    return [
-        sentence
-        for peer_id, name in list(devices.items())[:DEVICES_COUNTED_MAX]
-        for sentence in await _last_copies(host, group, peer_id, f"{user}/{name} has")
-    ]

@@ -578,6 +578,10 @@ async def test_the_last_copies_of_a_replica_include_earlier_versions_and_removed
     assert await last("ben") == await last("ben", device="all") == (0, 1, 1)
     assert await last("ana", device=f"ben/{listed.replicas[0].device}") == (0, 1, 1)
     assert await last("ana") == (0, 0, 0)
+    impact = await crew["ana"].call(lambda client: client.groups.impact("boats", "remove-member", "ben"))
+    assert impact.last_copies == [
+        f"ben has the last copy of 1 {what} in boats." for what in ("earlier version", "removed file")
+    ]
 
 
 async def test_a_dead_replica_that_the_trackers_consider_online_permits_no_deletion(crew: Crew) -> None:
