@@ -17,6 +17,7 @@ from trimaran.errors import ConflictError, IntegrityError, NotFoundError
 from trimaran.formatting import format_count, format_names
 from trimaran.hints import command_line
 from trimaran.reports import ReplicaVersion
+from trimaran.structs import convert_struct
 
 DAMAGED_SUFFIX: Final = ".damaged"
 
@@ -33,15 +34,8 @@ def list_versions(folder: Path) -> list[ReplicaVersion]:
 
 
 def _report(record: ShareRecord, version: StoredVersion) -> ReplicaVersion:
-    return ReplicaVersion(
-        name=record.name,
-        file_id=record.share_id,
-        version=version.number,
-        manifest_id=version.manifest_id,
-        shared_by=version.shared_by,
-        shared_at=version.shared_at,
-        message=version.message,
-        is_whole=version.is_whole,
+    return convert_struct(
+        version, ReplicaVersion, name=record.name, file_id=record.share_id, version=version.number
     )
 
 

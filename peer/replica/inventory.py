@@ -36,6 +36,7 @@ from peer.storage.trash import Trash
 from peer.tracker.agent import TrackerAgent
 from state_machine.limits import REMOVED_RETENTION_MS
 from trimaran.errors import NoSpaceError
+from trimaran.structs import convert_struct
 
 T = TypeVar("T")
 
@@ -506,16 +507,7 @@ def _record_version(record: ShareRecord, listed: t.FileView, era: int, revision:
     """Add a listed version to a record, or update its number and era. The caller saves the record."""
     version = next((stored for stored in record.versions if stored.is_same(listed)), None)
     if version is None:
-        version = StoredVersion(
-            version_id=listed.version_id,
-            number=listed.version,
-            manifest_id=listed.manifest_id,
-            shared_by=listed.shared_by,
-            shared_at=listed.shared_at,
-            message=listed.message,
-            era=era,
-            revision=revision,
-        )
+        version = convert_struct(listed, StoredVersion, number=listed.version, era=era, revision=revision)
         record.versions = sorted([*record.versions, version], key=lambda stored: stored.version_id)
     elif (version.number, version.era) != (listed.version, era) or version.revision > revision:
         version.number, version.era, version.revision = listed.version, era, revision
