@@ -5,10 +5,8 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
 
-from peer.errors import translate_system_error
 from peer.rpc.host import Host
 from trimaran import reports as r
-from trimaran.errors import usage_error
 
 
 async def read_range(
@@ -17,19 +15,13 @@ async def read_range(
     """Yield the verified bytes in `[start, end)` in order, in blocks of at most a few MiB. The caller closes the
     generator.
 
-    `end` may be past the end of the file. A failed read raises `TrimaranError` and is never cut short silently.
+    `end` may be past the end of the file. A failed read raises `TrimaranError` or `OSError`, and is never cut short silently.
     `reads_whole_range` increases the read-ahead for callers that, unlike a browser, will probably consume the whole range.
     """
-    if start < 0:
-        raise usage_error(f"A read cannot start at byte {start}.", "Use an offset of 0 or more.")
-    try:
-        async with aclosing(
-            (await host.engine()).readings.read(entry, start, end, reads_whole_range=reads_whole_range)
-        ) as blocks:
-            async for block in blocks:
-                yield block
-    except OSError as error:
-        raise translate_system_error(error) or error from None
+    readings = (await host.engine()).readings
+    async with aclosing(readings.read(entry, start, end, reads_whole_range=reads_whole_range)) as blocks:
+        async for block in blocks:
+            yield block
 
 
 def read_bytes_per_second(host: Host) -> int:
