@@ -20,7 +20,7 @@ OnNote = Callable[[str], None]  # Receives a human-readable message.
 class Done(FrozenStruct):
     """The result of a change that returns no other data."""
 
-    # The revision of the trackers' state. None if the change is local and no tracker is reachable.
+    # The revision of the trackers' state. None if the change is local, or no tracker is reachable.
     revision: int | None
 
 
