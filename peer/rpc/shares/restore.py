@@ -1,4 +1,4 @@
-"""The RPC handlers of `restore` and `rm`, which bring back or delete a share, a version or one path.
+"""The RPC handlers of `restore` and `rm`, which bring back, delete or purge a share, a version or one path.
 
 Peers exchange content only within the swarm of one version. A restored version therefore needs a seeder. If it would
 have none, this device first collects the content from the peers that have parts of it, and keeps it as hidden trash
@@ -46,6 +46,7 @@ from trimaran.errors import (
 )
 from trimaran.formatting import format_names
 from trimaran.hints import command_line
+from trimaran.rpc.files import Files
 from trimaran.structs import convert_struct
 from trimaran.values import parse_path_in_group, parse_shared_name, split_version
 
@@ -72,6 +73,20 @@ async def remove(host: Host, shared: str) -> t.Done:
     published = await _publish_edit(engine, history, parent, manifest, "", is_seeded_by_replica=False)
     await _update_send_only_folders(host, published)
     return t.Done(revision=published.version_id)
+
+
+@handles(Files.deleted)
+async def list_deleted(host: Host, group: str) -> list[t.RemovedView]:
+    return [file for file in (await host.read(t.ListRemoved(group))).files if not file.purged]
+
+
+@handles(Client.purge)
+async def purge(host: Host, shared: str, file_id: Count | None, orphaned: bool) -> r.Done | t.Done:
+    group, name = parse_shared_name(shared)
+    if orphaned:
+        await (await host.engine()).replicas.purge_orphans(group, name)
+        return r.Done(revision=None)
+    return await host.write(c.PurgeFile(group, name, file_id=file_id))
 
 
 @handles(Client.restore)

@@ -21,10 +21,9 @@ from cluster.api import types as t
 from peer.errors import require_valid_name, translate_system_error
 from peer.home.records import ShareRequest, WorkingCopy
 from peer.paths import check_name
-from peer.rpc.admin import replication
 from peer.rpc.folders import default_parent
 from peer.rpc.host import Host, Seconds, handles
-from peer.rpc.shares import conflicts, files
+from peer.rpc.shares import conflicts, files, replica_wait
 from peer.sharing.file_rights import FilePermissions
 from peer.storage import sqlite_files
 from peer.storage.atomic import Tree, rename_new
@@ -234,6 +233,6 @@ async def share_spooled(
     on_shared(report)
     if not wait:
         return report
-    done = await replication.wait_for_replicas(host, report, timeout_seconds, on_progress)
+    done = await replica_wait.wait_for_replicas(host, report, timeout_seconds, on_progress)
     warnings = tuple(dict.fromkeys((*report.warnings, *done.warnings)))
     return msgspec.structs.replace(done, warnings=warnings)

@@ -11,7 +11,8 @@ import pytest
 
 from cluster.api import types as t
 from cluster.api.tasks import cancel_and_wait
-from peer.rpc.admin import members, replication
+from peer.rpc.admin import members
+from peer.rpc.admin import redundancy as redundancy_report
 from peer.rpc.host import Host
 from state_machine.schema.invites import GroupGrant
 from testkit.browser import Browser, assert_accessible, take_screenshot
@@ -198,7 +199,7 @@ async def test_controls_depend_on_the_role_and_redundancy_tracks_the_replicas(
 
     await refresh_and_expect("boats: tolerates the loss of one device")
     with monkeypatch.context() as patch:
-        patch.setattr(replication, "_devices_of", same_device)
+        patch.setattr(redundancy_report, "_devices_of", same_device)
         await refresh_and_expect("No redundancy right now: trackers")
         await expect_in_checklist("run on the same device")
 
@@ -266,7 +267,7 @@ async def test_controls_depend_on_the_role_and_redundancy_tracks_the_replicas(
     await anas.get_by_role("row", name="ben").get_by_text("Owner").wait_for()
     assert await menu_of(anas, "ana") == ["Step down to member", "Leave the group"]
 
-    monkeypatch.setattr(replication, "RISK_SECONDS_MAX", 0.5)
+    monkeypatch.setattr(redundancy_report, "RISK_SECONDS_MAX", 0.5)
     await unreachable(devices.trackers)
     await refresh_and_expect("The redundancy of boats cannot be checked right now.")
     await button(redundancy, "Checklist").click()

@@ -1,0 +1,253 @@
+"""The redundancy report of a group. The trackers compute the counts, and this module words them.
+
+A group has redundancy if it tolerates the loss of any one device: two online replicas on different devices must hold
+every version, and the trackers must keep their Raft majority.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from typing import Final, NamedTuple
+from urllib.parse import urlsplit
+
+import msgspec
+
+from cluster.api import types as t
+from peer.home.home import load_cluster
+from peer.rpc.admin.replication import device_label
+from peer.rpc.host import Host, handles
+from trimaran import reports as r
+from trimaran.errors import (
+    TrimaranError,
+)
+from trimaran.formatting import format_count, format_names
+from trimaran.hints import command_line
+from trimaran.home import has_tracker
+from trimaran.rpc.replicas import Replicas
+
+GROUPS_CHECKED_MAX: Final = 50  # The most groups whose redundancy `status` checks.
+RISK_SECONDS_MAX: Final = 5.0
+NODE_SECONDS_MAX: Final = 2.0
+
+
+class _Fault(NamedTuple):
+    """Why there is no redundancy (a lowercase phrase), and how to fix that (a sentence)."""
+
+    reason: str
+    fix: str
+    # Whether a member's device can help by asking to run a tracker. That is not offered if the trackers are servers.
+    needs_tracker: bool = False
+
+
+async def tracker_redundancy_problem(host: Host, nodes: list[t.NodeView]) -> _Fault | None:
+    """Return why the trackers would lose their majority if one device failed, or None if they would keep it."""
+    voters = [node for node in nodes if node.role not in ("learner", "removed")]
+    running = [node for node in voters if node.reachable]
+    devices = await _devices_of(host, running)
+    busiest = max(devices, key=devices.count, default="")
+    colocated = [node for node, device in zip(running, devices, strict=True) if device == busiest]
+    if len(running) - len(colocated) > len(voters) // 2:
+        return None
+    has_own = await asyncio.to_thread(has_tracker, host.options.home_folder)
+    where = "" if has_own else " on a device with a tracker"
+    invite = command_line("invite create", tracker=True)
+    cluster = await asyncio.to_thread(load_cluster, host.options.home_folder)
+    is_on_devices = has_own or (cluster is not None and cluster.is_in_a_home)
+    if offline := next((node for node in voters if not node.reachable), None):
+        reason = f"tracker {offline.id} at {_host_of(offline)} is offline"
+        if is_on_devices:
+            lost = command_line("device lost", "USER/DEVICE")
+            return _Fault(reason, f"Start it. If its device is lost, run{where}: {lost}")
+        return _Fault(
+            reason,
+            f"Start it. If it is permanently lost, run `{command_line('cluster remove', offline.id)}`{where} and invite a new one: {invite}",
+        )
+    if len(voters) < 3:
+        return _Fault(f"{len(voters)} of 3 trackers", f"Add one{where}: {invite}", is_on_devices)
+    spare = min(reversed(colocated), key=lambda node: node.role == "leader")  # The leader cannot be removed.
+    return _Fault(
+        f"trackers {format_names([node.id for node in colocated])} run on the same device",
+        f"Run `{invite}`{where}, use the invite on another device, and then run: {command_line('cluster remove', spare.id)}",
+    )
+
+
+async def _devices_of(host: Host, nodes: list[t.NodeView]) -> list[str]:
+    """Return the machine id of each node. A node that reports none is identified by the host in its address."""
+
+    async with host.trackers() as client:
+        statuses = await asyncio.gather(*(client.probe(node.address, NODE_SECONDS_MAX) for node in nodes))
+    machines = [status.machine if status else "" for status in statuses]
+    pairs = list(zip(map(_host_of, nodes), machines, strict=True))
+    at_host = {address: machine for address, machine in pairs if machine}
+    return [machine or at_host.get(address, address) for address, machine in pairs]
+
+
+def _host_of(node: t.NodeView) -> str:
+    return urlsplit(node.address).hostname or node.address
+
+
+@handles(Replicas.redundancy)
+async def group_redundancy(host: Host, group: str) -> r.RedundancyStatus:
+    async with host.account() as account:
+        trackers = account.trackers.with_timeout(RISK_SECONDS_MAX)
+        nodes, risk = (await trackers.status()).nodes, await trackers.show_risk(group)
+    return _redundancy(group, risk, await tracker_redundancy_problem(host, nodes))
+
+
+async def redundancy_by_group(
+    host: Host, names: list[str], of_trackers: _Fault | None
+) -> list[r.RedundancyStatus]:
+    """Return the redundancy of each group. `of_trackers` is the result of `tracker_redundancy_problem`."""
+    found = []
+    with suppress(TrimaranError):  # The rest of the status is useful without this report.
+        async with host.account() as account:
+            for group in names[:GROUPS_CHECKED_MAX]:
+                risk = await account.trackers.with_timeout(RISK_SECONDS_MAX).show_risk(group)
+                found.append(_redundancy(group, risk, of_trackers))
+    return found
+
+
+def _redundancy(group: str, risk: t.RiskResponse, of_trackers: _Fault | None) -> r.RedundancyStatus:
+    """Build a group's redundancy report. Only replicas count, because a working copy can change at any time."""
+    needs_tracker = of_trackers is not None and of_trackers.needs_tracker
+    of_replicas, of_files = _replica_problem(group, risk), _file_problem(group, risk)
+    # A version that no replica can download comes first, because more replicas would not help.
+    is_unavailable = risk.weakest is not None and (risk.weakest.is_claimed or not risk.weakest.holder)
+    fault = (of_files if is_unavailable else None) or of_replicas or of_files or of_trackers
+    needs_replica = bool(fault and fault.fix == _add_replica_hint(group, risk))
+    if fault and needs_tracker and (needs_replica or fault is of_trackers):
+        fault = fault._replace(fix=_add_device_hint(group, risk))
+    if fault:
+        sentence = f"{group}: none ({fault.reason}). {fault.fix}"
+    else:
+        sentence = f"{group}: tolerates the loss of one device"
+        if risk.lost:
+            sentence += f" ({format_count(risk.lost, 'earlier version')} already lost)"
+    return r.RedundancyStatus(
+        group=group,
+        tolerates_device_loss=not fault,
+        files=risk.files,
+        at_risk=risk.at_risk,
+        sentence=sentence,
+        checks=[
+            _check("Two replicas on different devices", of_replicas),
+            _check("Every version on both replicas", of_files),
+            _check("Three trackers on different devices", of_trackers),
+        ],
+        next_step=fault.fix if fault else "",
+        replicas=msgspec.convert(risk.replicas, list[r.Replica], from_attributes=True),
+        needs_replica=needs_replica,
+        needs_tracker=needs_tracker,
+    )
+
+
+def _check(requirement: str, fault: _Fault | None) -> r.RedundancyCheck:
+    return r.RedundancyCheck(requirement=requirement, problem=fault.reason if fault else "")
+
+
+def _replica_problem(group: str, risk: t.RiskResponse) -> _Fault | None:
+    """Return why a group lacks two online replicas on different devices, or None if it has them."""
+    counting = [replica for replica in risk.replicas if replica.counts]
+    if len({replica.machine for replica in counting}) < 2:
+        fault = f"1 of 2 replicas, on {device_label(counting[0])}" if counting else "0 of 2 replicas"
+        if pending := [device_label(replica) for replica in risk.replicas if not replica.accepted]:
+            fault += f"; awaiting approval: {format_names(pending)}"
+        if stopped := format_names([device_label(replica) for replica in risk.replicas if replica.stopped]):
+            fix = f"To see why, run on {stopped}: {command_line('replica list')}"
+            return _Fault(f"{fault}; stopped: {stopped}", fix)
+        return _Fault(fault, _add_replica_hint(group, risk))
+    if risk.copies < 2:
+        return _Fault(
+            "the replication factor is 1",
+            f"An admin can raise it: {command_line('group config', group, 'replication_factor', '2')}",
+        )
+    running = {replica.machine for replica in counting if not replica.offline_since}
+    if len(running) < 2:
+        off = [replica for replica in counting if replica.machine not in running]
+        return _Fault(f"{len(running)} of 2 replicas online", _start_or_remove_hint(group, off))
+    return None
+
+
+def _file_problem(group: str, risk: t.RiskResponse) -> _Fault | None:
+    """Return the problem of the least replicated version, or None if every version is on two online replicas."""
+    if (weak := risk.weakest) is None:
+        return None
+    counting = [replica for replica in risk.replicas if replica.counts]
+    if weak.is_claimed:
+        step = "Share it again if no replica downloads it." if counting else _add_replica_hint(group, risk)
+        return _Fault(f"{weak.name} is only on devices of readers or access keys, which do not count", step)
+    if not weak.holder:
+        return _Fault(
+            f"no device has the latest version of {weak.name}",
+            f"Share it again, or {_give_up_hint(group, weak)}",
+        )
+    holder = weak.holder
+    what = weak.name if weak.is_current else f"version {weak.version} of {weak.name}"
+    more = f" and {format_count(risk.weak - 1, 'other file')}" if risk.weak > 1 else ""
+    fault = f"fewer than 2 online replicas have {what}{more}"
+    # The other replicas download the version from any online holder, unless they are waiting for an offline replica
+    # that still counts.
+    awaited = {peer.peer_id for peer in weak.offline if peer.is_in_replica or holder.offline_since}
+    if off := [replica for replica in risk.replicas if replica.accepted and replica.peer_id in awaited]:
+        return _Fault(fault, _start_or_remove_hint(group, off))
+    if holder.offline_since:
+        lost = "If it is permanently lost" if len(weak.offline) < 2 else "If they are all permanently lost"
+        names = format_names(sorted(map(device_label, weak.offline or [holder])))
+        return _Fault(fault, f"Start {names}. {lost}, an admin can {_give_up_hint(group, weak)}")
+    if len({replica.machine for replica in counting if not replica.full and not replica.offline_since}) >= 2:
+        return _Fault(
+            fault,
+            f"Replication is in progress. If it stalls, run on each replica: {command_line('replica list')}",
+        )
+    if full := next((replica for replica in counting if replica.full), None):
+        raise_quota = command_line("replica add", group, quota="SIZE")
+        return _Fault(
+            fault, f"{device_label(full)} is full. Free disk space there, or raise its quota: {raise_quota}"
+        )
+    return _Fault(fault, _add_replica_hint(group, risk))
+
+
+def _start_or_remove_hint(group: str, off: list[t.ReplicaView]) -> str:
+    names = sorted(map(device_label, off))
+    first = names[0] if len(names) > 1 else "it"
+    removal = command_line("replica remove", group, names[0])
+    return f"Start {format_names(names)}. If {first} is permanently lost, an admin can remove it: {removal}"
+
+
+def _give_up_hint(group: str, weak: t.WeakVersion) -> str:
+    """Return the step with which the group gives up a lost version, as the end of a sentence."""
+    shared = f"{group}/{weak.name}"
+    if not weak.is_current:
+        return f"remove that version: {command_line('rm', f'{shared}@{weak.version}')}"
+    if weak.last_held:
+        return f"restore an earlier version: {command_line('restore', f'{shared}@{weak.last_held}')}"
+    return f"remove the share: {command_line('rm', shared)}"
+
+
+def _add_replica_hint(group: str, risk: t.RiskResponse) -> str:
+    """Return the step that gains a replica. A replica helps only on a device that has none yet."""
+    taken = {replica.machine for replica in risk.replicas if replica.counts}
+    for replica in risk.replicas:
+        if not replica.accepted and not replica.offline_since and replica.machine not in taken:
+            return f"An admin can approve a pending one: {command_line('replica approve', group, device_label(replica))}"
+    off = sorted(
+        device_label(replica) for replica in risk.replicas if replica.accepted and replica.offline_since
+    )
+    adding = command_line("replica add", group)
+    if off:
+        return f"Start {format_names(off)}, or add one on another device: {adding}"
+    if taken:
+        return f"Add one on another device: {adding}"
+    return f"Add one: {adding}"
+
+
+def _add_device_hint(group: str, risk: t.RiskResponse) -> str:
+    """Return the next step towards one more device that is both a replica and a tracker."""
+    for replica in risk.replicas:
+        if replica.tracker == "requested" and not replica.offline_since:
+            approval = command_line("replica approve", group, device_label(replica), tracker=True)
+            return f"An operator can approve a pending device, which gives it the CA key: {approval}"
+    if joining := [device_label(replica) for replica in risk.replicas if replica.tracker == "approved"]:
+        return f"Wait for {format_names(joining)} to join. The other trackers must be able to connect to it."
+    return f"Run on each of three devices: {command_line('replica add', group, tracker=True)}"
