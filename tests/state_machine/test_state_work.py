@@ -101,13 +101,14 @@ def world() -> World:
     return World()
 
 
-def test_a_publish_costs_the_same_in_a_large_group_and_with_a_long_history(world: World) -> None:
+def test_a_publish_costs_the_same_in_a_large_group_and_reads_the_history_once(world: World) -> None:
     world.add_file("short", 2)
     cost = world.cost(publish("short", 3))
     world.add_file("long", 150)
     for number in range(200):
         world.add_file(f"f{number}")
-    assert world.cost(publish("long", 151)) == cost < 100
+    assert cost < 100
+    assert world.cost(publish("long", 151)) == cost + (150 - 2)
 
 
 def test_repeating_a_name_in_a_release_adds_no_work(world: World) -> None:

@@ -70,13 +70,6 @@ def plan_pruning(
     `manages` is whether the author may evict the versions of others. Raises `RuleError` if the history is
     full and no version can be evicted.
     """
-    # This fast path avoids reading the history. The 1 is for the current version, which may come from a file
-    # watcher.
-    may_prune = (
-        state.automatic_version_counts.get(file_key(group, name), 0) + 1 > limits.AUTOMATIC_VERSIONS_RETAINED
-    )
-    if not may_prune and _is_below_all_limits(state, group, name):
-        return [], 0
     listed, author = state.history(group, name), new.shared_by
     now_ms = min(new.shared_ms, listed[-1].shared_ms)  # Using the earlier time tolerates one fast clock.
     # A state that outlives the day on which it was written is also in that day's last version. Any other state was
@@ -159,15 +152,6 @@ def _automatic_version_to_evict(versions: list[File], author: str, *, of_any_aut
     counts = Counter(version.shared_by for version in candidates)
     largest = max(counts, key=lambda member: (counts[member], member == author, member), default=None)
     return next((version for version in candidates if version.shared_by == largest), None)
-
-
-def _is_below_all_limits(state: State, group: str, name: str) -> bool:
-    """Return whether a new version by any author fits within the limits."""
-    of_file = len(state.versions.rows(file_key(group, name))) + 1
-    of_group = state.version_counts.get(group, 0)
-    file_limit = min(limits.HISTORY_PER_FILE_MAX, limits.HISTORY_PER_FILE_AND_MEMBER_MAX)
-    group_limit = min(limits.HISTORY_PER_GROUP_MAX, limits.HISTORY_PER_GROUP_AND_MEMBER_MAX)
-    return of_file < file_limit and of_group < group_limit
 
 
 def _check_key_eviction_rate(state: State, own: list[File], new: File) -> None:
