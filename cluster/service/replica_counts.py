@@ -3,8 +3,7 @@
 A group can be very large, so the iterators yield to other tasks after each batch, and charge the work to the
 caller's rate limit. The replica handlers and the `/metrics` handler use them.
 
-A replica is "waiting" until an admin accepts it, and "stale" once it has been offline for too long to count. `payer`
-is the request to charge, or None for work that is free, such as the metrics.
+`payer` is the request to charge, or None for work that is free, such as the metrics.
 """
 
 from __future__ import annotations

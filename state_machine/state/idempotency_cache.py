@@ -10,8 +10,7 @@ the latest timestamp among the caller's evicted request ids, which are UUIDv7. A
 watermark may have been executed, and is rejected as too old. Watermarks are per caller so that one user's
 fast clock cannot invalidate the requests of other users.
 
-The cache is replicated state, so eviction must be deterministic. The watermarks are in the table `watermarks`,
-and `floor_ms` is the one for all callers.
+The cache is replicated state, so eviction must be deterministic.
 """
 
 from __future__ import annotations

@@ -1,7 +1,4 @@
-"""HTTP handlers that list and show the files of a group and their versions.
-
-Before a read handler runs, the dispatcher has made the local state current and checked that the caller is a member.
-"""
+"""HTTP handlers that list and show the files of a group and their versions."""
 
 from __future__ import annotations
 

@@ -1,9 +1,4 @@
-"""HTTP handlers for replication: replicas, their assignments, the copies of files, and removed files.
-
-A `CopyCounter` does the counting, and is valid only until the next `await`.
-
-The dispatcher has already checked the caller's membership on current state.
-"""
+"""HTTP handlers for replication: replicas, their assignments, the copies of files, and removed files."""
 
 from __future__ import annotations
 
@@ -95,7 +90,6 @@ async def count_last_copies(
 
 @handler
 async def list_replicas(service: Service, request: Request, args: t.ListReplicas) -> t.ReplicasResponse:
-    """List the group's replicas. `copies` is the replication factor, and `wanted` is the achievable part."""
     copy_counter = service.copy_counter(args.group)
     replicas = redundancy.replica_views(
         service.state, copy_counter, args.group, service.members(), service.wall_ms()

@@ -1,8 +1,5 @@
 """The HTTP handler for `GET /v1/watch`, which streams state changes as server-sent events (SSE).
 
-The handler validates the request, registers a `StreamSink` with the `WatchHub`, and keeps the response open.
-The hub decides which events to write to the sink.
-
 As in etcd, a client watches path prefixes and can resume after a revision. The hub also checks who may see each
 event, and closes the stream when its login ends. Peers learn of revoked permissions through this stream, so it must
 not be delayed by buffering.

@@ -3,9 +3,8 @@
 `WatchHub` appends every change, and reads back the changes that a watcher has missed. As after a compaction
 in etcd, a client whose revision is no longer in the buffer must list the resources again.
 
-A `Change` has the events of one revision. A *revocation* is an event that takes access away, and tells peers to stop
-uploading. Revocations are indexed separately, so that the hub can send them to a lagging watcher ahead of its
-backlog.
+A *revocation* is an event that takes access away, and tells peers to stop uploading. Revocations are indexed separately,
+so that the hub can send them to a lagging watcher ahead of its backlog.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Resolves the conflicts of synced folders.
 
-In a conflict, the group's file keeps the name, and the local file is renamed to a *conflict copy* next to it. The web
-UI uses this module to let the user pick one. CLI users move or delete the files themselves.
+The web UI uses this module to let the user keep the group's file, its conflict copy or both.
+CLI users move or delete the files themselves.
 """
 
 from __future__ import annotations

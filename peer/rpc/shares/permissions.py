@@ -1,8 +1,6 @@
 """Adds the user's permissions, as `FilePermissions` computes them, to the file descriptions that the web UI receives.
 
-`may_replace` allows publishing a new version, and `may_manage` renaming and removing. `role` is the user's
-role in the group, and `editors` is the group's setting for who may replace files. The flags only decide which
-controls are shown; the trackers enforce the permissions.
+The flags only decide which controls are shown; the trackers enforce the permissions.
 """
 
 from __future__ import annotations

@@ -1,8 +1,6 @@
 """Rules for soft-deleted files: an admin can restore a removed file, or purge it.
 
 Members can restore the files that a two-way folder has removed.
-
-The record's key is the revision of the removal, so it can be compared with a member's epoch.
 """
 
 from __future__ import annotations
@@ -28,7 +26,7 @@ def may_see_removed(state: State, group: str, user: str, key: str, row: RemovedF
     """Return whether a member may see a removed file.
 
     The name itself may be sensitive, so members who joined after the removal see the file only if they are
-    admins or store it.
+    admins or store it. `key` is the revision of the removal, so it can be compared with a member's epoch.
     """
     member = state.members.rows(group)[user]
     if member.is_admin or member.epoch <= int(key):

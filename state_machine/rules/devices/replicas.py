@@ -104,8 +104,6 @@ def change_claims(state: State, command: ChangeClaims, draft: Draft) -> Any:
 
     A name is deferred when the command's work budget is exhausted, and the replica then asks again. The first
     name is never deferred. A name in none of the three lists was refused.
-
-    `command.claims` has pairs of a file name and the number of the first version to store.
     """
     group, peer_id = command.group, command.peer_id
     require_member(state, group, command.actor)
