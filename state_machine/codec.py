@@ -24,7 +24,7 @@ def encode(
     request_hash: bytes = b"",
     login: tuple[str, str] | None = None,
 ) -> bytes:
-    """Return the log entry to propose. `request_hash` is the SHA-256 of the HTTP method, route and body."""
+    """Return the log entry to propose."""
     return _encoder.encode(
         Entry(command, caller, request_id, request_hash, command.min_cluster_version, login)
     )

@@ -14,17 +14,20 @@ from dataclasses import dataclass
 from typing import Any
 
 import msgspec
-import orjson
 from aiohttp import web
+from msgspec.structs import asdict
 
 from cluster.api import problems as kinds
 from cluster.api.logins import LoginClaims
 from cluster.api.network.acceptor import client_network
 from cluster.service.authority import Operator
 from cluster.service.problems import ProblemError
+from state_machine.commands import AnyCommand
 from state_machine.schema.names import uuid7_ms
 from state_machine.schema.operations import Route
 
+# The fields of commands that come from the node's clock and settings, and so differ between retries.
+_TIME_FIELDS = frozenset({"at_ms", "expires_ms", "stale_after_ms", "token_expiry_ms"})
 NO_OPERATOR = Operator(name="", key="")
 NO_LOGIN = LoginClaims(peer_id="", key="", name="")
 
@@ -80,18 +83,15 @@ class Request:
         """The per-device rate limit key: like `caller`, but each peer of an access key is counted separately."""
         return f"{self.user}/{self.login.peer_id}" if self.is_access_key else self.caller
 
-    def request_hash(self, fields: dict[str, str] | None = None) -> bytes:
-        """Return the SHA-256 of the route, path, query and body, for the idempotency cache to compare.
 
-        `fields` overrides or adds body fields. The hash is written to the Raft log, so handlers must override
-        a password with its argon2 hash. Otherwise the log would allow fast password guessing.
-        """
-        body = msgspec.to_builtins(self.query) | (msgspec.to_builtins(self.body) or {}) | (fields or {})
-        digest = hashlib.sha256(self.route.name.encode())
-        for name in sorted(self.params):
-            digest.update(b"\0" + self.params[name].encode("utf-8", "surrogatepass"))
-        digest.update(b"\0\0" + orjson.dumps(body, option=orjson.OPT_SORT_KEYS))
-        return digest.digest()
+def request_hash(command: AnyCommand) -> bytes:
+    """Return the SHA-256 by which the idempotency cache tells a retry from another request with the same key.
+
+    The hash is written to the Raft log. It covers the command instead of the request, whose password could
+    otherwise be guessed quickly.
+    """
+    fields = {name: value for name, value in asdict(command).items() if name not in _TIME_FIELDS}
+    return hashlib.sha256(msgspec.msgpack.encode((type(command).__name__, fields), order="sorted")).digest()
 
 
 def check_request_id(key: str | None, now_ms: int, ahead_ms_max: int) -> str:

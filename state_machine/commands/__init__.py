@@ -45,8 +45,7 @@ else:  # msgspec decodes a union by the tags of its members.
 class Entry(msgspec.Struct, frozen=True, array_like=True):
     """A Raft log entry: a command, and for a user's request also the fields for the idempotency cache.
 
-    `request_hash` is the SHA-256 of the HTTP method, route and body. Reusing a request id with another hash
-    is rejected.
+    `request_hash` is the SHA-256 of the command without its times. Reusing a request id with another hash is rejected.
     """
 
     command: AnyCommand

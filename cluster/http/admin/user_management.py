@@ -34,9 +34,7 @@ async def reset_password(service: Service, request: Request, args: t.ResetPasswo
     command = ChangePassword(
         user, password_hash, service.wall_ms(), token_expiry_ms=service.token_expiry_ms()
     )
-    # The request hash is written to the Raft log, so it must not cover the plain password.
-    request_hash = request.request_hash({"new_password": password_hash})
-    outcome = await service.write(request, command, request_hash=request_hash)
+    outcome = await service.write(request, command)
     return t.Done(revision=outcome.revision)
 
 

@@ -5,9 +5,8 @@ hash of an invite's secret is written to the Raft log.
 
 The authoritative check of an invite is in the state machine's rule, which redeems it atomically.
 
-`service.write` executes a command at most once per caller name and Idempotency-Key, and recognizes a retry by
-its request hash. That hash is written to the Raft log, so pass `request.request_hash` a replacement for each
-secret field of the body. A request without a login gets its caller name from `registration_caller`.
+`service.write` executes a command at most once per caller name and Idempotency-Key. A request without a login gets
+its caller name from `registration_caller`.
 """
 
 from __future__ import annotations
@@ -35,11 +34,8 @@ from state_machine.schema.invites import InvitedNode, TrackerGrant
 
 @handler
 async def enter_group(service: Service, request: Request, args: t.EnterGroup) -> t.GroupEntryResponse:
-    secret_hash = hash_secret(args.secret)
-    command = EnterGroup(args.group, secret_hash, request.user, service.wall_ms())
-    return await _redeem_group_invite(
-        service, request, command, request.user, request.request_hash({"secret": secret_hash})
-    )
+    command = EnterGroup(args.group, hash_secret(args.secret), request.user, service.wall_ms())
+    return await _redeem_group_invite(service, request, command, request.user)
 
 
 @handler
@@ -52,14 +48,11 @@ async def register_with_invite(
     # A node on a user's device must record its owner first, which restricts who can create accounts.
     await service.claim_tracker()
     command = RegisterWithInvite(args.user, device, args.group, secret_hash, service.wall_ms())
-    request_hash = request.request_hash({"login_key": device.login_key, "secret": secret_hash})
-    return await _redeem_group_invite(
-        service, request, command, registration_caller(args.user, secret_hash), request_hash
-    )
+    return await _redeem_group_invite(service, request, command, registration_caller(args.user, secret_hash))
 
 
 async def _redeem_group_invite(
-    service: Service, request: Request, command: AnyCommand, caller: str, request_hash: bytes
+    service: Service, request: Request, command: AnyCommand, caller: str
 ) -> t.GroupEntryResponse:
     """Propose a command that redeems a group invite. Raises `ProblemError`.
 
@@ -70,7 +63,7 @@ async def _redeem_group_invite(
     # denied attempt stays counted. `exists=False` withholds the higher limit that real accounts get.
     service.attempts.begin(account, request.network, exists=False)
     try:
-        outcome = await service.write(request, command, caller=caller, request_hash=request_hash)
+        outcome = await service.write(request, command, caller=caller)
     except ProblemError as problem:
         if problem.kind is not kinds.DENIED:
             service.attempts.cancel(account, request.network)
@@ -84,10 +77,7 @@ async def redeem_device_invite(service: Service, request: Request, args: t.Redee
     device = new_device(request)
     secret_hash = hash_secret(args.secret) if args.secret else device.login_key
     command = RedeemDeviceInvite(args.user, secret_hash, device, service.wall_ms(), service.token_expiry_ms())
-    request_hash = request.request_hash({"secret": secret_hash, "login_key": device.login_key})
-    outcome = await service.write(
-        request, command, caller=registration_caller(args.user, secret_hash), request_hash=request_hash
-    )
+    outcome = await service.write(request, command, caller=registration_caller(args.user, secret_hash))
     return t.Done(revision=outcome.revision)
 
 

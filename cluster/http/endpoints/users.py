@@ -47,15 +47,7 @@ async def register(service: Service, request: Request, args: t.Register) -> t.Re
             is_registration=True,
         )
     command = RegisterUser(args.user, password_hash, service.wall_ms(), invite_hash, device)
-    # The request hash is written to the Raft log, so it is computed from the hashes of the secrets.
-    secret_fields = {"password": password_hash, "invite": command.invite_hash}
-    request_hash = request.request_hash(secret_fields)
-    outcome = await service.write(
-        request,
-        command,
-        caller=registration_caller(args.user, command.invite_hash),
-        request_hash=request_hash,
-    )
+    outcome = await service.write(request, command, caller=registration_caller(args.user, invite_hash))
     return t.RegisterResponse(user=args.user, revision=outcome.revision)
 
 
@@ -108,9 +100,7 @@ async def log_in(service: Service, request: Request, args: t.LogIn) -> t.Done:
         raise ProblemError(
             kinds.DENIED, "An operator has disabled this account.", hint="Ask an operator of the cluster."
         )
-    # The request hash is written to the Raft log, so it must not cover the password.
-    request_hash = request.request_hash({"password": "", "login_key": device.login_key})
-    outcome = await service.write(request, command, caller=user, request_hash=request_hash)
+    outcome = await service.write(request, command, caller=user)
     return t.Done(revision=outcome.revision)
 
 
@@ -140,9 +130,7 @@ async def log_out(service: Service, request: Request, _: t.LogOut) -> t.Done:
         return t.Done()
     login = request.login
     command = EndLogin(login.user, login.peer_id, login.key, service.token_expiry_ms())
-    # The route has no parameters, so only the key distinguishes the logouts of two devices.
-    request_hash = request.request_hash({"login_key": login.key})
-    outcome = await service.write_without_login_check(request, command, request_hash)
+    outcome = await service.write_without_login_check(request, command)
     return t.Done(revision=outcome.revision)
 
 
@@ -188,7 +176,5 @@ async def change_password(service: Service, request: Request, args: t.ChangePass
         request.login.peer_id,
         request.login.key,
     )
-    # The request hash is written to the Raft log, so it must not cover a plain password.
-    request_hash = request.request_hash({"password": "", "new_password": new_hash})
-    outcome = await service.write_without_login_check(request, command, request_hash)
+    outcome = await service.write_without_login_check(request, command)
     return t.Done(revision=outcome.revision)
