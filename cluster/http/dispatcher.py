@@ -66,7 +66,6 @@ from cluster.service.rate_limits import (
 )
 from cluster.service.request import Request, check_request_id
 from cluster.service.service import Service
-from state_machine import limits
 from state_machine.commands import Command
 from state_machine.errors import RuleError
 from state_machine.outcomes import RuleRejection
@@ -314,7 +313,7 @@ class Dispatcher:
                 self._registrations.take(request.network)
         if route.writes:
             request.request_id = check_request_id(
-                http_request.headers.get("Idempotency-Key"), service.wall_ms(), limits.REQUEST_ID_AHEAD_MS_MAX
+                http_request.headers.get("Idempotency-Key", ""), service.wall_ms()
             )
 
     async def _check_device(self, request: Request) -> None:

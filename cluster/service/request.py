@@ -23,6 +23,7 @@ from cluster.api.network.acceptor import client_network
 from cluster.service.authority import Operator
 from cluster.service.problems import ProblemError
 from state_machine.commands import AnyCommand
+from state_machine.limits import REQUEST_ID_AHEAD_MS_MAX
 from state_machine.schema.names import uuid7_ms
 from state_machine.schema.operations import Route
 
@@ -94,26 +95,17 @@ def request_hash(command: AnyCommand) -> bytes:
     return hashlib.sha256(msgspec.msgpack.encode((type(command).__name__, fields), order="sorted")).digest()
 
 
-def check_request_id(key: str | None, now_ms: int, ahead_ms_max: int) -> str:
-    """Return the Idempotency-Key after checking that it is a canonical UUIDv7 (RFC 9562).
-
-    Raises `ProblemError` if the key is missing, malformed, or more than `ahead_ms_max` in the future.
-    """
-    if key is None:
-        raise ProblemError(
-            kinds.INVALID,
-            "This request changes something, so it needs an Idempotency-Key.",
-            field="Idempotency-Key",
-            hint="Send a header Idempotency-Key with a new UUIDv7; repeat the same key to retry.",
-        )
+def check_request_id(key: str, now_ms: int) -> str:
+    """Return the Idempotency-Key. Raises `ProblemError` unless it is a UUIDv7 (RFC 9562) that is not in the future."""
     created_ms = uuid7_ms(key)
     if created_ms is None:
         raise ProblemError(
             kinds.INVALID,
-            "The Idempotency-Key is not a UUIDv7 in canonical (lower-case) form.",
+            "This request changes something, so it needs an Idempotency-Key that is a UUIDv7 in lower case.",
             field="Idempotency-Key",
+            hint="Send a header Idempotency-Key with a new UUIDv7; repeat the same key to retry.",
         )
-    if created_ms > now_ms + ahead_ms_max:
+    if created_ms > now_ms + REQUEST_ID_AHEAD_MS_MAX:
         raise ProblemError(
             kinds.INVALID,
             "The time in the Idempotency-Key is in the future.",
