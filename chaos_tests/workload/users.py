@@ -58,7 +58,9 @@ class Workload:
         for user in (observer, admin):
             await self._write_with_retries(user, "POST", f"/v1/groups/{group}/join-requests", None)
             await self._write_with_retries(owner, "PUT", f"/v1/groups/{group}/members/{user}", {})
-        await self._write_with_retries(owner, "PUT", f"/v1/groups/{group}/admins/{admin}", None)
+        await self._write_with_retries(
+            owner, "PUT", f"/v1/groups/{group}/members/{admin}/role", {"role": "admin"}
+        )
 
     async def _sign_up(self, user: str) -> None:
         api = self.make_api()

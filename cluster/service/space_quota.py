@@ -26,6 +26,7 @@ from cluster.service.settings import ServiceSettings
 from state_machine import commands as c
 from state_machine.limits import MANIFEST_ID_CHARS
 from state_machine.machine import StateMachine
+from state_machine.rules.permissions import RANKS
 from state_machine.schema.invites import GroupGrant, KeyGrant
 from state_machine.state import sizes
 from state_machine.state.idempotency_cache import request_key
@@ -45,8 +46,6 @@ _ADDING_COMMANDS: Final = (
     c.RequestJoin,
     c.AcceptRequest,
     c.EnterGroup,
-    c.PromoteMember,
-    c.TransferGroup,
     c.UpdateGroupSettings,
     c.PublishVersion,
     c.RevertFile,
@@ -66,7 +65,10 @@ def _adds_data(state: State, command: c.Command) -> bool:
             # The other invites are few, and are needed to replace a lost device or add a larger node.
             return isinstance(command.grant, GroupGrant | KeyGrant)
         case c.SetRole():
-            return command.role != "reader"
+            # A demotion must always work. So must a non-member's request, whose error would reveal the user's role.
+            members = state.members.rows(command.group)
+            member = members.get(command.user) if command.actor in members else None
+            return member is not None and RANKS[command.role] >= RANKS[member.role]
         case c.PutKeyPeer():
             return command.peer_id not in state.peers
         case c.PutSyncReport():

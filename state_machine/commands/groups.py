@@ -9,7 +9,7 @@ from typing import Annotated, Literal
 
 from msgspec import field
 
-from state_machine.schema.fields import GroupName, InRequest, UserName
+from state_machine.schema.fields import ROLE, GroupName, InRequest, UserName
 from state_machine.schema.operations import Access, Done, Operation, Route
 from state_machine.schema.timestamps import Milliseconds
 from state_machine.schema.views import InvitesRevokedResponse, LeaveResponse
@@ -113,46 +113,21 @@ class RemoveMember(Command, Operation[InvitesRevokedResponse], tag="group.kick")
     token_expiry_ms: Milliseconds = 0
 
 
-@Route("PUT", "/v1/groups/{group}/admins/{user}")
-class PromoteMember(Command, Operation[Done], tag="group.promote"):
-    """Make a member an admin."""
+@Route("PUT", "/v1/groups/{group}/members/{user}/role")
+class SetRole(Command, Operation[Done], tag="group.role"):
+    """Change a member's role. Does nothing if the member has that role already.
+
+    Admins move users between `reader` and `member`. The owner moves them between `member` and `admin`, and becomes an
+    admin by making another user the `owner`. An admin may step down to `member`. A demoted admin's invites and
+    access keys are revoked.
+    """
 
     group: str
     user: str
-    actor: str = ""
-    at_ms: Milliseconds = 0
-
-
-@Route("DELETE", "/v1/groups/{group}/admins/{user}")
-class DemoteMember(Command, Operation[Done], tag="group.demote"):
-    """Make an admin a regular member, and revoke the invites and access keys that the admin created."""
-
-    group: str
-    user: str
+    role: ROLE
     actor: str = ""
     at_ms: Milliseconds = 0
     token_expiry_ms: Milliseconds = 0
-
-
-@Route("PUT", "/v1/groups/{group}/members/{user}/role")
-class SetRole(Command, Operation[Done], tag="group.role"):
-    """Make a regular member a reader, or a reader a regular member."""
-
-    group: str
-    user: str
-    role: Literal["member", "reader"]
-    actor: str = ""
-    at_ms: Milliseconds = 0
-
-
-@Route("PUT", "/v1/groups/{group}/owner")
-class TransferGroup(Command, Operation[Done], tag="group.transfer"):
-    """Make another member the owner. The former owner becomes an admin."""
-
-    group: str
-    user: Annotated[str, InRequest(UserName)] = field(name="to")
-    actor: str = ""
-    at_ms: Milliseconds = 0
 
 
 @Route("PUT", "/v1/cluster/groups/{group}/owner", Access.OPERATOR)

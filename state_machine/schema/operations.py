@@ -1,8 +1,8 @@
 """Operations: each request of the tracker's API is declared once, as a struct with a `Route`.
 
-    @Route("PUT", "/v1/groups/{group}/owner")
-    class TransferGroup(Command, Operation[Done], tag="group.transfer"):
-        '''Make another member the owner.'''
+    @Route("DELETE", "/v1/groups/{group}/join-requests/{user}")
+    class RejectRequest(Command, Operation[Done], tag="group.reject"):
+        '''Reject a user's join request.'''
 
         group: str
         user: str

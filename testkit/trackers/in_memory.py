@@ -176,8 +176,8 @@ class Trackers:
             await self.member(name, user, "accept", owner)
 
     async def member(self, group: str, user: str, change: Literal["accept", "promote"], login: Login) -> None:
-        collection = "members" if change == "accept" else "admins"
-        reply = await self.call("PUT", f"/v1/groups/{group}/{collection}/{user}", body={}, login=login)
+        suffix, body = ("", {}) if change == "accept" else ("/role", {"role": "admin"})
+        reply = await self.call("PUT", f"/v1/groups/{group}/members/{user}{suffix}", body=body, login=login)
         assert reply.status == 200, reply.body
 
     async def access_key(

@@ -123,7 +123,7 @@ class World:
     async def _admit_ben(self) -> None:
         await self.laptop.trackers.request_join(GROUP)
         await self.owner.accept_request(GROUP, "ben")
-        await self.owner.promote_member(GROUP, "ben")
+        await self.owner.set_role(GROUP, "ben", "admin")
 
     async def _publish(self) -> None:
         await self.owner.publish_file(msgspec.convert(self.file, PublishVersion, from_attributes=True))
@@ -171,7 +171,7 @@ class World:
                 for revoke in self.revokers:
                     await revoke()
             case "made reader":
-                await self.owner.demote_member(GROUP, "ben")
+                await self.owner.set_role(GROUP, "ben", "member")
                 await self.owner.set_role(GROUP, "ben", "reader")
             case _:
                 raise NotImplementedError(act)
@@ -186,7 +186,7 @@ class World:
                 await self._publish()
             case "made reader":
                 await self.owner.set_role(GROUP, "ben", "member")
-                await self.owner.promote_member(GROUP, "ben")
+                await self.owner.set_role(GROUP, "ben", "admin")
             case "disable":
                 await self.operator.enable_user("ben")
             case "account recovery":

@@ -48,7 +48,7 @@ def test_many_accounts_cannot_evict_the_audit_entries_of_admins(
 ) -> None:
     monkeypatch.setattr(limits, "AUDIT_LOG_ENTRIES_MAX", 12)
     world.ok(group_invite("g", SECRET, 100, 99, False, "own", 9))
-    world.ok(c.DemoteMember("g", "adm", "adm", 9, 99))
+    world.ok(c.SetRole("g", "adm", "member", "adm", 9, 99))
     world.ok(c.AssignGroup("g", "two", 9))
     before = logged(world)
     for number in range(30):

@@ -36,7 +36,7 @@ def machine() -> StateMachine:
     for user in ("adm", "mem"):
         run(machine, c.RequestJoin("g", user, 1))
         run(machine, c.AcceptRequest("g", user, "ann", 1))
-    run(machine, c.PromoteMember("g", "adm", "ann", 1))
+    run(machine, c.SetRole("g", "adm", "admin", "ann", 1))
     for secret, creator in ((SECRET, "ann"), (OTHER, "adm")):
         assert isinstance(run(machine, group_invite("g", secret, 1, 100, False, creator, 1)), Applied)
     return machine
@@ -111,7 +111,7 @@ def test_a_taken_name_does_not_use_up_the_invite(machine: StateMachine) -> None:
     [
         (c.RemoveMember("g", "mem", "adm", 2, 9), []),
         (c.LeaveGroup("g", "adm", 2, 9), ["ann"]),
-        (c.DemoteMember("g", "adm", "ann", 2), ["ann"]),
+        (c.SetRole("g", "adm", "member", "ann", 2), ["ann"]),
         (c.SetPolicy("invitation"), ["ann", "adm"]),
         (c.LeaveGroup("g", "mem", 2, 9), ["ann", "adm"]),
         (c.Prune(101), []),
@@ -142,7 +142,7 @@ def test_closing_registration_revokes_no_invite(machine: StateMachine) -> None:
     [
         (c.LeaveGroup("g", "ann", 2, 9), "mem"),
         (c.DeleteUser("ann", 2, 9), "mem"),
-        (c.TransferGroup("g", "adm", "ann", 2), "ann"),
+        (c.SetRole("g", "adm", "owner", "ann", 2), "ann"),
         (c.AssignGroup("g", "adm", 2), "ann"),
     ],
 )
