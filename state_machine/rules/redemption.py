@@ -12,7 +12,6 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from state_machine import limits
 from state_machine.commands import (
     EnterGroup,
     NewDevice,
@@ -40,7 +39,7 @@ from .devices.peers import put_peer
 from .groups.join_requests import add_join_request
 from .groups.members import add_member
 from .operators import add_operator_action
-from .permissions import remove_invites, remove_join_request, require_user
+from .permissions import remove_invites, require_user
 from .registry import rule
 from .tracker_owners import may_invite_new_users, record_tracker_device
 from .users import add_user
@@ -128,10 +127,6 @@ def _admit(state: State, draft: Draft, invite: Invite[GroupGrant], user: str, at
         )
         add_join_request(state, draft, group, user, request)
     else:
-        if len(state.members.rows(group)) >= limits.MEMBERS_PER_GROUP_MAX:
-            raise RuleError(Error.GROUP_FULL, group=group, limit=limits.MEMBERS_PER_GROUP_MAX)
-        if state.join_requests.get(group, user) is not None:  # The invite supersedes a pending request.
-            remove_join_request(state, draft, group, user, "accepted")
         add_member(state, draft, group, user, at_ms, is_read_only=grant.read_only)
     # The audit log calls a join request "ask", and a direct admission "enter".
     action = "ask" if grant.ask else "enter"
