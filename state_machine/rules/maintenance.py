@@ -91,10 +91,10 @@ def _prune_expired_rows(state: State, command: Prune, partitions: frozenset[int]
     pruned = drop_expired(
         state.revocations, attrgetter("expires_ms"), limits.REVOCATIONS_PER_GROUP_MAX, limits.REVOCATIONS_MAX
     )
-    pruned += drop_expired(state.rejections, attrgetter("until_ms"), limits.REJECTIONS_PER_GROUP_MAX)
     # A replica checks its own clock before it deletes the data of a removed file.
     pruned += drop_expired(state.removed_files, lambda row: row.removed_ms + limits.REMOVED_RETENTION_MS)
-    # In these two tables, the row itself is the expiry time.
+    # In these three tables, the row itself is the expiry time.
+    pruned += drop_expired(state.rejections, int, limits.REJECTIONS_PER_GROUP_MAX)
     pruned += drop_expired(state.invited_readers, int)
     pruned += drop_expired(state.revoked_keys, int, limits.REVOKED_KEYS_PER_CREATOR_MAX)
     if may_prune(state.signing_keys, limits.SIGNING_KEYS_MAX):

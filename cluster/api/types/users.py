@@ -6,12 +6,8 @@ from state_machine.schema.fields import AnyPassword, Password, UserName
 from state_machine.schema.operations import Access, ApiResponse, Done, Operation, Route
 
 
-class RegisterResponse(ApiResponse):
-    user: str
-
-
 @Route("POST", "/v1/users", Access.OPEN, counts_as_registration=True, needs_clock=True)
-class Register(Operation[RegisterResponse]):
+class Register(Operation[Done]):
     """Create an account.
 
     Without `password`, the caller must present a login certificate, and is logged in as the account's first device.

@@ -28,7 +28,7 @@ from state_machine.state.rows import NO_PASSWORD
 
 
 @handler
-async def register(service: Service, request: Request, args: t.Register) -> t.RegisterResponse:
+async def register(service: Service, request: Request, args: t.Register) -> t.Done:
     """Create an account. The rule checks the invite, if the cluster requires one."""
     # A node on a user's device must record its owner first, which closes registration.
     await service.claim_tracker()
@@ -48,7 +48,7 @@ async def register(service: Service, request: Request, args: t.Register) -> t.Re
         )
     command = RegisterUser(args.user, password_hash, service.wall_ms(), invite_hash, device)
     outcome = await service.write(request, command, caller=registration_caller(args.user, invite_hash))
-    return t.RegisterResponse(user=args.user, revision=outcome.revision)
+    return t.Done(revision=outcome.revision)
 
 
 def new_device(request: Request) -> NewDevice:
