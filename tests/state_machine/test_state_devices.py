@@ -165,7 +165,7 @@ def test_only_a_device_that_has_not_used_the_password_resumes_its_login(machine:
 
 def test_only_a_run_that_knows_the_latest_run_takes_the_key_back(machine: StateMachine) -> None:
     def claim(own: int = 0, later: int = 0) -> int:
-        return int(ok(machine, c.ClaimRun(A, own, later, "ben", 1)))
+        return int(ok(machine, c.ClaimRun(A, own, later, "ben", 1))["run"])
 
     first, second, third = claim(), claim(), claim()
     assert claim(first, second) == third, "a late claim, whose process may have been restarted since"

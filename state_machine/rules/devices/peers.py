@@ -156,7 +156,7 @@ def acknowledge_revocations(state: State, command: AcknowledgeRevocations, draft
 
 
 @rule
-def claim_run(state: State, command: ClaimRun, draft: Draft) -> int:
+def claim_run(state: State, command: ClaimRun, draft: Draft) -> dict[str, int]:
     """Return the run that now owns the peer's key. Two concurrent runs reveal a cloned home directory.
 
     A run is one lifetime of the daemon, and is identified by the revision at which it began.
@@ -173,9 +173,9 @@ def claim_run(state: State, command: ClaimRun, draft: Draft) -> int:
         peer = replace(peer, run=command.run, copy_run=max(peer.copy_run, command.later_run))
     else:
         # The request is outdated, and its run may have ended.
-        return peer.run
+        return {"run": peer.run}
     state.peers.put(command.peer_id, peer)
-    return peer.run
+    return {"run": peer.run}
 
 
 def _is_evictable(state: State, peer_id: str) -> bool:
