@@ -35,10 +35,6 @@ def _unconfirmed_peers(state: State, group: str) -> object:
     return [queries.unconfirmed_peers(state, group, row) for row in queries.revocations(state, group)]
 
 
-def _action_results(state: State) -> object:
-    return [queries.operator_action_result(state, act) for _, act in sorted(state.operator_actions.items())]
-
-
 def _rollout(state: State, group: str, name: str) -> object:
     statuses = [sorted(rollout.sync_statuses(state, group, name, row)) for row in state.history(group, name)]
     return statuses, rollout.is_list_full(state, group)
@@ -49,7 +45,6 @@ _WRAPPERS: Final[dict[str, Callable[..., object]]] = {
     "assignment": _replica_counts,
     "token_epoch": _token_epoch,
     "unconfirmed_peers": _unconfirmed_peers,
-    "operator_action_result": _action_results,
 }
 
 

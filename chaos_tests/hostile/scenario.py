@@ -290,7 +290,7 @@ def _tables(snapshot: SnapshotFile) -> dict[str, Any]:
     for part in snapshot.state():
         loader.feed(part)
     loader.finish()
-    names = set(TABLES) - {"operator_actions", "operator_action_results"}
+    names = set(TABLES) - {"operator_actions"}
     return {name: dict(getattr(machine.state, name).items()) for name in names}
 
 

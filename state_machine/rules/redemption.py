@@ -38,7 +38,6 @@ from .audit_log import log_action
 from .devices.peers import put_peer
 from .groups.join_requests import add_join_request
 from .groups.members import add_member
-from .operators import add_operator_action
 from .permissions import remove_invites, require_user
 from .registry import rule
 from .tracker_owners import may_invite_new_users, record_tracker_device
@@ -198,6 +197,6 @@ def redeem_tracker_invite(state: State, command: RedeemTrackerInvite, draft: Dra
         address=command.address,
         action="join_node",
         parameters=parameters,
+        outcome="done",
     )
-    add_operator_action(state, action)
-    state.operator_action_results.put(str(action.number), True)  # Mark the action as successful.
+    state.put_operator_action(action)

@@ -32,6 +32,7 @@ from state_machine.commands import FinishOperatorAction, PutOperator, RecordOper
 from state_machine.rules.operators import is_active_operator
 from state_machine.schema.invites import invite_id
 from trimaran.hints import command_line
+from trimaran.structs import convert_struct
 
 log = logging.getLogger("cluster.operators")
 
@@ -183,21 +184,12 @@ async def list_operators(service: Service, request: Request, _: t.ListOperators)
 
 @handler
 async def operators_log(service: Service, request: Request, args: t.OperatorsLog) -> t.OperatorsLogResponse:
-    state = service.state
     entries, cursor = paginate(
         service,
         request,
-        queries.operator_actions(state)[: args.limit],
+        queries.operator_actions(service.state)[: args.limit],
         key=lambda entry: (-entry.number, ""),
-        view=lambda entry: t.OperatorActionView(
-            at_ms=entry.at_ms,
-            who=entry.who,
-            key=entry.key,
-            address=entry.address,
-            action=entry.action,
-            parameters=entry.parameters,
-            outcome=queries.operator_action_result(state, entry),
-        ),
+        view=lambda entry: convert_struct(entry, t.OperatorActionView),
     )
     return t.OperatorsLogResponse(entries=entries, next=cursor)
 
