@@ -14,8 +14,7 @@ from cluster.api.logins import LoginClaims
 from cluster.service.problems import ProblemError
 from cluster.service.request import Request
 from cluster.service.service import Service
-from state_machine.errors import create_or_join_hint
-from state_machine.rules.permissions import require_admin
+from state_machine.rules.permissions import require_admin, require_member
 from state_machine.rules.tracker_owners import is_uninvited
 from state_machine.schema.operations import ReadQuery
 from trimaran.hints import command_line
@@ -33,24 +32,9 @@ async def authorize(service: Service, request: Request) -> None:
     if route.own_peer:
         require_own_peer(service, request, request.params["peer_id"])
     if route.role:
-        require_member(service, request)
+        require_member(service.state, request.group, request.user)
     if route.role == "admin":
         require_admin(service.state, request.group, request.user)
-
-
-def require_member(service: Service, request: Request) -> None:
-    """Raise `ProblemError` unless the caller is a member of the request's group.
-
-    A group that does not exist gives the same error, so that non-members cannot probe for group names.
-    """
-    if service.state.members.get(request.group, request.user) is None:
-        if service.state.join_requests.get(request.group, request.user) is not None:
-            hint = "You have asked to join; an admin of the group must accept."
-        else:
-            hint = create_or_join_hint(request.group)
-        raise ProblemError(
-            kinds.DENIED, f"{request.user!r} is not a member of group {request.group!r}.", hint=hint
-        )
 
 
 def require_own_peer(service: Service, request: Request, peer_id: str) -> None:

@@ -47,7 +47,13 @@ def test_the_idempotency_cache_holds_only_a_code_and_bounded_parameters(name: st
     run(machine, command, caller="ann", request_id=request_id(1), request_hash=request_hash(""))
     [cached] = machine.state.requests
     stored = msgspec.msgpack.decode(cached.hash_and_outcome[32:])
-    assert stored == ["rejected", "not_a_member", {"group": name[:256], "user": "ann"}, 1, False]
+    assert stored == [
+        "rejected",
+        "not_a_member",
+        {"group": name[:256], "user": "ann", "has_asked": False},
+        1,
+        False,
+    ]
 
 
 def test_running_out_of_memory_while_decoding_stops_the_node(monkeypatch: pytest.MonkeyPatch) -> None:
