@@ -13,7 +13,7 @@ import msgspec
 from state_machine import codec
 from state_machine import commands as c
 from state_machine.cluster_version import UnsupportedClusterVersionError
-from state_machine.errors import Code, Error
+from state_machine.errors import Error
 from state_machine.events import Change
 from state_machine.machine import RULES, StateMachine
 from state_machine.outcomes import Applied, Outcome, RuleRejection
@@ -187,7 +187,7 @@ class _Run:
         assert description.message
         self._coverage.errors[outcome.error] += 1
         is_request_id_error = outcome.error.startswith(("request_", "invalid_request"))
-        if description.code is not Code.MALFORMED and not is_request_id_error:
+        if outcome.error is not Error.MALFORMED_COMMAND and not is_request_id_error:
             self._coverage.rejected[type(command)] += 1
 
     def _reload_secondary(self) -> None:

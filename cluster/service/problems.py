@@ -57,18 +57,7 @@ class ProblemError(Exception):
         )
 
 
-_KIND_BY_CODE: dict[Code, ProblemType] = {
-    Code.MALFORMED: kinds.INVALID,
-    Code.INVALID: kinds.INVALID,
-    Code.OVER_LIMIT: kinds.OVER_LIMIT,
-    Code.NOT_FOUND: kinds.NOT_FOUND,
-    Code.DENIED: kinds.DENIED,
-    Code.CONFLICT: kinds.CONFLICT,
-    Code.REQUEST_MISMATCH: kinds.REQUEST_MISMATCH,
-    Code.REQUEST_TOO_OLD: kinds.REQUEST_TOO_OLD,
-    Code.INTERNAL: kinds.INTERNAL,
-}
-assert _KIND_BY_CODE.keys() == set(Code), "every state machine error maps to a problem kind"
+_KIND_BY_CODE = {code: kinds.KINDS[code.replace("_", "-")] for code in Code}
 
 _REJECTIONS = {
     consensus.RejectionReason.NO_LEADER: (

@@ -109,7 +109,7 @@ async def test_an_applied_proposal_returns_the_state_machine_result(cluster: Clu
 async def test_denied_and_malformed_commands_are_applied_with_an_error_result(cluster: Cluster) -> None:
     for command, code in (
         (codec.encode(CreateGroup("g", "nobody", 0)), Code.DENIED),
-        (b"\xc1 nonsense", Code.MALFORMED),
+        (b"\xc1 nonsense", Code.INVALID),
     ):
         outcome = await cluster.nodes[0].propose(command, deadline_seconds=DEADLINE)
         assert isinstance(outcome, Applied)

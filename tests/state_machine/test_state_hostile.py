@@ -19,7 +19,7 @@ from state_machine.cluster_version import (
     FIRST_CLUSTER_VERSION,
     UnsupportedClusterVersionError,
 )
-from state_machine.errors import Code
+from state_machine.errors import Error
 from state_machine.machine import RULES, StateMachine
 from state_machine.outcomes import Applied, RuleRejection
 from state_machine.rules import maintenance
@@ -57,7 +57,7 @@ def test_random_bytes_are_rejected(junk: list[bytes]) -> None:
         ):  # The random bytes happen to look like an entry of a newer release.
             continue
         assert isinstance(outcome, RuleRejection)
-        assert outcome.describe().code == Code.MALFORMED
+        assert outcome.error is Error.MALFORMED_COMMAND
     assert state_digest(machine) == before
 
 
@@ -81,8 +81,8 @@ def test_a_truncated_command_is_malformed(command: c.AnyCommand) -> None:
     data = codec.encode(command, caller="ann", request_id=request_id(1), request_hash=request_hash("x"))
     before = state_digest(machine)
     outcomes = machine.apply([data[:cut] for cut in range(len(data))] + [data + b"\x00"])
-    assert {outcome.describe().code for outcome in outcomes if isinstance(outcome, RuleRejection)} == {
-        Code.MALFORMED
+    assert {outcome.error for outcome in outcomes if isinstance(outcome, RuleRejection)} == {
+        Error.MALFORMED_COMMAND
     }
     assert not any(isinstance(outcome, Applied) for outcome in outcomes)
     assert state_digest(machine) == before
@@ -183,7 +183,7 @@ def test_a_timestamp_that_could_overflow_is_malformed(at_ms: int) -> None:
     run(machine, c.RequestJoin("g", "bob", 1))
     outcome = run(machine, c.RejectRequest("g", "bob", "ann", at_ms))
     assert state_digest(copy_of(machine)) == state_digest(machine)
-    assert isinstance(outcome, RuleRejection) and outcome.describe().code == Code.MALFORMED
+    assert isinstance(outcome, RuleRejection) and outcome.error is Error.MALFORMED_COMMAND
 
 
 def test_every_timestamp_in_a_command_is_bounded() -> None:
