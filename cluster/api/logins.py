@@ -38,7 +38,7 @@ from cluster.api.certificate_authority import (
 )
 from cluster.api.certificates import CertificateError
 from cluster.api.durable_files import write_durably
-from state_machine.schema.structs import FrozenStruct
+from trimaran.structs import FrozenStruct
 
 _LOGIN_URI: Final = "trimaran:login:"
 _CERTIFICATE_BYTES_MAX: Final = 2_048

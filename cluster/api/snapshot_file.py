@@ -16,7 +16,7 @@ from pathlib import Path
 
 import msgspec
 
-from state_machine.schema.structs import FrozenStruct
+from trimaran.structs import FrozenStruct
 
 _MAGIC_PREFIX = b"trimaran snapshot "
 MAGIC = _MAGIC_PREFIX + b"5\n"

@@ -24,7 +24,7 @@ from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 from msgspec import Struct
 
-from state_machine.schema.structs import FrozenStruct
+from trimaran.structs import FrozenStruct
 
 ALGORITHM = "EdDSA"
 TOKEN_CHARS_MAX = 2_048

@@ -37,8 +37,8 @@ import msgspec
 from cluster.consensus import NodeInfo
 from cluster.node.errors import ConfigError, DataFormatError
 from state_machine.commands import ClaimTracker
-from state_machine.schema.structs import FrozenStruct
 from trimaran.hints import command_line
+from trimaran.structs import FrozenStruct
 
 # The format of everything in a data directory, including the meaning of the commands in its log. A log of another
 # format must never be replayed, because the same commands could produce a different state.

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from state_machine.schema.structs import FrozenStruct
+from trimaran.structs import FrozenStruct
 
 _POSITIVE_SETTINGS = (
     "attempts_seconds",

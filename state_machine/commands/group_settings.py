@@ -9,8 +9,8 @@ from msgspec import Meta
 from state_machine import limits
 from state_machine.schema.fields import EDITORS, InRequest
 from state_machine.schema.operations import Done, Operation, Route
-from state_machine.schema.structs import FrozenStruct
 from state_machine.schema.timestamps import Milliseconds
+from trimaran.structs import FrozenStruct
 
 from .base import Command
 

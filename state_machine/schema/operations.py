@@ -47,7 +47,7 @@ import msgspec
 from msgspec import Meta, Struct
 from msgspec.structs import FieldInfo
 
-from state_machine.schema.structs import FrozenStruct
+from trimaran.structs import FrozenStruct
 
 from .fields import InRequest, Number, matching
 

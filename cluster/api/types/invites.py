@@ -28,8 +28,8 @@ from state_machine.schema.invites import (
     UserInviteType,
 )
 from state_machine.schema.operations import Access, ApiResponse, Body, Done, Operation, Page, Route
-from state_machine.schema.structs import FrozenStruct
 from state_machine.schema.views import InvitesRevokedResponse
+from trimaran.structs import FrozenStruct
 
 _Lifetime = Annotated[int, Meta(ge=1)] | None
 ClusterInviteType = Literal["account", "tracker"]

@@ -8,7 +8,7 @@ from msgspec import Meta
 
 from state_machine.schema.fields import NodeId
 from state_machine.schema.operations import Access, ApiResponse, Done, Operation, Route
-from state_machine.schema.structs import FrozenStruct
+from trimaran.structs import FrozenStruct
 
 
 class NodeView(FrozenStruct):

@@ -12,8 +12,8 @@ from msgspec import Meta
 from state_machine.commands.users import Registration
 from state_machine.schema.fields import Number, Password
 from state_machine.schema.operations import Access, ApiResponse, Done, Operation, Page, Route
-from state_machine.schema.structs import FrozenStruct
 from state_machine.schema.views import FileView, LogView, OwnPeerView, UserView
+from trimaran.structs import FrozenStruct
 
 from .groups import GroupsResponse
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Literal
 
-from state_machine.schema.structs import FrozenStruct
+from trimaran.structs import FrozenStruct
 
 
 class Problem(FrozenStruct):

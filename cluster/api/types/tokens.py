@@ -8,8 +8,8 @@ from __future__ import annotations
 from state_machine.commands import GroupSettings
 from state_machine.schema.fields import PeerId, Version
 from state_machine.schema.operations import ApiResponse, Done, Operation, Page, Route
-from state_machine.schema.structs import FrozenStruct
 from state_machine.schema.views import UnconfirmedPeer
+from trimaran.structs import FrozenStruct
 
 
 class TokenResponse(ApiResponse):

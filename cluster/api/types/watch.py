@@ -8,7 +8,7 @@ from msgspec import Meta
 
 from state_machine.schema.fields import Number
 from state_machine.schema.operations import Operation, Route
-from state_machine.schema.structs import FrozenStruct
+from trimaran.structs import FrozenStruct
 
 
 class WatchEvent(FrozenStruct):
