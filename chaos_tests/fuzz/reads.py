@@ -32,7 +32,8 @@ def _token_epoch(state: State, group: str, user: str) -> object:
 
 
 def _unconfirmed_peers(state: State, group: str) -> object:
-    return [queries.unconfirmed_peers(state, group, row) for row in queries.revocations(state, group)]
+    rows = sorted(state.revocations.rows(group).items())
+    return [queries.unconfirmed_peers(state, group, row) for _, row in rows]
 
 
 def _rollout(state: State, group: str, name: str) -> object:

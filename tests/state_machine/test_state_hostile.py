@@ -10,7 +10,18 @@ import msgspec
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from state_worlds import COMMANDS, HISTORY, copy_of, derived, load, request_hash, request_id, run, show_file
+from state_worlds import (
+    COMMANDS,
+    HISTORY,
+    copy_of,
+    derived,
+    list_revocations,
+    load,
+    request_hash,
+    request_id,
+    run,
+    show_file,
+)
 
 from state_machine import codec, queries
 from state_machine import commands as c
@@ -162,7 +173,7 @@ def test_queries_accept_any_text() -> None:
         assert queries.swarm_peers(state, "g", "x", text) is None
         assert queries.swarm_peers(state, text, text, text) is None
         assert state.peers.get(text) is None
-        assert queries.revocations(state, text) == []
+        assert list_revocations(state, text) == []
         assert not state.is_logged_in(text, text, text)
         assert state.signing_keys.get(text) is None
         assert queries.group_log(state, text) == ()

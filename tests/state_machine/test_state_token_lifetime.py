@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from state_worlds import PEERS, copy_of, run
+from state_worlds import PEERS, copy_of, list_revocations, run
 
 from state_machine import commands as c
 from state_machine import limits, queries
@@ -39,7 +39,7 @@ def test_only_a_self_hosted_cluster_defaults_to_three_days() -> None:
     assert group_token_lifetime(cluster(is_founder=False).state, "g") == 0
     machine = cluster(is_founder=False)
     ok(machine, c.RemoveMember("g", "bob", "ann", 0, EXPIRY_MS))
-    assert [revocation.expires_ms for revocation in queries.revocations(machine.state, "g")] == [EXPIRY_MS]
+    assert [revocation.expires_ms for revocation in list_revocations(machine.state, "g")] == [EXPIRY_MS]
 
 
 @pytest.mark.parametrize("is_lowered", [False, True])
@@ -64,9 +64,9 @@ def test_a_revocation_outlives_the_tokens(act: c.AnyCommand, is_lowered: bool) -
         ok(machine, c.UpdateGroupSettings("g", "ann", 0, EXPIRY_MS, token_lifetime_seconds=seconds))
     machine = copy_of(machine)
     ok(machine, act, c.Prune(DAYS_MS + EXPIRY_MS))
-    assert queries.revocations(machine.state, "g")
+    assert list_revocations(machine.state, "g")
     ok(machine, c.Prune(DAYS_MS + EXPIRY_MS + 1))
-    assert not queries.revocations(machine.state, "g")
+    assert not list_revocations(machine.state, "g")
 
 
 def test_a_member_cannot_keep_admins_from_removing_files(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -84,7 +84,7 @@ def test_a_revocation_is_acknowledged_only_by_the_peers_user_and_not_in_advance(
         c.AcknowledgeRevocations(PEERS[0], "ann", 10**9),
         c.RemoveMember("g", "bob", "ann", 0, EXPIRY_MS),
     )
-    (kick,) = queries.revocations(machine.state, "g")
+    (kick,) = list_revocations(machine.state, "g")
     ok(machine, c.AcknowledgeRevocations(PEERS[0], "bob", kick.epoch), c.PutPeer(PEERS[2], "ann", 0, "s2"))
     assert [peer.peer_id for peer in queries.unconfirmed_peers(machine.state, "g", kick)] == [PEERS[0]]
     ok(machine, c.AcknowledgeRevocations(PEERS[0], "ann", kick.epoch))
@@ -100,5 +100,5 @@ def test_the_token_lifetime_and_the_list_of_peers_have_limits(monkeypatch: pytes
         )
     monkeypatch.setattr(limits, "UNCONFIRMED_PEERS_MAX", 1)
     ok(machine, c.PutPeer(PEERS[2], "ann", 0, "s2"), c.RemoveMember("g", "bob", "ann", 0, EXPIRY_MS))
-    (kick,) = queries.revocations(machine.state, "g")
+    (kick,) = list_revocations(machine.state, "g")
     assert len(queries.unconfirmed_peers(machine.state, "g", kick)) == 1

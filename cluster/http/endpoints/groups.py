@@ -95,7 +95,7 @@ async def list_join_requests(
     requests, cursor = paginate(
         service,
         request,
-        queries.list_join_requests(service.state, args.group).items(),
+        service.state.join_requests.rows(args.group).items(),
         key=lambda item: (item[1].revision, item[0]),
         view=lambda item: t.JoinRequestView(
             user=item[0],

@@ -69,7 +69,7 @@ async def list_revocations(
     revocations, cursor = paginate(
         service,
         request,
-        queries.revocations(service.state, args.group),
+        service.state.revocations.rows(args.group).values(),
         key=lambda row: (row.epoch, f"{row.user}/{row.manifest_id}"),
         view=lambda row: t.RevocationView(
             group=args.group, user=row.user, manifest_id=row.manifest_id, epoch=row.epoch
