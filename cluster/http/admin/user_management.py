@@ -8,10 +8,8 @@ from __future__ import annotations
 
 from typing import get_args
 
-from msgspec.structs import asdict
-
 from cluster.api import types as t
-from cluster.http.endpoints.groups import keyed_log, log_view
+from cluster.http.endpoints.groups import keyed_log
 from cluster.http.handlers import handler
 from cluster.http.pagination import Key, cursor_key, name_range, paginate
 from cluster.service.request import Request
@@ -21,6 +19,8 @@ from state_machine.commands import ChangePassword
 from state_machine.errors import Error, RuleError
 from state_machine.limits import Quota
 from state_machine.rules.content.files import file_view
+from state_machine.schema.timestamps import rfc3339
+from trimaran.structs import convert_struct
 
 
 @handler
@@ -56,7 +56,9 @@ async def export_user(service: Service, request: Request, args: t.ExportUser) ->
     page.
     """
     state, name = service.state, args.user
-    user = _user(service, name)
+    user = queries.show_user(state, name)
+    if user is None:
+        raise RuleError(Error.USER_NOT_FOUND, user=name)
     # The cursor is the key of the last row, so keys must be unique and stable between pages. A version has
     # the key (revision, ""). A log entry has (revision, "GROUP/ORDINAL"), because one revision can log
     # several entries in several groups.
@@ -68,7 +70,7 @@ async def export_user(service: Service, request: Request, args: t.ExportUser) ->
                     rows.append(((version.revision, ""), file_view(state, group, file_name, version)))
         for (revision, ordinal), entry in keyed_log(queries.group_log(state, group)):
             if name in (entry.actor, entry.parameters.get("user"), entry.parameters.get("invited_by")):
-                view = t.GroupLogView(group=group, **asdict(log_view(entry)))
+                view = convert_struct(entry, t.GroupLogView, group=group, at=rfc3339(entry.at_ms))
                 rows.append(((revision, f"{group}/{ordinal}"), view))
     views, cursor = paginate(service, request, rows, key=lambda row: row[0], view=lambda row: row[1])
     is_first_page = cursor_key(request) is None
@@ -83,13 +85,6 @@ async def export_user(service: Service, request: Request, args: t.ExportUser) ->
         logs=[view for view in views if isinstance(view, t.GroupLogView)],
         next=cursor,
     )
-
-
-def _user(service: Service, name: str) -> t.UserView:
-    user = queries.show_user(service.state, name)
-    if user is None:
-        raise RuleError(Error.USER_NOT_FOUND, user=name)
-    return user
 
 
 @handler

@@ -22,6 +22,7 @@ from state_machine.rules.groups.members import choose_successor
 from state_machine.rules.tracker_owners import may_see_group, sees_all_groups
 from state_machine.schema.timestamps import rfc3339
 from state_machine.state.rows import LogEntry
+from trimaran.structs import convert_struct
 
 
 @handler
@@ -111,7 +112,11 @@ async def group_log(service: Service, request: Request, args: t.GroupLog) -> t.A
     """Return one page of the group's audit log, oldest first."""
     rows = keyed_log(queries.group_log(service.state, args.group))
     entries, cursor = paginate(
-        service, request, rows, key=lambda row: row[0], view=lambda row: log_view(row[1])
+        service,
+        request,
+        rows,
+        key=lambda row: row[0],
+        view=lambda row: convert_struct(row[1], t.LogView, at=rfc3339(row[1].at_ms)),
     )
     return t.AuditLogResponse(entries=entries, next=cursor)
 
@@ -124,13 +129,3 @@ def keyed_log(entries: Iterable[LogEntry]) -> list[tuple[Key, LogEntry]]:
         counts[entry.revision] += 1
         rows.append(((entry.revision, f"{counts[entry.revision]:06}"), entry))
     return rows
-
-
-def log_view(entry: LogEntry) -> t.LogView:
-    return t.LogView(
-        revision=entry.revision,
-        at=rfc3339(entry.at_ms),
-        actor=entry.actor,
-        action=entry.action,
-        parameters=entry.parameters,
-    )

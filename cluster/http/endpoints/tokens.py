@@ -22,6 +22,7 @@ from state_machine.commands import AcknowledgeRevocations
 from state_machine.rules.permissions import require_admin
 from state_machine.schema.timestamps import rfc3339
 from state_machine.state.rows import revocation_key
+from trimaran.structs import convert_struct
 
 
 @handler
@@ -40,24 +41,16 @@ async def issue_token(service: Service, request: Request, args: t.IssueToken) ->
     expires_at_ms = issued_at_ms + service.group_settings(args.group).token_lifetime_seconds * 1000
     if key := service.state.access_key(request.user):
         expires_at_ms = min(expires_at_ms, key.expires_ms)
-    epoch = queries.token_epoch(service.state, args.group, request.user)
-    group_id = queries.group_id(service.state, args.group)
     claims = Claims(
         user=request.user,
         peer_id=args.peer_id,
         group=args.group,
-        epoch=epoch,
+        epoch=queries.token_epoch(service.state, args.group, request.user),
         issued_at_ms=issued_at_ms,
         expires_at_ms=expires_at_ms,
-        group_id=group_id,
+        group_id=queries.group_id(service.state, args.group),
     )
-    return t.TokenResponse(
-        token=service.keys.sign_token(claims),
-        epoch=epoch,
-        issued_at_ms=issued_at_ms,
-        expires_at_ms=expires_at_ms,
-        group_id=group_id,
-    )
+    return convert_struct(claims, t.TokenResponse, token=service.keys.sign_token(claims))
 
 
 @handler
@@ -71,9 +64,7 @@ async def list_revocations(
         request,
         service.state.revocations.rows(args.group).values(),
         key=lambda row: (row.epoch, f"{row.user}/{row.manifest_id}"),
-        view=lambda row: t.RevocationView(
-            group=args.group, user=row.user, manifest_id=row.manifest_id, epoch=row.epoch
-        ),
+        view=lambda row: convert_struct(row, t.RevocationView, group=args.group),
         # Revocations must stay readable even if a member has inflated other lists to exhaust the caller's
         # quota.
         is_urgent=True,
@@ -121,11 +112,8 @@ async def list_signing_keys(
 ) -> t.SigningKeysResponse:
     """List the public keys of all nodes, including retired keys that still verify."""
     keys = [
-        t.SigningKeyView(
-            key_id=key_id,
-            node_id=key.node_id,
-            public_key=base64url_encode(key.public_key).decode(),
-            valid_until_ms=key.valid_until_ms,
+        convert_struct(
+            key, t.SigningKeyView, key_id=key_id, public_key=base64url_encode(key.public_key).decode()
         )
         for key_id, key in queries.signing_keys(service.state).items()
     ]
