@@ -20,7 +20,6 @@ from typing import Final, TextIO
 from cluster.api.durable_files import sync_folder
 from cluster.api.types import StatusResponse
 from cluster.client.client import TrackerClient
-from cluster.client.errors import TrackerError
 from cluster.node.config import NodeConfig, load_config
 from cluster.node.data_folder import ClusterIdentity
 from trimaran.home import has_open_file, has_tracker, lock_holder, tracker_folder
@@ -81,14 +80,8 @@ def _open_lock(config: NodeConfig) -> TextIO:
 async def _ask(config: NodeConfig, urls: set[str]) -> list[StatusResponse]:
     """Return the status of each tracker at these URLs that responds and belongs to the same cluster."""
     cluster_id = (await asyncio.to_thread(ClusterIdentity.load, config.folder)).cluster_id
-
-    async def status_at(url: str) -> StatusResponse | None:
-        with suppress(TrackerError):
-            async with TrackerClient([url], ca=config.folder.ca) as client:
-                return await client.with_timeout(RESPONSE_SECONDS_MAX).status(at=url)
-        return None
-
-    answers = await asyncio.gather(*map(status_at, urls))
+    async with TrackerClient([config.http], ca=config.folder.ca) as client:
+        answers = await asyncio.gather(*(client.probe(url, RESPONSE_SECONDS_MAX) for url in urls))
     return [status for status in answers if status is not None and status.cluster_id == cluster_id]
 
 
