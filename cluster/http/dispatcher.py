@@ -245,10 +245,8 @@ class Dispatcher:
                 request, settings.user_watchers_max, settings.key_watchers_max, _KEY_PEER_WATCHES_MAX
             )
             return self._watches.reserve(request.owner, quotas)
-        # `response_type` is None for a response that is not JSON.
-        if (
-            request.route.response_type is None
-        ):  # The relay has its own quotas, and monitoring must always work.
+        # Of the responses that are not JSON, the relay has its own quotas, and monitoring must always work.
+        if request.route.response_type is None:
             return nullcontext()
         quotas = _quotas(
             request, settings.caller_requests_max, settings.key_requests_max, _KEY_PEER_REQUESTS_MAX

@@ -2,9 +2,6 @@
 
 The dispatcher calls `authorize` before every handler to enforce the access rules that the `Route` declares.
 Handlers call the other functions for checks that depend on the request body, or that apply to a single route.
-
-On a tracker that a user hosts, the relay is denied to *uninvited* users, who registered before registration was
-closed and share no group with a tracker's owner.
 """
 
 from __future__ import annotations

@@ -4,7 +4,6 @@
 restart them.
 
 An access key acts as a pseudo-user (`is_key_user`), and its text takes the place of the password.
-`PendingWrites.run_once` makes a write idempotent across crashes.
 """
 
 from __future__ import annotations

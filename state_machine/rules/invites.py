@@ -3,8 +3,6 @@
 A group's admins manage its invites and access keys, a user manages their own device invites, and operators
 manage account and tracker invites. Invites are also revoked when their creator loses that permission (see
 `revoke_grants`).
-
-An invite's *scope* is the type of its grant and its *subject*: a group, a user, or "" for the cluster.
 """
 
 from __future__ import annotations

@@ -127,7 +127,6 @@ def _admit(state: State, draft: Draft, invite: Invite[GroupGrant], user: str, at
         add_join_request(state, draft, group, user, request)
     else:
         add_member(state, draft, group, user, at_ms, is_read_only=grant.read_only)
-    # The audit log calls a join request "ask", and a direct admission "enter".
     action = "ask" if grant.ask else "enter"
     log_action(state, draft, group, at_ms, user, action, invite=invite.id, invited_by=invite.made_by)
     return {"asked": grant.ask}
@@ -139,9 +138,7 @@ def redeem_device_invite(state: State, command: RedeemDeviceInvite, draft: Draft
     _require_invite(state, DeviceGrant, user, command.secret_hash, command.at_ms)
     is_new = peer_id not in state.peers  # The device is known if it logs in again, as after a recovery.
     _enroll(state, draft, user, command.device, command.at_ms, command.token_expiry_ms)
-    # The grant records where the device came from: the peer that invited it (`added_by`), a removed device in
-    # between (`added_through`), and the peer whose home it cloned (`copy_of`). Read the invite again, because
-    # `put_peer` may have evicted the inviting device, which rewrites these fields in its invites.
+    # Read the invite again, because `put_peer` may have evicted the inviting device, which rewrites its invites.
     invite = state.invites_in_scope(DeviceGrant, user)[command.secret_hash]
     if is_new:  # The origin of a known device never changes, so that an attacker cannot hide it.
         peer, grant = state.peers[peer_id], invite.grant

@@ -1,16 +1,7 @@
 """Operations: each request of the tracker's API is declared once, as a struct with a `Route`.
 
-    @Route("DELETE", "/v1/groups/{group}/join-requests/{user}")
-    class RejectRequest(Command, Operation[Done], tag="group.reject"):
-        '''Reject a user's join request.'''
-
-        group: str
-        user: str
-        actor: str = ""
-        at_ms: Milliseconds = 0
-
 The request format, the access checks, the client method and the OpenAPI entry all derive from this
-declaration:
+declaration. CONTRIBUTING.md has examples.
 
 - The class name in snake case names the operation, and the first paragraph of the docstring is its summary.
 - The type argument of `Operation` is the response: an `ApiResponse`, or `bytes` if it is not JSON.

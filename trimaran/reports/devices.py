@@ -47,9 +47,8 @@ class LostDevice(FrozenStruct):
 
     user: str
     device: str
-    node_ids: list[
-        str
-    ]  # The device's trackers. Repeat the call if there are some and the CA was not rotated.
+    # The device's trackers. Repeat the call if there are some and the CA was not rotated.
+    node_ids: list[str]
     is_ca_rotated: bool
     # The device invite with which the replacement logs in as `user`. None if the device had been removed before, and
     # `user` has another one from which to invite the replacement.

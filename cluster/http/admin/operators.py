@@ -60,8 +60,6 @@ async def _identify_operator(service: Service, request: Request) -> Operator:
     connection = request.http_request.get_extra_info("ssl_object")
     operator = service.authority.identify_client(connection, OPERATOR_URI)
     if operator is not None:
-        # `is_active_operator` means registered and not revoked. Until the cluster has registered its first operator,
-        # it is true for every key.
         if not is_active_operator(service.state, operator.key):
             await service.barrier()  # This node may not have applied the operator's registration yet.
         if is_active_operator(service.state, operator.key):

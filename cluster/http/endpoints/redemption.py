@@ -42,7 +42,6 @@ async def enter_group(service: Service, request: Request, args: t.EnterGroup) ->
 async def register_with_invite(
     service: Service, request: Request, args: t.RegisterWithInvite
 ) -> t.GroupEntryResponse:
-    """Create an account and redeem a group invite in one command."""
     device = new_device(request)
     secret_hash = hash_secret(args.secret)
     # A node on a user's device must record its owner first, which restricts who can create accounts.
@@ -59,8 +58,7 @@ async def _redeem_group_invite(
     Wrong secrets are throttled like failed logins.
     """
     account = f"/invites/{request.group}"  # This cannot collide with a user, because user names have no "/".
-    # `begin` counts the attempt as failed in advance, and `cancel` or `succeed` takes that back. So only a
-    # denied attempt stays counted. `exists=False` withholds the higher limit that real accounts get.
+    # Only a denied attempt stays counted. `exists=False` withholds the higher limit that real accounts get.
     service.attempts.begin(account, request.network, exists=False)
     try:
         outcome = await service.write(request, command, caller=caller)

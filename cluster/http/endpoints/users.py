@@ -29,7 +29,6 @@ from state_machine.state.rows import NO_PASSWORD
 
 @handler
 async def register(service: Service, request: Request, args: t.Register) -> t.Done:
-    """Create an account. The rule checks the invite, if the cluster requires one."""
     # A node on a user's device must record its owner first, which closes registration.
     await service.claim_tracker()
     password_hash, device = NO_PASSWORD, None
@@ -111,7 +110,6 @@ async def _check_password(
 
     `password_hash` is None for an unknown user. The check then takes the usual time, and returns False.
     """
-    # `begin` counts the attempt as failed in advance, and `cancel` or `succeed` takes that back.
     service.attempts.begin(user, request.network, exists=password_hash is not None)
     try:
         is_correct = await service.passwords.verify(password, password_hash, owner=request.owner)

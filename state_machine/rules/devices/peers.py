@@ -95,7 +95,6 @@ def _remove_and_reparent(state: State, draft: Draft, peer_id: str) -> Peer:
     """
     peer = state.peers[peer_id]
     forget_peer(state, draft, peer_id)
-    # `added_by` is the id of the inviting peer, and `added_through` names the removed peer in between.
     origin = {"added_by": peer.added_by, "added_through": peer.name or peer_id}
     for other_id, other in state.user_peers(peer.user).items():
         if other.added_by == peer_id:
