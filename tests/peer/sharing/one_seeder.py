@@ -184,7 +184,7 @@ class Line(RawLine):
     def feed(self, data: bytes) -> None:
         if token := re.search(rb"Bearer (\S+)", data):
             claims = verify_token(token[1].decode(), self.seeder.access.keys, now_ms())
-            self.seeder.server.http._peer_ids[self.theirs] = claims.peer_id
+            self.theirs.peer_id = claims.peer_id
         super().feed(data)
 
     async def ended(self) -> int:

@@ -205,7 +205,7 @@ def run(
     config = load_config(folder, flags=flags, environment=os.environ)
 
     def report_ready(node: RunningNode) -> None:
-        common.output.result(node.document(), f"The node {node.id} serves {node.http} (process {node.pid}).")
+        common.output.result(node, f"The node {node.id} serves {node.http} (process {node.pid}).")
 
     run_node(config, report_ready)
 
