@@ -1,5 +1,4 @@
-"""X.509 certificate issuance: a base class for certificate authorities (CAs), and the CA that certifies
-peers.
+"""X.509 certificate issuance: the base class of all certificate authorities (CAs), and the CA for peers.
 
 In a cluster, each node has a `PeerAuthority`, an intermediate CA under the cluster's root CA. Peers that
 transfer a file without a cluster derive their CA from the secret in the send link.
@@ -137,7 +136,6 @@ class PeerAuthority(CertificateAuthority):
 def root_certificate(
     common_name: str, key: ec.EllipticCurvePrivateKey, begin: datetime, end: datetime
 ) -> x509.Certificate:
-    """Return a self-signed root CA certificate that is valid from `begin` to `end`."""
     builder = _builder(common_name, _name(common_name), key.public_key(), begin, end)
     builder = builder.add_extension(x509.BasicConstraints(ca=True, path_length=1), critical=True)
     builder = builder.add_extension(_key_usage(is_authority=True), critical=True)

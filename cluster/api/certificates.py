@@ -41,9 +41,6 @@ class SSLInfo(Protocol):
     def getpeercert(self, binary_form: bool = ...) -> object: ...
 
 
-# --- keys ---------------------------------------------------------------------------------------
-
-
 def new_key() -> ec.EllipticCurvePrivateKey:
     return ec.generate_private_key(ec.SECP256R1())
 
@@ -92,7 +89,6 @@ def load_or_make_key(path: Path) -> ec.EllipticCurvePrivateKey:
 
 
 def spki(public_key: PublicKeyTypes) -> bytes:
-    """Return the key's SubjectPublicKeyInfo in DER."""
     return public_key.public_bytes(
         serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo
     )
@@ -104,12 +100,8 @@ def key_fingerprint(public_key: PublicKeyTypes) -> str:
 
 
 def peer_id_from_key(public_key: PublicKeyTypes) -> str:
-    """Return the 52-character peer id that is derived from this key."""
     digest = hashlib.sha256(spki(public_key)).digest()
     return base64.b32encode(digest).decode().rstrip("=").lower()
-
-
-# --- certificate requests -----------------------------------------------------------------------
 
 
 def make_csr(key: ec.EllipticCurvePrivateKey, common_name: str) -> str:
@@ -139,9 +131,6 @@ def verify_csr(request_pem: str) -> ec.EllipticCurvePublicKey:
     if not request.is_signature_valid:
         raise CertificateError("the certificate request is not signed by the key it names")
     return key
-
-
-# --- certificates -------------------------------------------------------------------------------
 
 
 def parse_certificate(pem: bytes | str, where: str = "the certificate") -> x509.Certificate:
@@ -206,9 +195,6 @@ def remote_peer_id(connection: SSLInfo | None) -> str | None:
         return None
     peer_id = identity_in_certificate(certificate, PEER_URI)
     return peer_id if peer_id == peer_id_from_key(certificate.public_key()) else None
-
-
-# --- contexts -----------------------------------------------------------------------------------
 
 
 def tracker_context(ca: Path | None, client_certificate: tuple[Path, Path] | None = None) -> ssl.SSLContext:

@@ -1,7 +1,4 @@
-"""The id and display name of this device.
-
-The tracker uses the id to count replicas: copies of a file are redundant only if they are on different
-devices.
+"""The id and display name of this device. The trackers use the id to tell whether copies are redundant.
 
 Here a device is a physical machine. It can have several homes.
 """

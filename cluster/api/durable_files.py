@@ -1,6 +1,6 @@
 """Atomic file writes and fsync helpers that survive a crash or power failure, on Linux and macOS.
 
-Nodes and peers write their keys, certificates and settings with `write_durably`. All functions block.
+All functions block.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ def drop_cache(descriptor: int) -> None:
 def write_durably(path: Path, data: bytes, *, mode: int = 0o644) -> None:
     """Create or replace a file atomically: after a crash it has either the old or the new content.
 
-    The data is written to a temporary file with the permissions `mode`, synced, and renamed. Raises OSError.
+    `mode` gives the file's permissions. Raises OSError.
     """
     new_directories = [directory for directory in path.parents if not directory.exists()]
     path.parent.mkdir(parents=True, exist_ok=True)

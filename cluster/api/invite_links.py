@@ -10,9 +10,7 @@
 `WHERE` is `HOST:PORT+HOST:PORT…`, `NODE` is `ID@HOST:PORT`, and `AS` is `user:USER`. All three are
 base64url-encoded, so that chat programs do not turn parts of the link into hyperlinks.
 
-`SECRET` is 128 random bits, of which the trackers store only a hash. `PIN` is the first 128 bits of the
-SHA-256 of the cluster CA's public key. A new device uses the pin to authenticate the cluster before it sends
-the secret.
+`SECRET` is 128 random bits. `PIN` is the first 128 bits of the SHA-256 of the cluster CA's public key.
 """
 
 from __future__ import annotations

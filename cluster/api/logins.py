@@ -1,13 +1,8 @@
 """Login certificates, with which a device authenticates to the trackers over mutual TLS.
 
-A device generates a new *login key* whenever it logs in with a password, an invite or an access key. The trackers
-list that key in the device's row, and look it up for each request. The device sends no secret, and a server that
-completes a handshake with it learns nothing that another server accepts.
-
-The device issues the certificate itself. Python's `ssl` rejects client certificates from unknown issuers, so all
-devices use `PUBLIC_CA`, whose private key is no secret. A login certificate therefore grants nothing, never expires,
-and does not depend on the cluster's CA. TLS proves that the client has the login key, and the certificate contains
-two signatures of that key:
+A device issues its certificate itself, from `PUBLIC_CA`, whose private key is no secret. The certificate therefore
+grants nothing (see docs/decisions/login-keys.md). TLS proves that the client has the login key, and the certificate
+contains two signatures of that key:
 
 - one by the peer key, which proves the peer id;
 - optionally one by a key that is derived from an access key, which proves that the device once had its secret.

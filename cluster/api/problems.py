@@ -1,7 +1,6 @@
 """The catalogue of errors that the HTTP API returns as problem details (RFC 9457).
 
-Handlers raise `ProblemError` with one of these kinds and the details of the case. Clients branch on `code`.
-The error reference in the manual is generated from this module.
+Clients branch on `code`. The error reference in the manual is generated from this module.
 
 A new constant of type `ProblemType` is added to `KINDS` automatically. Mark a kind as "definite" only if the request
 cannot have taken effect, because clients report that to the user as a fact.
@@ -19,8 +18,6 @@ from trimaran.hints import command_line
 
 @dataclass(frozen=True, slots=True)
 class ProblemType:
-    """One type of API error."""
-
     code: str
     status: int  # The HTTP status code.
     title: str

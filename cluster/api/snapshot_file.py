@@ -30,8 +30,6 @@ class SnapshotFileError(Exception):
 
 
 class SnapshotDescription(FrozenStruct):
-    """The metadata at the start of a snapshot file."""
-
     cluster_id: str
     node: str  # The id of the node that wrote the snapshot.
     created_at_ms: int

@@ -1,14 +1,6 @@
 """Signing, verification and revocation of access tokens.
 
-A token is a JWT (RFC 7519) that a tracker signs with Ed25519 (RFC 8037). It authorizes a peer to download a group's
-pieces from other peers, which verify the token offline. It states that `user` is a member of `group`, and is valid
-for `peer_id` until it expires.
-
-A revocation invalidates the tokens whose epoch is lower than its own. Trackers read the verifying keys and
-revocations from the replicated state; peers receive them through the event stream.
-
-A removal revokes with an epoch above that of the member's tokens, and a user who joins again gets a later epoch, so
-new tokens are valid while old ones stay revoked. A manifest id identifies one version of a file.
+A token is a JWT (RFC 7519) that a tracker signs with Ed25519 (RFC 8037). See docs/decisions/signed-tokens.md.
 """
 
 from __future__ import annotations
@@ -32,8 +24,6 @@ SKEW_MS = 60_000  # The tolerated clock skew between trackers and peers.
 
 
 class TokenFault(StrEnum):
-    """The reason why a token was rejected."""
-
     MALFORMED = "malformed"
     ALGORITHM = "algorithm"  # Not EdDSA, for example "none" or HMAC keyed with the public key.
     KEY_UNKNOWN = "key_unknown"  # The key may be new, so the verifier should fetch the keys again.

@@ -1,4 +1,4 @@
-"""Capped exponential backoff with optional jitter, used for retries in the tracker client and in peers."""
+"""Capped exponential backoff with optional jitter."""
 
 from __future__ import annotations
 

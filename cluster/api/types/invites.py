@@ -154,9 +154,6 @@ class RecoverUser(Operation[InviteResponse]):
     peer_id: PeerId | None = None
 
 
-# --- redeeming ----------------------------------------------------------------------------------
-
-
 class GroupEntryResponse(ApiResponse):
     """The result of redeeming a group invite.
 
