@@ -3,9 +3,6 @@
 The tracker pushes its addresses to peers with a PUT, and peers that cannot reach a tracker ask each other
 with a GET. The addresses are untrusted hints: a peer adopts them only after a node has authenticated itself
 at one of them (`fetch_node_status`).
-
-A tracker may run on a laptop, so its addresses can change. `call_daemon` calls a peer. It passes the peer id as the
-TLS server name, which the context from `peer_client_context` checks against the remote key.
 """
 
 from __future__ import annotations
@@ -36,8 +33,6 @@ PEER_SECONDS_MAX: Final = 12.0
 
 
 class TrackerUrls(msgspec.Struct, frozen=True):
-    """The request and response body at `TRACKERS_PATH`."""
-
     trackers: Annotated[list[str], msgspec.Meta(max_length=URLS_MAX)]
 
 
@@ -46,6 +41,7 @@ async def call_daemon(
 ) -> list[str] | None:
     """Send `update` to a peer or, without one, only query the peer. Its addresses are tried in order.
 
+    `tls` must come from `peer_client_context`, which checks `peer_id` against the remote key.
     Return the tracker URLs that the peer knows, or None if the peer is unreachable or rejects the request.
     """
     method, body = ("GET", None) if update is None else ("PUT", msgspec.json.encode(update))

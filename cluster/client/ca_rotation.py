@@ -1,8 +1,4 @@
-"""The operator's side of a rotation of the cluster's certificate authority (CA).
-
-Every tracker node has the CA's private key, so the CA must be replaced after a node's disk was lost or stolen. The
-new key passes through the operator's client, and never through the Raft log.
-"""
+"""The operator's side of a rotation of the cluster's certificate authority (CA)."""
 
 from __future__ import annotations
 

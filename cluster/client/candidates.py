@@ -8,8 +8,7 @@ failure up to `OPEN_SECONDS_MAX`, with jitter. Unlike the usual circuit breaker,
 the tracker to the end of the order, so no tracker is ever skipped. An address that keeps failing and that the
 cluster no longer advertises also stays behind the others, because its tracker has probably moved.
 
-`Failover` and `WatchStream` use this module. It does no I/O: callers pass in the time, in seconds on a
-monotonic clock, and the random generator.
+This module does no I/O: callers pass in the time, in seconds on a monotonic clock, and the random generator.
 """
 
 from __future__ import annotations
@@ -25,7 +24,7 @@ OPEN_SECONDS = 1.0
 OPEN_SECONDS_MAX = 30.0
 ROUND_SECONDS = 0.1  # The initial backoff after a round in which every tracker failed.
 ROUND_SECONDS_MAX = 2.0
-DISCOVERED_MAX = 16  # The maximum number of discovered trackers.
+DISCOVERED_MAX = 16
 STALE_AFTER_FAILURES = 3
 CONNECT_TIMEOUT_SECONDS_MIN = 0.5
 CONNECT_TIMEOUT_SECONDS_MAX = 4.0
@@ -34,8 +33,6 @@ CONNECT_TIMEOUT_FACTOR = 4.0  # The connect timeout as a multiple of the duratio
 
 @dataclass(slots=True)
 class Candidate:
-    """One tracker URL and its circuit breaker."""
-
     url: str
     is_configured: bool  # True if set by the user, False if discovered from the cluster.
     failures: int = 0  # Consecutive failures.
@@ -55,7 +52,6 @@ class Candidate:
         return open_until, is_stale, self.tiebreak
 
     def is_open(self, now: float) -> bool:
-        """Return whether the circuit is open, which means that the tracker failed recently."""
         return now < self.open_until
 
 

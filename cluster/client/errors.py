@@ -18,8 +18,6 @@ from trimaran.errors import Outcome
 
 
 class TrackerError(Exception):
-    """The base class of all client errors."""
-
     def __init__(self, message: str, *, code: str, outcome: Outcome, hint: str = "") -> None:
         super().__init__(message)
         self.message = message

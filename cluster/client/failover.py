@@ -93,8 +93,6 @@ class _Call:
 
 @dataclass(eq=False)
 class Failover:
-    """Sends requests to the cluster, retrying and hedging across trackers until a deadline."""
-
     _exchange: Exchange
     _candidates: Candidates
     _clock: Callable[[], float]
@@ -239,7 +237,6 @@ def _error(call: _Call) -> TrackerError:
 
 
 def _join_reasons(messages: dict[str, str]) -> str:
-    """Join the failure messages of a call, which are keyed by tracker URL."""
     return "; ".join(f"{url}: {text.removesuffix('.')}" for url, text in messages.items()) or "timed out"
 
 

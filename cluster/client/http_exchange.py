@@ -38,8 +38,6 @@ UNTRUSTED_HINT = "check the tracker's address, and give the cluster's CA with --
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """An encoded request that can be sent to any tracker."""
-
     route: Route
     path: str  # Percent-encoded, including the query string.
     body: bytes | None = None
@@ -257,7 +255,6 @@ def _classify_response(request: Request, response: aiohttp.ClientResponse, body:
 
 
 def _parse_problem(response: aiohttp.ClientResponse, body: bytes) -> Problem | None:
-    """Return the problem document in a response, or None if there is no valid one."""
     if response.content_type != "application/problem+json":
         return None
     try:
@@ -275,7 +272,6 @@ def encode_request(
     route = operation.route
     values = msgspec.structs.asdict(operation) | {"cursor": cursor}
 
-    # The route splits the operation's fields into three struct types: `path_type`, `query_type` and `body`.
     def select(part: type[msgspec.Struct]) -> Any:
         return part(**{name: values[name] for name in part.__struct_fields__ if name in values})
 

@@ -21,7 +21,6 @@ _LOOPBACK: Final = ("//127.", "//localhost", "//[::1]")
 
 
 def is_loopback_url(url: str) -> bool:
-    """Return whether the URL is a loopback address, which other devices cannot use."""
     return any(part in url for part in _LOOPBACK)
 
 

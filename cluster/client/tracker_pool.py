@@ -1,7 +1,6 @@
 """The connection pool and node discovery behind `TrackerClient`.
 
-A pool starts with the configured trackers, and discovers the cluster's other nodes from `GET /v1/status`. A
-client and all clients derived from it share one pool. `Failover` decides which tracker gets a request.
+A client and all clients derived from it share one pool.
 """
 
 from __future__ import annotations
@@ -89,13 +88,8 @@ class TrackerPool:
     ) -> None:
         """Raises `Unavailable` if `trackers` is empty or contains an invalid URL.
 
-        `trackers` are the configured URLs, which the pool never forgets. `discovered` are URLs from an
-        earlier discovery, which the next status replaces. After each status, `on_discovered` is called with
-        all known URLs and that status, so that the caller can save them.
-
-        `ca` is the CA file, which is overwritten after a CA rotation, or None for the system's CAs.
-        `client_certificate` is an operator's (certificate, key). `clock`
-        returns monotonic seconds.
+        `ca` is the CA file, which is overwritten after a CA rotation, or None for the system's CAs. `clock` returns
+        monotonic seconds. `TrackerClient` describes the other arguments.
         """
         urls = list(dict.fromkeys(map(tracker_url, trackers)))
         if not urls:
@@ -124,8 +118,6 @@ class TrackerPool:
         self._http._retry_connection = False
         self._exchange = Exchange(self._http, self.trusted_ca)
         self._failover = Failover(self._exchange, self.candidates, clock)
-        # A discovery is a call of `status`, which passes its response to `update_from_status`. `_discover` awaits one and
-        # ignores its errors, and `_start_discovery` runs that in the background.
         # -inf makes the first successful call start a discovery. `close` sets inf, which means never.
         self._next_discovery_at = float("-inf")
         self._discovery_task: asyncio.Task[None] | None = None
@@ -217,13 +209,11 @@ class TrackerPool:
         return response
 
     async def update_from_status(self, response: StatusResponse) -> None:
-        """Update the known nodes and the trusted CA from an authenticated status response."""
         self._next_discovery_at = self._clock() + LEARN_SECONDS
         self.candidates.node_count = len(response.nodes)
         self._set_discovered([*response.addresses, *(node.address for node in response.nodes)])
         if self._on_discovered is not None:
             await self._on_discovered(self.candidates.urls(), response)
-        # Adopt the new CA after a rotation.
         await asyncio.to_thread(self.trusted_ca.switch_to, response.ca_pem)
 
     async def watch(

@@ -1,7 +1,7 @@
 """The client's TLS trust in the cluster CA, including automatic updates after a CA rotation.
 
-`TrackerPool` opens its connections with `TrustedCa`, and passes it the CA from each status response. That
-response is trustworthy, because the current CA authenticated the connection.
+`TrackerPool` passes in the CA from each status response. That response is trustworthy, because the current CA
+authenticated the connection.
 
 With a cluster's own CA, a tracker is authenticated by the node role in its certificate, so its address may
 change. Any other CA also certifies unrelated servers, so the usual host name check applies.
@@ -77,7 +77,6 @@ class TrustedCa(ssl.SSLContext):
         self._load()
 
     def _load(self) -> None:
-        """Build the inner context from the CA file, or from the system's CAs if `ca` is None."""
         inner = certificates.tracker_context(self._ca, self._client_certificate)
         trusted = inner.get_ca_certs(binary_form=True) if self._ca is not None else []
         names = [x509.load_der_x509_certificate(der).subject for der in trusted]

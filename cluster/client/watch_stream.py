@@ -6,7 +6,6 @@ messages it yields heartbeats, which a tracker sends only while it has a quorum.
 without progress, the stream reconnects to the next tracker.
 
 The stream retries forever. To detect an outage, measure the time since the last heartbeat.
-`TrackerClient.watch` is the public entry point.
 
 Revisions are the same on all nodes. A stream carries:
 
@@ -132,7 +131,7 @@ class WatchStream:
     """
 
     _exchange: Exchange
-    _candidates: Candidates  # Ranks the trackers by their recent failures.
+    _candidates: Candidates
     _clock: Callable[[], float]  # Monotonic seconds.
     _silence_seconds: float = HEARTBEAT_TIMEOUT_SECONDS
 
@@ -214,10 +213,7 @@ class WatchStream:
     async def _read(
         self, url: str, response: aiohttp.ClientResponse
     ) -> AsyncIterator[WatchMessage | Heartbeat]:
-        """Yield the heartbeats and new messages of a response, until it ends or falls silent.
-
-        As side effects, this advances `_revision`, which `messages` resumes from, and sets `_has_heartbeat`.
-        """
+        """Yield the heartbeats and new messages of a response, until it ends or falls silent."""
         parser = EventStreamParser()
         deadline = self._clock() + self._silence_seconds
         while True:
@@ -234,7 +230,7 @@ class WatchStream:
             if not chunk:
                 raise _StreamEndedError("the tracker closed the stream")
             for event in parser.feed(chunk):
-                if event.comment == "hb":  # A heartbeat.
+                if event.comment == "hb":
                     deadline = self._clock() + self._silence_seconds
                     if not self._has_heartbeat:
                         self._has_heartbeat = True
@@ -265,7 +261,6 @@ def _parse_message(data: str) -> WatchMessage:
 
 
 def _error_for(result: Rejected | Failed) -> Exception:
-    """Return `HistoryGone` for 410, `ApiProblem` for other client errors, and `_StreamEndedError` to fail over."""
     if isinstance(result, Failed):
         return _StreamEndedError(result.message)
     return HistoryGone(result.problem) if result.problem.status == 410 else ApiProblem(result.problem)
