@@ -7,14 +7,6 @@ A command without a handler is proposed to the Raft log unchanged.
 
 Errors are sent as problem details (RFC 9457). An unexpected exception is logged, and the client gets only a
 generic `internal` problem.
-
-A request passes through these methods of `Dispatcher`, each of which calls the next:
-
-    handle          finds the route, converts errors to problems, and records metrics
-    _serve          authenticates and rate-limits the caller (`_check_caller`)
-    _read_and_run   decodes the path, the query and the body
-    _run            takes a slot, and afterwards sends the response
-    _call_handler   checks the permissions, and calls the handler
 """
 
 from __future__ import annotations
@@ -170,7 +162,6 @@ class Dispatcher:
         return response
 
     async def _serve(self, request: Request, connection_owner: str) -> web.StreamResponse:
-        """Check the caller, and then run the rest of the request in that caller's time slices."""
         try:
             await self._time_slices.run(connection_owner, self._check_caller(request))
             # Watches get separate time slices, so that a flood of requests with a leaked key cannot delay
@@ -361,7 +352,6 @@ class Dispatcher:
             raise ProblemError(
                 kinds.UNSUPPORTED_MEDIA_TYPE, "Compressed bodies are not accepted.", field="Content-Encoding"
             )
-        # `row_rate` limits the work that a caller causes, measured in rows that are parsed or listed.
         self._service.row_rate.take(request, length // _BODY_BYTES_PER_ROW)
         # A small body fits into the connection's buffers, and must not be rejected because of other clients'
         # large bodies.
@@ -396,7 +386,6 @@ class Dispatcher:
 
     def _encode(self, result: ApiResponse) -> bytes:
         document = msgspec.to_builtins(result)
-        # The envelope has the fields of every response, such as the node's id and its current revision.
         document.update(self._service.response_envelope())
         if result.revision:  # A write reports the revision at which it was applied.
             document["revision"] = result.revision
@@ -480,7 +469,6 @@ def decode_body(data: bytes, body: type) -> Any:
 
 
 def _invalid(error: msgspec.ValidationError) -> ProblemError:
-    """Convert a msgspec validation error to a problem with a readable message and the field's path."""
     message = str(error)[:_ERROR_CHARS_MAX]
     path = _FIELD_PATH.search(message)
     name = _FIELD_NAME.search(message)

@@ -1,8 +1,4 @@
-"""The `@handler` registry, which maps routes to handler functions, and the default handler for commands.
-
-Every handler has the signature `(service, request, operation)`. The dispatcher looks handlers up in
-`HANDLERS`.
-"""
+"""The `@handler` registry, which maps routes to handler functions, and the default handler for commands."""
 
 from __future__ import annotations
 

@@ -1,8 +1,7 @@
 """The tracker's HTTP server: accepts connections and limits them. `Dispatcher` handles the requests.
 
-To resist denial of service, there are three separate pools of connection slots: for TLS handshakes, for
-unauthenticated clients and for authenticated users. Unauthenticated clients therefore cannot displace users.
-A full pool evicts a connection of its heaviest client network or quota owner (see `ConnectionSlots`).
+There are separate pools of connection slots for TLS handshakes, unauthenticated clients and authenticated users, so
+that unauthenticated clients cannot displace users.
 
 The port is shared with the `Relay`, which takes over the connections that are meant for a peer behind NAT.
 
@@ -85,8 +84,6 @@ def _handshakes_max(settings: ServiceSettings) -> int:
 
 
 class LimitedSite(AcceptorSite):
-    """An aiohttp site on an existing listening socket, with limits on concurrent handshakes and their rate."""
-
     def __init__(
         self,
         runner: web.ServerRunner,
@@ -116,8 +113,6 @@ class LimitedSite(AcceptorSite):
 
 
 class _Server(web.Server):
-    """Limits the number of connections, and closes those that never send a request."""
-
     def __init__(self, service: Service, **settings: Any) -> None:
         super().__init__(self._handle, **settings)
         self._service = service
@@ -136,7 +131,6 @@ class _Server(web.Server):
         self._awaiting_request: dict[web.RequestHandler, float] = {}
 
     def __call__(self) -> web.RequestHandler:
-        """Create the handler of a new connection. asyncio calls this."""
         return BoundedConnection(self, allows_pipelining=False)
 
     async def _handle(self, http_request: web.BaseRequest) -> web.StreamResponse:
@@ -154,7 +148,6 @@ class _Server(web.Server):
         return await self._dispatcher.handle(http_request, owner)
 
     def _on_authenticated(self, request: Request) -> None:
-        """Move a connection to the pool of user slots. The dispatcher calls this after authentication."""
         connection = request.http_request.protocol
         if self._unauthenticated.release(connection):
             if request.user:  # An operator has no login.

@@ -1,8 +1,5 @@
 """HTTP handlers for rotating the cluster's certificate authority (CA).
 
-The operator's client calls `next_ca` on one node to generate the new CA, and then passes the key to each node
-with `use_ca`. The key never goes through the Raft log, because snapshots would then contain it.
-
 Rotation is the remedy for a leaked CA key. A tracker invite hands the CA's key to a joining node, so these invites
 are revoked before the new key exists. The other invites are revoked at the end, because the old key could have been
 used to impersonate a tracker and collect their secrets. Access keys survive a planned rotation.
@@ -48,7 +45,6 @@ async def next_ca(service: Service, request: Request, _: t.NextCa) -> t.CaKeyRes
 
 @handler
 async def use_ca(service: Service, request: Request, args: t.UseCa) -> t.Done:
-    """Switch this node to the new CA. Publishing the CA also revokes all invites."""
     with _rotation(service) as rotation:
         await rotation.use_ca(args.key_pem, publish=args.publish)
     if args.publish:
@@ -60,7 +56,6 @@ async def use_ca(service: Service, request: Request, args: t.UseCa) -> t.Done:
 
 @contextmanager
 def _rotation(service: Service) -> Iterator[CaRotation]:
-    """Yield the node's `CaRotation`, and convert an `OSError` to `ProblemError`."""
     try:
         yield service.ca_rotation
     except OSError as error:

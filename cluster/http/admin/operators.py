@@ -1,8 +1,5 @@
 """Operator authentication, the operator audit log, and the HTTP handlers that manage operators.
 
-For every operator route, the dispatcher calls `check_operator`, and then runs the handler through
-`run_audited`.
-
 An operator authenticates with a client certificate from the cluster's CA (mutual TLS), whose key must be
 registered in the replicated state. A member node may create an operator with its own node certificate, so the
 data directory of any member is enough to regain access to the cluster.
@@ -164,7 +161,6 @@ async def create_operator(service: Service, request: Request, args: t.CreateOper
 
 @handler
 async def list_operators(service: Service, request: Request, _: t.ListOperators) -> t.OperatorsResponse:
-    """List all operators, including revoked ones."""
     return t.OperatorsResponse(
         operators=[
             t.OperatorView(

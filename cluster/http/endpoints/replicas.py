@@ -24,9 +24,6 @@ from state_machine.state.rows import RemovedFile, swarm_key
 ASSIGNMENT_ROWS_MAX: Final = 2_000
 
 
-# --- copies -------------------------------------------------------------------------------------
-
-
 @handler
 async def list_copies(service: Service, request: Request, args: t.ListCopies) -> t.CopiesResponse:
     copy_counter, state, name = service.copy_counter(args.group), service.state, args.name
@@ -46,7 +43,6 @@ async def list_copies(service: Service, request: Request, args: t.ListCopies) ->
 
 @handler
 async def show_risk(service: Service, request: Request, args: t.ShowRisk) -> t.RiskResponse:
-    """Assess the group's redundancy by scanning the versions of all its files."""
     replicas = await list_replicas(service, request, t.ListReplicas(args.group))
     risk = redundancy.RiskAssessment(service.state.groups[args.group].replicated_since_ms)
     async for copy_counter, name, history in file_histories(service, args.group, request):
@@ -83,9 +79,6 @@ async def count_last_copies(
         earlier_versions=earlier_versions,
         removed_files=removed,
     )
-
-
-# --- replicas -----------------------------------------------------------------------------------
 
 
 @handler
@@ -136,9 +129,6 @@ async def change_claims(service: Service, request: Request, args: c.ChangeClaims
     service.copy_counter(args.group).require_active_replica(args.peer_id)
     response: t.ClaimsResponse = await execute_command(service, request, args)
     return response
-
-
-# --- removed files ------------------------------------------------------------------------------
 
 
 @handler

@@ -1,7 +1,6 @@
 """HTTP handlers for user accounts: registration, login, logout and password changes.
 
-A password only enrolls a login key, and no device stores it. An account that `start` or `join` created has none until
-its user sets one.
+An account that `start` or `join` created has no password until its user sets one.
 """
 
 from __future__ import annotations

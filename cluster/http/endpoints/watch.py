@@ -1,8 +1,7 @@
 """The HTTP handler for `GET /v1/watch`, which streams state changes as server-sent events (SSE).
 
-As in etcd, a client watches path prefixes and can resume after a revision. The hub also checks who may see each
-event, and closes the stream when its login ends. Peers learn of revoked permissions through this stream, so it must
-not be delayed by buffering.
+The hub checks who may see each event, and closes the stream when its login ends. Peers learn of revoked permissions
+through this stream, so it must not be delayed by buffering.
 """
 
 from __future__ import annotations
@@ -94,7 +93,6 @@ class StreamSink:
 
 @handler
 async def watch(service: Service, request: Request, args: t.Watch) -> web.StreamResponse:
-    """Stream events until the client disconnects or the hub ends the stream."""
     prefixes = _prefixes(args.prefix or ["/"])
     since = _since(request, args)
     # Apply every committed write first, so that the login check below cannot miss a revocation.
