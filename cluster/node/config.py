@@ -1,10 +1,6 @@
 """A tracker node's configuration: loading, validation and rendering to `node.toml`.
 
-In order of precedence, a setting comes from a flag, an environment variable (`TRIMARAN_HTTP` for `http`),
-`node.toml` in the data folder, or its default.
-
-Fields of `ServiceSettings` and `RaftSettings` can be overridden in the file's `[service]` and
-`[raft_settings]` tables, or with `TRIMARAN_SERVICE_<NAME>` and `TRIMARAN_RAFT_SETTINGS_<NAME>`.
+docs/reference/tracker-settings.md lists the settings and their sources.
 
 The setting `peers` refers to other Raft nodes, not to file-sharing peers.
 """
@@ -83,7 +79,6 @@ class NodeConfig:
         return DataFolder(self.data_dir)
 
     def node_info(self, key_fingerprint: str) -> NodeInfo:
-        """Return this node's entry in the membership."""
         return NodeInfo(self.node_id, str(self.raft), self.http, key_fingerprint)
 
     @property
@@ -177,17 +172,12 @@ def raft_settings(
     )
 
 
-# --- sources ------------------------------------------------------------------------------------
-
-
 class _Setting(NamedTuple):
     value: Any
     source: str  # Where the value came from, for error messages.
 
 
 class _Sources:
-    """Looks up settings in order of precedence: flags, environment, file, defaults."""
-
     def __init__(
         self, flags: Mapping[str, Any], environment: Mapping[str, str], table: Mapping[str, Any], file: Path
     ) -> None:
@@ -197,7 +187,7 @@ class _Sources:
         self._file = file
 
     def get(self, name: str) -> _Setting:
-        """Return one of `_SETTINGS`. Raises `ConfigError` when it is not set and has no default."""
+        """Return a top-level setting. Raises `ConfigError` when it is not set and has no default."""
         flag, variable = f"--{name.replace('_', '-')}", PREFIX + name.upper()
         if name in self._flags:
             return _Setting(self._flags[name], flag)
@@ -257,9 +247,6 @@ def _read_toml(path: Path) -> dict[str, Any]:
     return table
 
 
-# --- checks -------------------------------------------------------------------------------------
-
-
 def _build_config(folder: DataFolder, sources: _Sources) -> NodeConfig:
     node_id, source = sources.get("node_id")
     if not isinstance(node_id, str) or not _NODE_ID.fullmatch(node_id):
@@ -317,9 +304,6 @@ def _parse_peers(text: str, source: str) -> tuple[tuple[str, str], ...]:
             raise ConfigError(f"{source}: {part!r} is not NODE=HOST:PORT, like n1=host1:7100", field="peers")
         peers.append((node_id, str(host_port(address, field="peers", source=source))))
     return tuple(peers)
-
-
-# --- addresses ----------------------------------------------------------------------------------
 
 
 def host_port(value: Any, *, field: str, source: str) -> HostPort:

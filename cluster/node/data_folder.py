@@ -23,8 +23,7 @@ An embedded tracker (one that the daemon runs inside a user's home) also has:
     new-device      marks that the folder came from another device, and no member has connected since
 
 "Member" means a Raft node in the first list, and a user in the second. Other modules test for files: `cluster.json`
-is written last and so marks a complete folder, and `owner.json` marks an embedded tracker. Messages call the data
-folder a data directory too.
+is written last and so marks a complete folder, and `owner.json` marks an embedded tracker.
 """
 
 from __future__ import annotations

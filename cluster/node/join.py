@@ -1,8 +1,5 @@
 """The cluster's side of a node join, and a running node's certificate authority.
 
-`NodeAuthority` implements the service's `Authority` interface. It issues certificates to peers, operators and
-joining nodes, and identifies operators and nodes on incoming connections.
-
 A join has two steps. First the new node redeems an invite and gets its certificates. Later, `NodeAdmission`
 adds the node to the Raft membership, but only once the node responds at its Raft address with the right key.
 A mistyped address or a node that never starts therefore leaves nothing in the membership.
@@ -70,7 +67,6 @@ class NodeAuthority:
         self.reload()
 
     def reload(self) -> None:
-        """Reload the certificates after a renewal or a CA rotation."""
         self._peer_authority: PeerAuthority | None = None
         self._peer_client_context: ssl.SSLContext | None = None
         self.ca_pem = self._folder.ca.read_text()
@@ -135,7 +131,6 @@ class NodeAuthority:
         return ca_pin_from_pem((await asyncio.to_thread(tls.load_cluster_authority, self._folder)).pem)
 
     async def certify_node(self, body: t.JoinBody) -> t.JoinNodeResponse:
-        """Return a joining node's certificates and the CA's private key. Check the invite first."""
         members = [node.info for node in self.consensus.status().nodes]
         return await asyncio.to_thread(self._certify_node, body, members)
 
@@ -191,7 +186,6 @@ class NodeAdmission:
         """
         machine = self._service.machine
         for invite in list(machine.state.invites_in_scope(TrackerGrant).values()):
-            # An invite that no node has redeemed yet has nothing to admit.
             if (used := invite.grant.used_by) is None:
                 continue
             node = NodeInfo(used.node_id, used.raft, used.http, used.key_fingerprint)
@@ -216,7 +210,6 @@ class NodeAdmission:
         return True
 
     async def _is_listening(self, node: NodeInfo) -> bool:
-        """Return whether a TLS server with the node's key is listening at the node's Raft address."""
         address = host_port(node.raft, field="raft", source="raft")
         try:
             async with asyncio.timeout(CONNECT_SECONDS):

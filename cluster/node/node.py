@@ -6,10 +6,6 @@
 Shutdown on SIGTERM or SIGINT is graceful. The node first transfers leadership while it still serves requests.
 It then closes the event streams, so that their clients reconnect to another node, finishes the requests in
 flight, and finally stops Raft.
-
-`Service` is the layer between HTTP and Raft. `authority` issues certificates. An
-embedded tracker runs on a user's device: `load_tracker_owner` names that user, and `AddressMonitor` follows the
-device's changing addresses.
 """
 
 from __future__ import annotations
@@ -288,8 +284,6 @@ def _listen(address: HostPort) -> socket.socket:
 
 @dataclass(frozen=True, slots=True)
 class _Credentials:
-    """The node's membership entry and its TLS contexts."""
-
     node: NodeInfo
     https: ssl.SSLContext
     raft_server: ssl.SSLContext
@@ -328,19 +322,13 @@ class _Credentials:
             raise NodeError(str(error)) from error
 
 
-# --- as a child process -------------------------------------------------------------------------
-
-
 def _print_ready(node: RunningNode) -> None:
     sys.stdout.write(orjson.dumps(node).decode() + "\n")
     sys.stdout.flush()
 
 
 def main() -> int:
-    """Run the node whose data folder is `sys.argv[1]`, until SIGTERM or until the parent process exits.
-
-    Prints one line of JSON once the node serves.
-    """
+    """Run the node whose data folder is `sys.argv[1]`, until SIGTERM or until the parent process exits."""
     try:
         run_node(load_config(Path(sys.argv[1]), environment=os.environ), _print_ready, stop_with_stdin=True)
     except (ConfigError, NodeError) as error:

@@ -30,8 +30,6 @@ EXIT_CONFLICT = 5
 
 @dataclass(frozen=True, slots=True)
 class RunningNode:
-    """The id, addresses and process id of a node that is serving."""
-
     id: str
     http: str
     raft: str
@@ -106,9 +104,6 @@ def notify_service_manager(state: str) -> None:
             notifier.sendto(state.encode(), address.replace("@", "\0", 1))
 
 
-# --- memory -------------------------------------------------------------------------------------
-
-
 @contextmanager
 def raised_gc_thresholds() -> Iterator[None]:
     """Raise the garbage collector's thresholds.
@@ -133,9 +128,6 @@ def freeze_restored_state(notify: Callable[[], None]) -> None:
     gc.freeze()
 
 
-# --- log ----------------------------------------------------------------------------------------
-
-
 class _JsonLines(logging.Formatter):
     def format(self, record: logging.LogRecord) -> str:
         line = {
@@ -150,8 +142,6 @@ class _JsonLines(logging.Formatter):
 
 
 class _RepeatFilter(logging.Filter):
-    """Drops a message that is the same as the previous one."""
-
     _previous = ""
 
     def filter(self, record: logging.LogRecord) -> bool:

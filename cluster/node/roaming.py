@@ -1,12 +1,10 @@
 """Roaming for an embedded tracker: detects changes of the device's IP addresses and notifies peers.
 
-An embedded tracker runs inside a user's home, often on a laptop, so its addresses can change at any time.
 After a change, this module updates the node's configuration and certificate, and pushes the new URLs to the
 peers, where `TrackerSearch` receives them. The node separately proposes its primary address to the Raft
 membership. Other nodes need no notification, because this node dials them and they recognize its key.
 
-The user of the home is the tracker's owner (`service.claim`). No peers are notified while a clone of the node is
-detected.
+No peers are notified while a clone of the node is detected.
 """
 
 from __future__ import annotations
@@ -135,8 +133,6 @@ class AddressMonitor:
                 # (see `_addresses_of`). Another user has now found the tracker here, so they may resume.
                 self.config.folder.new_device_marker.unlink(missing_ok=True)
                 self._saved_contact_ms = reached_ms
-
-    # --- notifying peers ------------------------------------------------------------------------
 
     async def _notify_loop(self) -> None:
         """Notify each peer at its last known addresses, until it acknowledges or finds a tracker on its own."""

@@ -6,8 +6,7 @@
       └── a node's peer CA        pathlen 0; may not certify host names, so it cannot impersonate a tracker
             └── peer certificate  URI trimaran:peer:<peer_id>; server and client; valid for days
 
-The CA sets the subject of every certificate itself; a CSR only proves possession of the key. Only the root CA
-can create operators and nodes: `identify_client` rejects certificates that a peer CA signed.
+The CA sets the subject of every certificate itself; a CSR only proves possession of the key.
 
 This module only proves who holds a certificate. Whether that key is still a Raft member or an unrevoked operator is
 replicated state, which the caller must check.
@@ -222,9 +221,6 @@ def identify_client(
     return None if name is None else Operator(name, certificates.key_fingerprint(certificate.public_key()))
 
 
-# --- contexts of a node -------------------------------------------------------------------------
-
-
 def https_context(ca: Path, certificate: Path, key: Path) -> ssl.SSLContext:
     """Return the server TLS context for the HTTP API. Client certificates are optional.
 
@@ -241,8 +237,6 @@ def https_context(ca: Path, certificate: Path, key: Path) -> ssl.SSLContext:
     context.load_verify_locations(cadata=PUBLIC_CA.pem)
     return context
 
-
-# --- building -----------------------------------------------------------------------------------
 
 # These excluded subtrees match every host, so a peer CA cannot certify any (RFC 5280, section 4.2.1.10).
 _NO_HOSTS = x509.NameConstraints(

@@ -1,7 +1,6 @@
 """Cluster backups: saving a snapshot file, finding the newest, and pruning old ones.
 
-A snapshot holds the trackers' replicated metadata (users, groups and file lists), not the shared files. Revisions are
-comparable only within one cluster.
+Revisions are comparable only within one cluster.
 """
 
 from __future__ import annotations

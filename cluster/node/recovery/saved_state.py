@@ -62,8 +62,6 @@ class _RecoveringMachine(StateMachine):
 
 @dataclass(frozen=True, slots=True)
 class SavedState:
-    """A loaded state, and its position in the Raft log."""
-
     machine: StateMachine
     cluster_id: str
     changed_at_ms: int  # The time of the last change in the state, or 0 if unknown.
