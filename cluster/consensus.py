@@ -3,11 +3,7 @@
 The service proposes commands through `Consensus`, which `RaftNode` implements. An in-memory implementation
 for tests passes the same contract tests. Raft applies committed commands to a `ReplicatedStateMachine`.
 
-Every proposal completes by its deadline with one of three outcomes:
-
-* `Applied`: a majority of the nodes has the command on disk, and this node has applied it.
-* `Rejected`: the command did not take effect, and never will.
-* `Unknown`: the command may or may not take effect. Retrying with the same request id is safe.
+Every proposal completes by its deadline, as `Applied`, `Rejected` or `Unknown`.
 
 Raft treats commands as opaque bytes: the request id is inside the command, and the state machine deduplicates by it.
 """
@@ -21,8 +17,6 @@ from typing import Any, Protocol
 
 
 class RejectionReason(StrEnum):
-    """Why a proposal was rejected."""
-
     NO_LEADER = "no_leader"
     DISK_FULL = "disk_full"
     OVERLOADED = "overloaded"
@@ -51,7 +45,7 @@ class Rejected:
 
 @dataclass(frozen=True, slots=True)
 class Unknown:
-    """The command may or may not take effect, for example because the deadline passed while it was in flight."""
+    """The command may or may not take effect. Retrying with the same request id is safe."""
 
     message: str
 
@@ -82,8 +76,6 @@ class NodeInfo:
 
 
 class Role(StrEnum):
-    """A node's Raft role. A learner receives the log but does not vote."""
-
     LEADER = "leader"
     FOLLOWER = "follower"
     CANDIDATE = "candidate"

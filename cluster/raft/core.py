@@ -152,8 +152,6 @@ class RaftCore:
         }
         self.membership.recover()
 
-    # -- start and stop
-
     def begin(self) -> None:
         """Start participating in the cluster. Call this once, after the transport is open."""
         self.raft.apply_committed()
@@ -228,8 +226,6 @@ class RaftCore:
             for node_id in sorted(self._connected):
                 self._introduce(node_id)
         self.proposals.propose_soon()
-
-    # -- requests from the service
 
     def submit(self, command: bytes, deadline: float, on_outcome: Callable[[ProposalOutcome], None]) -> None:
         if self.state.is_diverged:
@@ -358,8 +354,6 @@ class RaftCore:
         (`on_log_changed`), and a no-op has no effect.
         """
         if command[:1] == COMMANDS:
-            # A batch is (origin, sequence, commands): the process that proposed it, its number in that
-            # process, and the clients' commands.
             batches = decode_batches(command)
             try:
                 results = self.state_machine.apply(

@@ -1,15 +1,12 @@
 """Detection and repair of a state machine that has diverged from the majority's after an internal error.
 
 Raft assumes that the state machine is deterministic. A bug can break this assumption: a command may raise an
-exception on one node only, or succeed when an upgraded node replays it. The state machine rolls back a failed
-command and records it in `internal_errors`. Nodes with the same error record at the same log index therefore
-have the same state.
+exception on one node only, or succeed when an upgraded node replays it. See "Internal errors" in
+docs/concepts/raft.md.
 
-Nodes exchange their records in `ErrorReport` messages, but send none until a command has failed. A node whose
-record is outvoted has diverged. It stops applying entries and serving requests, gives up leadership, and
-loads a snapshot from the leader. Its log is intact, so it continues to vote and to acknowledge entries.
-
-An error record is a pair: the number of failed commands, and a checksum of them.
+An error record (`internal_errors`) is the number of failed commands, and a checksum of them. Nodes with the same
+record at the same log index have the same state. Nodes exchange their records in `ErrorReport` messages, but send
+none until a command has failed. A diverged node's log is intact, so it continues to vote and to acknowledge entries.
 """
 
 from __future__ import annotations
@@ -64,8 +61,6 @@ class DivergenceCheck:
         self._report_at = 0.0  # The earliest time to repeat a report.
         self._snapshot_at = 0.0  # The earliest time for another snapshot caused by an error.
 
-    # -- events
-
     def on_applied(self, index: int) -> None:
         if self._state_machine.internal_errors != self._errors:
             self._errors, self._first_index = self._state_machine.internal_errors, index
@@ -102,8 +97,6 @@ class DivergenceCheck:
         else:
             self._snapshot_after_error(now)
         self._repair_followers()
-
-    # -- detection
 
     def _own_report(self) -> ErrorReport:
         state = self._state
@@ -150,8 +143,6 @@ class DivergenceCheck:
         wins_by_majority = votes[winner] >= majority
         wins_by_plurality = has_heard_all_connected and votes.total() >= majority
         return (wins_by_majority or wins_by_plurality) and winner != own.errors
-
-    # -- repair
 
     def _give_up_leadership(self, now: float) -> None:
         """Transfer leadership to a node that has not diverged, because only the leader sends snapshots."""

@@ -6,8 +6,6 @@ it. Give a new message type a new tag, and add it to `Message` and to the handle
 
 `sent_at` is the sender's monotonic clock in seconds, which the receiver echoes in its response. The leader
 thus knows when it sent the request, and relies on no clock but its own (Raft thesis, 6.2 and 6.4).
-
-A batch of commands is identified by `origin`, a random number for the proposing process, and `sequence`.
 """
 
 from __future__ import annotations

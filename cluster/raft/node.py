@@ -1,8 +1,5 @@
 """The asyncio front end of a Raft node, which the tracker service uses.
 
-`RaftNode` implements `Consensus`. It starts and stops a `RaftCore`, and converts the core's callbacks into
-return values and exceptions. `open_node` creates a node with a real disk and TCP transport.
-
 `_core` is None until `start`, and stays set after `stop`. `_environment` is set only while the node runs.
 """
 
@@ -238,8 +235,6 @@ def _resolve(future: asyncio.Future[Any], result: object) -> None:
 
 
 class _RealEnvironment:
-    """An `Environment` with a real folder, the running event loop and TCP sockets."""
-
     def __init__(
         self,
         settings: RaftSettings,

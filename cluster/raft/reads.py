@@ -99,8 +99,6 @@ class ReadBarriers:
                 self._in_round, self._waiting = self._waiting, []
                 self._request = self._round
 
-    # -- probe rounds on the leader
-
     def _begin_round(self) -> None:
         self._in_round, self._waiting = self._waiting, []
         self._round += 1
@@ -111,7 +109,6 @@ class ReadBarriers:
         self._count_responses()  # A single voter is its own majority.
 
     def _send_probes(self) -> None:
-        """Probe the voters that have not responded in this round."""
         state = self._state
         self._round_sent_at = now = self._runtime.now()
         for voter in state.other_voters:
@@ -140,7 +137,6 @@ class ReadBarriers:
             self._count_responses()
 
     def _count_responses(self) -> None:
-        """Complete the round if a majority has responded."""
         state = self._state
         if self._responded is None:
             return
@@ -157,8 +153,6 @@ class ReadBarriers:
             read.on_confirmed(index)
         if self._waiting:
             self.confirm_soon()
-
-    # -- requests from followers
 
     def on_read_index(self, node_id: str, m: ReadIndex) -> None:
         """As leader, queue a follower's request like a local read, and respond when its round ends."""
@@ -187,14 +181,11 @@ class ReadBarriers:
         self._request = None
         self._responded = None
 
-    # -- events
-
     def on_applied(self) -> None:
         while self._confirmed and self._confirmed[0].read_index <= self._state.applied_index:
             heapq.heappop(self._confirmed).done(True)
 
     def on_state_changed(self) -> None:
-        """Restart the current round, because the role, term or leader has changed."""
         if self._in_round:
             self._cancel_round()
         if self._waiting:
@@ -213,7 +204,6 @@ class ReadBarriers:
             read.on_confirmed(None)
 
     def tick(self, now: float) -> None:
-        """Retry a stalled round, and fail the reads whose deadline has passed."""
         if (
             self._responded is not None
             and now - self._round_sent_at >= self._state.settings.heartbeat_seconds
@@ -237,7 +227,6 @@ class ReadBarriers:
                 confirmed.done(False)
 
     def abandon(self) -> None:
-        """Fail all pending reads, because the node is stopping."""
         self.on_quorum_lost()
         confirmed, self._confirmed = self._confirmed, []
         for read in confirmed:

@@ -9,8 +9,6 @@ A node that runs on a user's device is easily cloned by copying the user's files
 `copy_check_seconds`. After starting, it ignores Raft messages until one connection has lasted that long and
 no node reports it as a duplicate. Until then it cannot vote, win an election or acknowledge entries. The
 other nodes retry what it ignored.
-
-`has_clone` is this node's verdict on another node, and `is_duplicated` is the others' verdict on this node.
 """
 
 from __future__ import annotations

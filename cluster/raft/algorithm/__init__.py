@@ -1,5 +1,4 @@
 """The Raft algorithm: leader election, log replication and commitment.
 
-PySyncObj 0.3.17 applies the rules in figure 2 of the Raft paper. This package adds what the library lacks and
-corrects its defects, which the manual's page on Raft lists.
+docs/concepts/raft.md maps the paper's sections to the modules, and lists the defects of PySyncObj that they correct.
 """

@@ -2,11 +2,9 @@
 
 When its election timeout expires, a node first asks the other voters whether they would vote for it. The node
 increments its term only if a majority would, so a node that rejoins after a partition cannot depose a healthy
-leader. `Raft` passes vote messages to `Elections`, and calls `tick` while this node is not the leader.
+leader.
 
-`state.when_durable` runs its action after the next fsync, and drops it if the term has changed by then.
-`state.count_vote` does not detect duplicates, so `_votes` must. A node with a full disk cannot persist a
-vote, and so neither votes nor stands.
+A node with a full disk cannot persist a vote, and so neither votes nor stands.
 """
 
 from __future__ import annotations
@@ -29,10 +27,8 @@ class Elections:
         self._deadline = 0.0  # When the election timeout expires, in monotonic seconds.
         self._pre_vote_round = 0  # Identifies the current pre-vote, so that late responses are ignored.
         self._pre_votes: set[str] = set()
-        self._votes: set[str] = set()
+        self._votes: set[str] = set()  # `state.count_vote` does not detect duplicates.
         self.reset_timer()
-
-    # -- timer
 
     def reset_timer(self) -> None:
         seconds = self._runtime.random.uniform(
@@ -67,8 +63,6 @@ class Elections:
         message = RequestPreVote(state.term + 1, state.last_index, state.last_term, self._pre_vote_round)
         for node_id in state.other_voters:
             state.host.send(node_id, message)
-
-    # -- pre-vote
 
     def on_request_pre_vote(self, node_id: str, m: RequestPreVote) -> None:
         """Grant a pre-vote if the sender's log is up to date and no other leader was heard from recently."""
@@ -111,8 +105,6 @@ class Elections:
         if m.term == state.term and node_id == state.leader_id and state.is_voter and not state.disk_full:
             self.reset_timer()
             self._start_election()
-
-    # -- vote
 
     def _start_election(self) -> None:
         """Become a candidate in a new term, and request votes once this node's own vote is durable."""

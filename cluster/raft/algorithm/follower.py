@@ -135,8 +135,6 @@ class Follower:
                     return True
         return False
 
-    # -- responses
-
     def _acknowledge_when_durable(self, node_id: str, m: AppendEntries, verified: int) -> None:
         """Acknowledge the entries up to the index `verified` once they are on disk."""
         state = self._state

@@ -1,9 +1,5 @@
 """The Raft algorithm for one node: message dispatch, timers, and applying committed entries.
 
-`Raft` combines `RaftState` (term, role, log and members) with `Elections`, `Replication` (the leader's side)
-and `Follower`. `RaftCore` feeds it messages and ticks, and receives its output through the `RaftHost`
-interface.
-
 Three actions must wait for an fsync: sending a vote, acknowledging entries, and counting the leader's own log
 towards a majority.
 """
@@ -32,8 +28,6 @@ class Raft:
         self.follower = Follower(self.state, self.elections)
         self._applying = False  # Guards `apply_committed` against reentrant calls.
         self._journal_tick_at = 0.0
-
-    # -- events
 
     def receive(self, node_id: str, message: AppendEntries | Ack | RequestVote | Vote) -> None:
         """Handle a message from `node_id`. A full disk sets `disk_full` instead of raising."""
@@ -69,8 +63,6 @@ class Raft:
         if now >= self._journal_tick_at:
             self._journal_tick_at = now + _JOURNAL_TICK_SECONDS
             self.state.journal.onOneSecondTimer()
-
-    # -- state machine
 
     def apply_committed(self) -> None:
         """Apply committed entries to the state machine, yielding to the event loop every `apply_slice_seconds`."""
@@ -117,8 +109,6 @@ class Raft:
             state.journal.flush()
         state.applied_index = index
         state.set_commit_index(max(state.commit_index, index))
-
-    # -- status
 
     def quorum_age_seconds(self) -> float:
         """Return the seconds since the leader is last known to have reached a majority; `inf` if it never did."""

@@ -61,8 +61,6 @@ class Replication:
             self._heartbeat_at = now
             self._send_to_all(heartbeat=True)
 
-    # -- quorum
-
     def quorum_contact_at(self) -> float:
         """Return the latest time at which a majority is known to have been reachable; -inf if there is none."""
         state = self._state
@@ -83,8 +81,6 @@ class Replication:
         voters = len(state.other_voters) + int(state.is_voter)
         with_space, majority = voters - full, voters // 2 + 1
         return full > 0 and with_space < majority
-
-    # -- sending
 
     def on_connected(self, node_id: str) -> None:
         progress = self._state.progress.get(node_id)
@@ -173,14 +169,11 @@ class Replication:
         progress.commit_sent = state.commit_index
         return True
 
-    # -- acknowledgements
-
     def on_ack(self, node_id: str, m: Ack) -> None:
         """Handle a follower's response to AppendEntries.
 
-        With `reset`, the consistency check failed, and the follower wants the entries from `m.next_index`.
-        With `success`, it has everything before `m.next_index` on disk. With neither, it is merely alive.
-        `m.sent_at` is when this leader sent the request, so it is comparable with the times in `Progress`.
+        `Ack` describes the three kinds of response. `m.sent_at` is when this leader sent the request, so it is
+        comparable with the times in `Progress`.
         """
         state = self._state
         # An acknowledgement counts only in the term in which it was sent. In a later term the follower may
@@ -240,8 +233,6 @@ class Replication:
         progress.match_index = 0
         progress.next_index = last_index + 1
         progress.clear_in_flight()
-
-    # -- committing
 
     def _sync_and_count(self) -> None:
         """Sync the leader's log, and count it towards the majority once it is durable. Followers do not wait."""

@@ -1,8 +1,5 @@
 """The state of one Raft node (Raft paper, figure 2), shared by all of its components.
 
-`RaftState` extends `SyncObjAdapter` with the membership, the followers' progress and the disk-full flag. It
-also provides the two operations that every component needs: waiting for durability and stepping down.
-
 The journal's changes are buffered, so any message that depends on one must be sent through `when_durable`.
 Code that may have changed the role, term or leader must call `notify_if_changed`.
 """

@@ -1,10 +1,7 @@
 """An adapter that exposes PySyncObj's private state and rules under readable names.
 
-PySyncObj holds the term, vote, role, leader and commit index. It applies the rules in figure 2 of the Raft
-paper: whether to grant a vote, whether entries pass the consistency check, and when a candidate has won. Its
-timers, sockets, files and replication are not used, because they can lose acknowledged writes.
-
-`RaftState` inherits from the adapter. No other module may use PySyncObj's private names.
+`RaftState` inherits from the adapter. No other module may use PySyncObj's private names. See "What PySyncObj does"
+in ARCHITECTURE.md.
 
 To apply a rule, a method builds the message that PySyncObj would have received from the network, and reads the
 response from a fake transport. `_SyncObj__x` is Python's mangled name for the private attribute `SyncObj.__x`.
@@ -91,8 +88,6 @@ class SyncObjAdapter:
             max(journal.getRaftCommitIndex(), self.first_index), self.last_index
         )
 
-    # -- state
-
     @property
     def term(self) -> int:
         return self._syncobj._SyncObj__raftCurrentTerm
@@ -153,8 +148,6 @@ class SyncObjAdapter:
     def set_term(self, term: int) -> None:
         """Advance to a newer term, in which this node has not voted. Raises `DiskFullError`."""
         self._syncobj._SyncObj__setCurrentTerm(term, None)
-
-    # -- rules for followers
 
     def become_follower(self) -> None:
         """Revert to follower. The leader is unknown until it sends a message."""
@@ -223,8 +216,6 @@ class SyncObjAdapter:
         )
         return response is not None  # PySyncObj does not respond when it denies a vote.
 
-    # -- rules for candidates
-
     def become_candidate(self) -> None:
         """Increment the term and vote for this node. Pass that vote to `count_vote` too. Raises `DiskFullError`."""
         self._syncobj._SyncObj__votesCount = 0
@@ -244,7 +235,6 @@ class SyncObjAdapter:
         return self.is_leader
 
     def _receive(self, node_id: str, message: dict[str, Any]) -> dict[str, Any] | None:
-        """Deliver a message to PySyncObj, and return its response if it sends one."""
         self._outbox.response = None
         self._syncobj._SyncObj__onMessageReceived(_node(node_id), message)
         return self._outbox.response

@@ -41,8 +41,6 @@ class MembershipChanges:
         self._transfer = transfer
         self._waiting: list[_Change] = []
 
-    # -- requests
-
     def add(self, node: NodeInfo, deadline: float, on_outcome: OnOutcome) -> None:
         """Add a node as a learner, or update a member's addresses. The outcome is `done` once it is a voter."""
         current = self._membership.current
@@ -138,8 +136,6 @@ class MembershipChanges:
             return False
         return True
 
-    # -- progress
-
     @property
     def is_pending(self) -> bool:
         """Whether `advance` may have something to do."""
@@ -161,7 +157,6 @@ class MembershipChanges:
                 membership.notify_removed_nodes()
 
     def _promote_learner(self) -> None:
-        """Promote the first learner that is reachable and has caught up."""
         state, current = self._state, self._membership.current
         for node in current.learners:
             match_index = state.match_index(node.node_id)
@@ -185,10 +180,7 @@ class MembershipChanges:
             else:
                 self._waiting.append(change)
 
-    # -- failures and timeouts
-
     def on_state_changed(self) -> None:
-        """Report pending changes as `unknown` if this node is no longer the leader."""
         if not self._state.is_leader:
             self._end_all(_LEADER_CHANGED)
 
@@ -200,7 +192,6 @@ class MembershipChanges:
             self.advance()
 
     def abandon(self) -> None:
-        """Report pending changes as `unknown`, because the node is stopping."""
         self._end_all(f"The node stopped. {_DEADLINE_PASSED}")
 
     def _end_all(self, message: str) -> None:

@@ -3,9 +3,6 @@
 A configuration takes effect as soon as it is appended, whether or not it is committed (Raft thesis, 4.1). It
 is rolled back if its entry is overwritten, and is read from the log again after a restart.
 
-`Membership` also decides which nodes may connect, and notifies removed nodes. `MembershipChanges` creates new
-configurations.
-
 Nodes exchange their configurations in `Introduction` messages. An announced configuration only decides who
 may connect and which addresses are dialled. It must never affect voting or commitment, which follow the log
 alone.
@@ -50,8 +47,6 @@ class Membership:
         # Removed nodes that have been notified under the current leader.
         self._notified: set[str] = set()
         self.is_removed = False
-
-    # -- configurations
 
     @property
     def current(self) -> Configuration:
@@ -101,7 +96,6 @@ class Membership:
         self._update_connections()
 
     def _update_connections(self) -> None:
-        """Dial the current members at their most recently announced addresses."""
         members = self.current
         for node in self._introduced_members():
             known = members.find(node.node_id)
@@ -109,12 +103,9 @@ class Membership:
                 members = members.with_address(node)
         self._connections.update(members)
 
-    # -- nodes that may connect
-
     def introduction(
         self, cluster_version: int, wall_ms: int, incarnation: int, *, has_clone: bool
     ) -> Introduction:
-        """Build the `Introduction` that announces this node and its configuration to a connected node."""
         return Introduction(
             self.current_index,
             encode_configuration(self.current),
@@ -157,8 +148,6 @@ class Membership:
             (node.node_id for node in self._may_connect() if node.key_fingerprint == fingerprint), None
         )
 
-    # -- removed nodes
-
     def notify_if_removed(self, node_id: str) -> bool:
         """Return whether a node has been removed, and notify it if the active configuration is committed."""
         if not self.current.is_removed(node_id):
@@ -169,7 +158,6 @@ class Membership:
         return True
 
     def notify_removed_nodes(self) -> None:
-        """Notify every removed node that has not been notified under the current leader."""
         removed = [node.node_id for node in self.current.removed]
         self._notified.intersection_update(removed)
         for node_id in removed:

@@ -1,8 +1,5 @@
 """Routes an operator's requests to the leader: add a node, remove a node, or transfer leadership.
 
-`RaftCore` accepts these requests on any node, but only the leader can execute them. Every other node forwards
-the request in a `ControlRequest` and relays the outcome to the caller.
-
 Request numbers start at `origin`, which is random for each process, so that a late response to an earlier
 process matches no request.
 """
@@ -82,7 +79,6 @@ class OperatorRequests:
             self._end(number, "unknown", "The leader did not respond in time. Check the status.")
 
     def abandon(self) -> None:
-        """Report forwarded requests as `unknown`, because the node is stopping."""
         for number in list(self._forwarded):
             self._end(number, "unknown", "The node stopped before the outcome was known. Check the status.")
 

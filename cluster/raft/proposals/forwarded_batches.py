@@ -3,10 +3,9 @@
 A follower resends its batches after reconnecting, so a batch can arrive twice. The leader appends it only
 once.
 
-A batch is (origin, sequence, commands). `origin` identifies the proposing process, which numbers its batches
-upwards from 1 and sends them in that order. A `ForwardRejected` promises that the batch was never appended
-and never will be, so the sender may propose its commands again. If that is uncertain, the leader must stay
-silent.
+A process numbers its batches upwards from 1, and sends them in that order. A `ForwardRejected` promises that the
+batch was never appended and never will be, so the sender may propose its commands again. If that is uncertain, the
+leader must stay silent.
 """
 
 from __future__ import annotations
@@ -90,7 +89,6 @@ class ForwardedBatches:
         self._size_bytes = 0
 
     def _is_rejected(self, origin: int, sequence: int) -> bool:
-        """Return whether this batch, or a later one from the same process, has been rejected."""
         return origin in self._rejected and sequence <= self._rejected[origin][0]
 
     def _reject(self, node_id: str, term: int, origin: int, sequence: int, rejection: Rejected) -> None:

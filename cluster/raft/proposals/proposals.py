@@ -1,8 +1,7 @@
 """Tracks client commands from submission to outcome. Each command gets exactly one outcome by its deadline.
 
-`RaftCore` passes every command to `Proposals.submit`, and commands are grouped into batches. The leader
-appends a batch to its log; any other node forwards the batch to the leader. Callers receive their results
-when this node applies the batch's entry.
+Commands are grouped into batches. The leader appends a batch to its log; any other node forwards the batch to the
+leader. Callers receive their results when this node applies the batch's entry.
 
 A batch that never appears in the log is resolved as follows:
 
@@ -11,9 +10,6 @@ A batch that never appears in the log is resolved as follows:
 * If this node installs a snapshot, the snapshot may include the batch, so the outcome is `Unknown`.
 * At the deadline, a command that is in a batch is `Unknown`, and a command that is still queued is
   `Rejected`.
-
-A batch is identified by `origin`, a random number for this process, and its sequence number. The leader drops
-a resent batch by that pair.
 """
 
 from __future__ import annotations
@@ -87,8 +83,6 @@ class Proposals:
         self._results: list[tuple[OnOutcome, ProposalOutcome]] = []  # Applied, but not yet reported.
         self._rejection: Rejected | None = None  # If set, the outcome of every new proposal.
 
-    # -- submitting
-
     def submit(self, command: bytes, deadline: float, on_outcome: OnOutcome) -> None:
         """Propose a command. `on_outcome` is called exactly once, and never before this method returns."""
         rejection = self._reason_to_reject(len(command))
@@ -115,8 +109,6 @@ class Proposals:
         ):
             return OVERLOADED
         return None
-
-    # -- proposing
 
     def propose_soon(self) -> None:
         """Propose the queued commands in the next event loop iteration, so that more of them share a batch."""
@@ -178,7 +170,6 @@ class Proposals:
             self._propose()
 
     def _forward_batches(self) -> None:
-        """Send the queued commands to the leader."""
         leader_id = self._state.leader_id
         if leader_id is None:
             return
@@ -207,8 +198,6 @@ class Proposals:
             self._in_flight_to_leader += 1
         return batch
 
-    # -- messages
-
     def on_connected(self, node_id: str) -> None:
         """Resend the forwarded batches that may have been lost with the previous connection to the leader."""
         state = self._state
@@ -232,8 +221,6 @@ class Proposals:
             self._put_back(batch)
         else:
             self._end_batch(batch, Rejected(RejectionReason(m.rejection), m.message))
-
-    # -- outcomes
 
     def on_applied(self, index: int, term: int, origin: int, sequence: int, results: Sequence[Any]) -> None:
         """Store the results of an applied batch for `report_results`, if this process proposed the batch."""
@@ -303,7 +290,6 @@ class Proposals:
 
     @property
     def is_idle(self) -> bool:
-        """Whether no command is queued or in flight."""
         return not self._queue and not self._in_flight
 
     def abandon(self) -> None:

@@ -1,8 +1,5 @@
 """Offline access to a node's Raft data folder, for inspection and disaster recovery.
 
-`read_folder` replays the folder of a stopped node without modifying it. `write_folder` creates the folder of
-a new single-node cluster from the recovered state. The tracker's recovery commands use both.
-
 `read_folder` takes no lock, so the caller must ensure that the node is not running.
 """
 
@@ -131,8 +128,6 @@ async def write_folder(
 
 
 class _ReadOnlyFile(FolderFile):
-    """A file that ignores writes."""
-
     def append(self, data: bytes | bytearray) -> None:
         pass
 

@@ -135,8 +135,6 @@ class SnapshotCreation:
             writing.writer.abort()
             self.reset_triggers()
 
-    # -- coordination with `SnapshotInstallation`
-
     def suspend(self) -> None:
         """Abort the current snapshot, and start no other until `resume`."""
         self._is_suspended = True
@@ -146,6 +144,5 @@ class SnapshotCreation:
         self._is_suspended = False
 
     def reset_triggers(self) -> None:
-        """Reset the measurements of log growth and replay time that trigger the next snapshot."""
         self._state.replay_seconds = 0.0
         self._log_bytes_before = self._state.journal.size_bytes

@@ -4,9 +4,6 @@ A follower needs the leader's snapshot if the entries it lacks have been compact
 diverged. `RaftCore` passes in the chunks, which are written to a temporary file. Once the snapshot is
 complete and durable, it is loaded in time slices of a few milliseconds. Only then do the log and the commit
 index advance.
-
-A diverged node needs a snapshot that covers everything it has applied, although its log is complete. The
-loader leaves the current state untouched until `finish`.
 """
 
 from __future__ import annotations
@@ -52,8 +49,6 @@ class SnapshotInstallation:
         self._loader: StateLoader | None = None  # Set once the snapshot is durable, until it is loaded.
         self._load_offset = 0  # The payload bytes passed to `_loader` so far.
         self.installed = 0  # The number of installed snapshots, for tests.
-
-    # -- receiving
 
     def on_chunk(self, node_id: str, m: SnapshotChunk) -> None:
         """Store a chunk and respond with the next offset needed. The leader resends unanswered chunks."""
@@ -118,8 +113,6 @@ class SnapshotInstallation:
         self._receiver = None
         self._store.abort_receiving()
 
-    # -- loading
-
     def _on_received(self, outcome: Exception | None) -> None:
         """Start loading the received snapshot, which is complete and durable if `outcome` is None."""
         if self._state.stopped:
@@ -135,7 +128,6 @@ class SnapshotInstallation:
             self._state.host.fail(f"The disk failed while writing a snapshot: {outcome}.")
 
     def _load_slice(self) -> None:
-        """Load the snapshot for one time slice, then install it or schedule the next slice."""
         meta, loader = self._installing, self._loader
         if meta is None or loader is None or self._state.stopped:
             return
@@ -159,7 +151,6 @@ class SnapshotInstallation:
         self._runtime.call_later(0.001, self._load_slice)
 
     def _install(self, meta: SnapshotMeta, loader: StateLoader) -> None:
-        """Replace the state machine's state with the loaded snapshot, and resume from its last entry."""
         self._end()
         # A snapshot beyond the applied index always helps, even if its entries have been committed meanwhile.
         # Only a diverged node needs one at exactly the applied index.

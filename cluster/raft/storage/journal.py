@@ -79,8 +79,6 @@ class Journal(pysyncobj.journal.Journal):
         """Whether the folder contains a journal that a node has used, even an incomplete one."""
         return journal_recovery.contains_journal(disk.list())
 
-    # --- reading ----------------------------------------------------------------------------------------------
-
     @overload
     def __getitem__(self, item: SupportsIndex) -> Entry: ...
     @overload
@@ -120,8 +118,6 @@ class Journal(pysyncobj.journal.Journal):
     def hash_at(self, index: int) -> int:
         """Return the running hash up to `index`, which must be in the log; 0 if the hash is unknown."""
         return self._hash.at(index - self.first_index)
-
-    # --- changing ---------------------------------------------------------------------------------------------
 
     def add(self, command: bytes, idx: int, term: int) -> None:
         """Append an entry. While the disk is full, raises `DiskFullError` and changes nothing."""
@@ -207,8 +203,6 @@ class Journal(pysyncobj.journal.Journal):
 
     def getVotedForNodeId(self) -> str | None:
         return self.writer.voted_for
-
-    # --- durability -------------------------------------------------------------------------------------------
 
     @property
     def last_position(self) -> int:

@@ -75,8 +75,6 @@ class _LogState(NamedTuple):
 
 
 class _Removable(NamedTuple):
-    """A segment file that is scheduled for deletion."""
-
     position: int  # The file may be deleted once this position is durable.
     segment_name: str
 

@@ -77,8 +77,6 @@ class _Footer(msgspec.Struct, frozen=True, array_like=True):
 
 
 class PayloadChecksums:
-    """Incrementally computes the digest and the per-block checksums of a payload."""
-
     def __init__(self, header: Header) -> None:
         self._digest = hashlib.sha256(msgspec.msgpack.encode((header.index, header.term, header.config)))
         self._checksums = bytearray()  # The CRCs of the complete blocks of `CHECKED_BYTES`.
@@ -127,13 +125,10 @@ def is_unfinished(name: str) -> bool:
 
 
 def _block_count(size_bytes: int) -> int:
-    """Return the number of checksummed blocks in this many payload bytes, counting an incomplete one."""
     return (size_bytes + CHECKED_BYTES - 1) // CHECKED_BYTES
 
 
 class SnapshotFileReader:
-    """A complete snapshot and its open file."""
-
     def __init__(self, name: str, meta: SnapshotMeta, file: File, start: int, checksums: bytes) -> None:
         self.name = name
         self.meta = meta

@@ -204,8 +204,6 @@ class _DigestMismatchError(OSError):
 
 
 class SnapshotWriter:
-    """Writes a snapshot of this node's state. Created by `SnapshotStore.writer`."""
-
     def __init__(self, output: _Output) -> None:
         self._output = output
 
@@ -237,8 +235,6 @@ class SnapshotWriter:
 
 
 class SnapshotReceiver:
-    """Writes a snapshot that the leader sends. Created by `SnapshotStore.receive`."""
-
     def __init__(self, output: _Output, meta: SnapshotMeta) -> None:
         self._output = output
         self.meta = meta

@@ -3,8 +3,6 @@
 A frame is a big-endian u32 length followed by a msgpack body. An oversized length is rejected before the body
 is buffered. The body is decoded only into known types, unlike PySyncObj's pickled messages, which can execute
 code.
-
-This module also defines the greeting, the application-level handshake that opens each `Connection`.
 """
 
 from __future__ import annotations

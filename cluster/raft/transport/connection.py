@@ -56,8 +56,6 @@ class TransportLimits:
 
 
 class ConnectionOwner(Protocol):
-    """The interface through which a `Connection` calls its `Transport`."""
-
     limits: TransportLimits
 
     def check_dialled(self, node: NodeInfo, fingerprint: str) -> None:
@@ -106,8 +104,6 @@ class Connection(asyncio.Protocol):
         self._is_scheduled = False  # Whether a call of `_flush` is scheduled.
         self._has_ended = False  # Whether `end` was called. The socket may close later.
 
-    # -- `asyncio.Protocol`
-
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.Transport)
         self._transport = transport
@@ -152,8 +148,6 @@ class Connection(asyncio.Protocol):
         if not self.closed.done():
             self.closed.set_result(None)
 
-    # -- called by `Transport`
-
     def send(self, frame: bytearray) -> None:
         """Queue an encoded message. Never calls the owner synchronously, even if the queue overflows."""
         self._queue.append(frame)
@@ -188,8 +182,6 @@ class Connection(asyncio.Protocol):
         self.end("aborted")
         if self._transport is not None:
             abort(self._transport)
-
-    # -- greeting and writing
 
     def _greeting(self, body: memoryview) -> None:
         greeting = decode_greeting(body)
@@ -283,7 +275,6 @@ def prepare(descriptor: socket.socket, limits: TransportLimits) -> None:
 
 
 def _fingerprint_of(transport: asyncio.Transport) -> str:
-    """Return the hex SHA-256 of the SubjectPublicKeyInfo of the other node's certificate."""
     certificate = remote_certificate(transport.get_extra_info("ssl_object"))
     if certificate is None:
         raise FrameError("the other node has no certificate")

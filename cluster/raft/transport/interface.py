@@ -20,8 +20,6 @@ class Connections(Protocol):
 
 
 class ConnectionEvents(Protocol):
-    """The callbacks through which the transport reports events and authorizes nodes."""
-
     def on_connected(self, node_id: str) -> None: ...
 
     def on_disconnected(self, node_id: str) -> None: ...

@@ -7,8 +7,7 @@
   accept the key of an incoming connection, and the key of an outgoing connection must match the dialled node.
 * Resource limits: an incoming connection is pending until its greeting is complete. The number, lifetime and
   frame size of pending connections are limited.
-* Delivery: messages arrive in order, at most once. A connection whose reader is too slow is closed, and Raft
-  then retransmits whatever is still needed.
+* Delivery: a connection whose reader is too slow is closed, and Raft then retransmits whatever is still needed.
 """
 
 from __future__ import annotations
@@ -76,8 +75,6 @@ class Transport:
         self._listener: socket.socket | None = None
         self.acceptor = Acceptor(self._receive, pending_max=self.limits.pending_max, log=log)
         self._opened = False
-
-    # --- public interface ---------------------------------------------------------------------------------
 
     async def open(self) -> None:
         """Start listening and dialling. Raises `AddressTakenError` if the node cannot listen on its address."""
@@ -158,8 +155,6 @@ class Transport:
                 partial(connection.end, "this node hung up", send_queued=True)
             )
 
-    # --- connections ------------------------------------------------------------------------------------------
-
     def _remote_node(self, node_id: str) -> _RemoteNode:
         remote = self._remote_nodes.get(node_id)
         if remote is None:
@@ -195,8 +190,7 @@ class Transport:
     def established(self, connection: Connection, held: list[int] | None) -> None:
         assert connection.node_id is not None
         remote = self._remote_node(connection.node_id)
-        # `held` lists the connections that the dialling node still has open. Any others are half-open
-        # leftovers, for example from before its restart. It is None if this node dialled.
+        # Connections that the dialling node no longer has are half-open leftovers, as after its restart.
         stale = [] if held is None else [other for other in remote.connections if other.number not in held]
         remote.connections.append(connection)
         remote.disconnected.clear()
@@ -229,14 +223,11 @@ class Transport:
             if remote.connections:
                 self._events.on_connected(remote.node_id)
 
-    # --- dialling ---------------------------------------------------------------------------------------------
-
     def _begin_dialling(self, remote: _RemoteNode) -> None:
         if remote.info is not None and (remote.task is None or remote.task.done()):
             remote.task = asyncio.create_task(self._keep_dialling(remote))
 
     async def _keep_dialling(self, remote: _RemoteNode) -> None:
-        """Dial whenever there is no connection to the node, until the task is cancelled."""
         limits = self.limits
         loop = asyncio.get_running_loop()
         pause = limits.backoff_seconds_min
@@ -290,10 +281,7 @@ class Transport:
             connection.end(str(error) or type(error).__name__)
             raise
 
-    # --- accepting --------------------------------------------------------------------------------------------
-
     async def _receive(self, opened: socket.socket, address: str) -> None:
-        """Complete the handshake and the greeting of an incoming connection."""
         limits = self.limits
         connection = Connection(self, dialled=None)
         descriptor: socket.socket | None = opened
@@ -318,7 +306,7 @@ class Transport:
             traceback.clear_frames(error.__traceback__)  # A reference cycle would keep the TLS buffers.
         except asyncio.CancelledError as error:
             traceback.clear_frames(error.__traceback__)
-            # The acceptor cancels this task when it stops, or to make room for another connection.
+            # The acceptor cancels this task when it stops, or when it evicts this connection.
             if connection.node_id is None:  # Keep the connection if its greeting has just completed.
                 connection.end("too many pending connections")
             raise
