@@ -1,8 +1,4 @@
-"""Authorization of API requests.
-
-The dispatcher calls `authorize` before every handler to enforce the access rules that the `Route` declares.
-Handlers call the other functions for checks that depend on the request body, or that apply to a single route.
-"""
+"""Authorization of API requests."""
 
 from __future__ import annotations
 

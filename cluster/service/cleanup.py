@@ -47,7 +47,6 @@ class _RecentFailures:
         return item in self._retry_at and self._monotonic() < self._retry_at[item]
 
     def add(self, item: Hashable) -> None:
-        # Drop the entries whose retry time has passed.
         self._retry_at = {failed: retry_at for failed, retry_at in self._retry_at.items() if failed in self}
         self._retry_at[item] = self._monotonic() + RETRY_SECONDS
 

@@ -1,8 +1,5 @@
 """Gates commands on the cluster version, so that a rolling upgrade is safe.
 
-The leader raises the cluster version to `common_cluster_version` periodically, and `Service` calls
-`require_cluster_version` before it proposes a command.
-
 A node that finds an unsupported command in the Raft log has to stop, which is why the check comes before the
 proposal.
 """

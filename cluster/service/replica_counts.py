@@ -1,8 +1,5 @@
 """Iterates over the files of a group to count their replicas, without blocking the event loop.
 
-A group can be very large, so the iterators yield to other tasks after each batch, and charge the work to the
-caller's rate limit. The replica handlers and the `/metrics` handler use them.
-
 `payer` is the request to charge, or None for work that is free, such as the metrics.
 """
 
@@ -22,7 +19,6 @@ from state_machine.copies import CopyCounter
 from state_machine.state.meter import METER
 from state_machine.state.rows import File
 
-# Rate limits are measured in rows. One row is the cost of listing one file.
 COPIES_PER_ROW: Final = 4  # Counting this many copies costs one row.
 ACCESSES_PER_ROW: Final = 16  # This many table accesses, as counted by `METER`, cost one row.
 SLICE_ROWS: Final = 500  # The work between two yields to the event loop.

@@ -1,8 +1,7 @@
 """The Ed25519 keys that nodes use to sign tokens, and their rotation.
 
-Each node has its own private keys (`NodeKeys`), which never leave its data directory. The public keys of all
-nodes are in the replicated state and peers fetch them from there. `Service` calls
-`NodeKeys.update` every few seconds.
+Each node has its own private keys, which never leave its data directory. The public keys of all nodes are in the
+replicated state.
 
 Keys rotate with an overlap. A new key is published first, and starts signing `OVERLAP_SECONDS` later, when
 every node and connected peer has received it. Only a node without a current key signs with a new key

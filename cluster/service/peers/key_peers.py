@@ -97,7 +97,7 @@ class KeyPeers:
         peer = self._machine.state.peers.get(peer_id)
         if peer is None or peer.user != user:
             self.charge_write(user)
-            # The result is None while there is room for another peer. Otherwise `PutKeyPeer` has to evict one.
+            # The result is None while the key is below its peer limit. Otherwise `PutKeyPeer` has to evict one.
             must_evict_a_peer = eviction_candidates(self._machine.state, user, peer_id) is not None
             if must_evict_a_peer:
                 self._evictions.take(self._creator_of(user), kind=kinds.OVERLOADED)

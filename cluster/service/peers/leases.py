@@ -30,8 +30,6 @@ ROUNDS_PER_LEASE: Final = 10  # The number of expiry checks per lease duration.
 
 
 class Renewals:
-    """Collects the peers that this node has heard from, and renews their leases in batches."""
-
     def __init__(self, propose: Callable[[RenewPeers], Awaitable[bool]]) -> None:
         self._propose = propose
         self._pending: dict[str, None] = {}  # An insertion-ordered set of peer ids.
@@ -77,7 +75,6 @@ class LeaseTimer:
         return sum(map(len, self._seen.values()))
 
     def restart(self) -> None:
-        """Restart all timers. Called when this node becomes the leader."""
         self.elections += 1
         self._seen.clear()
 

@@ -9,9 +9,6 @@ The relay routes by TLS server name (SNI), and shares the port of the node's HTT
 - The target opens a connection to this node and presents the ticket. The relay then copies bytes between the
   two connections.
 
-TLS runs end to end, so the relay sees addresses and byte counts, but cannot read or modify the traffic. The
-peers authorize each other, as on a direct connection.
-
 Traffic is charged to the target's user, and all access keys of one creator count as one user. A connection is
 closed when that user's quota is exhausted, or when the target loses permission to use the relay.
 
@@ -140,8 +137,6 @@ class Relay:
             if peer in unserved:
                 circuit.cancel()
 
-    # --- control requests ---------------------------------------------------------------------------
-
     @contextmanager
     def register_target(
         self, peer_id: str, user: str, is_allowed: Callable[[], bool]
@@ -175,8 +170,6 @@ class Relay:
             if self._peers.get(peer_id) is peer:
                 del self._peers[peer_id]
 
-    # --- connections ----------------------------------------------------------------------------
-
     async def receive(self, connection: socket.socket, address: str) -> bool:
         """Take over a new connection if it is meant for the relay, and return whether it was taken over.
 
@@ -204,7 +197,6 @@ class Relay:
         return False
 
     def _redeem_ticket(self, connection: socket.socket, ticket: bytes) -> None:
-        """Hand the target's connection to the circuit that issued the ticket."""
         target_connection = self._pending_tickets.pop(ticket, None)
         if target_connection is None or target_connection.done():
             connection.close()
@@ -226,7 +218,7 @@ class Relay:
         circuit = asyncio.create_task(self._run_circuit(caller, peer, address, user))
         self._circuits[circuit] = peer
         # Callers' networks compete for the user's slots, and users for the node's. `take` never fails, and
-        # returns the circuit that must make room, if any.
+        # returns the circuit that it has evicted, if any.
         evicted_from_user = user.slots.take(circuit, client_network(address))
         evicted_from_node = self._slots.take(circuit, peer.user)
         for evicted in (evicted_from_user, evicted_from_node):

@@ -1,7 +1,6 @@
 """Fair queuing for the watch hub: every account gets an equal turn, however many keys and streams it has.
 
-The hub queues event streams that have fallen behind. A *user* is a person or an access key. An *owner* groups users:
-all keys of one creator have the same owner, and each person is a separate one. Do not call `add` while iterating over
+A *user* is a person or an access key, and an *owner* is its quota owner. Do not call `add` while iterating over
 `drain`.
 """
 

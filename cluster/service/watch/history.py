@@ -1,7 +1,6 @@
 """A bounded in-memory buffer of recent changes, for watchers that lag or reconnect.
 
-`WatchHub` appends every change, and reads back the changes that a watcher has missed. As after a compaction
-in etcd, a client whose revision is no longer in the buffer must list the resources again.
+As after a compaction in etcd, a client whose revision is no longer in the buffer must list the resources again.
 
 A *revocation* is an event that takes access away, and tells peers to stop uploading. Revocations are indexed separately,
 so that the hub can send them to a lagging watcher ahead of its backlog.

@@ -47,7 +47,6 @@ from state_machine.machine import StateMachine
 
 log = logging.getLogger("cluster.service")
 
-# The reasons for which the hub closes a stream.
 CloseReason = Literal["slow", "login-ended", "history-lost", "diverged", "stopping"]
 
 _HINTS: Final[dict[CloseReason, str]] = {
@@ -157,13 +156,8 @@ class WatchHub:
         """The history has every event after this revision."""
         return self._history.floor
 
-    # --- history --------------------------------------------------------------------------------
-
     def publish(self, change: Change) -> None:
-        """Record and deliver the events of a new revision.
-
-        The state machine calls this right after applying it.
-        """
+        """Record and deliver the events of a new revision."""
         try:
             if events := tuple(filter(self.swarm_rate.admits, change.events)):
                 change = Change(change.revision, events)
@@ -180,8 +174,6 @@ class WatchHub:
         """Forget all events and close all streams, because some events are unknown, as after loading a snapshot."""
         self._history = WatchHistory(self._settings, self._machine.revision)
         self.end_all_streams("history-lost")
-
-    # --- watchers -------------------------------------------------------------------------------
 
     def add(self, login: LoginClaims, prefixes: Collection[str], sink: Sink, since: int | None) -> Watcher:
         """Open a stream of the events after revision `since`, which defaults to the current revision.
@@ -247,7 +239,6 @@ class WatchHub:
         self._closing = {sink for sink in self._closing if not sink.is_closed()}
 
     async def _open_watchers(self) -> AsyncIterator[Watcher]:
-        """Iterate over the open watchers, and periodically yield to the event loop."""
         for number, watcher in enumerate(list(self._watchers), 1):
             if not watcher.has_ended:
                 yield watcher
@@ -308,8 +299,6 @@ class WatchHub:
     def end_all_streams(self, reason: CloseReason) -> None:
         for watcher in list(self._watchers):
             self.end_stream(watcher, reason)
-
-    # --- delivery -------------------------------------------------------------------------------
 
     def _is_full(self, watcher: Watcher) -> bool:
         return watcher.sink.queued_bytes() > self._settings.watch_queue_bytes_max
