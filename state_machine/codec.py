@@ -53,7 +53,6 @@ def decode(data: bytes) -> Entry | RuleRejection:
 
 
 def _cluster_version_in(data: bytes) -> int | None:
-    """Return the cluster version of an entry that could not be decoded, or None if it has none."""
     try:
         _command, _caller, _request_id, _request_hash, cluster_version, *_ = msgspec.msgpack.decode(
             data, type=list

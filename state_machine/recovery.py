@@ -64,11 +64,9 @@ def begin_new_cluster(state: State, node_id: str, tokens_end_ms: int) -> None:
             state.removed_files.drop(group, revision)
         for revision, file in removed:
             state.removed_files.put(group, str(int(revision) + skipped), file)
-        # Without a user and a manifest, a revocation covers the whole group.
         revocation = Revocation(user="", manifest_id="", epoch=first_epoch, expires_ms=tokens_end_ms)
         state.revocations.put(group, revocation_key("", ""), revocation)
     _skip_version_numbers(state, tokens_end_ms)
-    # Every peer must send a full announcement again.
     for peer_id, peer in list(state.peers.items()):
         state.peers.put(peer_id, replace(peer, has_full_announcement=False))
     # Forget all recorded CA rotations. Clients must accept the first node's CA, even if it is not the latest

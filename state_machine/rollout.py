@@ -4,8 +4,6 @@ A device does not report every file. Its `SyncReport` has the revision at which 
 status of a few named files, the status of ranges of file ids, and a default for all other files. A version
 that was published after that revision counts as still to be downloaded, so a report stays correct however the
 group changes. A device that has a later version also counts as done.
-
-A device is "offline" while it has no lease, and a file is "unwanted" if the device does not sync it.
 """
 
 from __future__ import annotations

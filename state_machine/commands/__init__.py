@@ -15,8 +15,7 @@ These fields mean the same in every command:
 - `token_expiry_ms`: when all tokens issued so far will have expired, not counting a group's own token
   lifetime.
 
-A command that revokes tokens needs `token_expiry_ms` to know how long to store the revocation. Some tags
-predate their class names, such as "cluster_version.raise" for `RaiseClusterVersion`, and must not be updated.
+A command that revokes tokens needs `token_expiry_ms` to know how long to store the revocation.
 """
 
 from __future__ import annotations

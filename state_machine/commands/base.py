@@ -1,8 +1,4 @@
-"""The base class of all commands.
-
-A command that a later release adds must raise `min_cluster_version`, so that it is not proposed until every
-node has been upgraded.
-"""
+"""The base class of all commands."""
 
 from __future__ import annotations
 

@@ -1,5 +1,3 @@
-"""Commands for files and their versions."""
-
 from __future__ import annotations
 
 from typing import Annotated

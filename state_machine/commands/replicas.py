@@ -1,5 +1,3 @@
-"""Commands for replicas, and for the sync status of devices."""
-
 from __future__ import annotations
 
 from typing import Annotated

@@ -89,10 +89,7 @@ def require_invite_permission(state: State, invite_type: InviteType, subject: st
 
 @rule
 def create_invite(state: State, command: CreateInvite, draft: Draft) -> Any:
-    """Store an invite, and return it as JSON, so that a repeated request reports the same expiry.
-
-    A user's command has an `actor`. That of an operator or a node has an `issuer` instead.
-    """
+    """Store an invite, and return it as JSON, so that a repeated request reports the same expiry."""
     grant, issuer = command.grant, command.issuer
     require_invite_permission(state, grant.type, grant.subject, command.actor)
     if (
@@ -134,7 +131,6 @@ def _announce_approval(state: State, draft: Draft, peer_id: str, secret_hash: st
 
 
 def _store(state: State, invite: Invite[AnyGrant]) -> Any:
-    """Check a new invite against the limits, and store it. Return it as JSON."""
     check_hash(invite.secret_hash, "secret_hash")
     others, invites_max = state.invites.rows(invite.scope), _invites_max(invite.grant.type)
     if invite.secret_hash in others:
@@ -144,8 +140,7 @@ def _store(state: State, invite: Invite[AnyGrant]) -> Any:
             Error.TOO_MANY_INVITES, type=invite.grant.type, subject=invite.grant.subject, limit=invites_max
         )
     state.put_invite(invite)
-    # `credential_counts` is an index of each creator's group invites and access keys. It now includes this
-    # invite, hence `>`.
+    # `credential_counts` already includes this invite, hence `>`.
     if state.credential_counts.get(invite.made_by, 0) > limits.CREDENTIALS_PER_USER_MAX:
         raise RuleError(Error.TOO_MANY_CREDENTIALS, limit=limits.CREDENTIALS_PER_USER_MAX)
     return msgspec.json.encode(invite)
@@ -225,7 +220,6 @@ def remove_lost_peer(state: State, command: RecoverUser, draft: Draft) -> None:
 
 @rule
 def revoke_invite(state: State, command: RevokeInvite, draft: Draft) -> dict[str, int]:
-    """Revoke one invite, or all invites of a scope, with the join requests that were made with them."""
     subject, wanted_id = invite_subject(command.invite_type, command.group, command.actor), command.invite_id
     require_invite_permission(state, command.invite_type, subject, command.actor)
     is_all = wanted_id == ALL and command.invite_type != "key"  # An access key may be named "all".
@@ -248,7 +242,6 @@ def revoke_invite(state: State, command: RevokeInvite, draft: Draft) -> dict[str
 
 @rule
 def revoke_all_invites(state: State, command: RevokeAllInvites, draft: Draft) -> None:
-    """Revoke the invites of every type as part of a CA rotation. A planned one keeps the access keys."""
     types = GRANTS.keys() - {"key"} if command.is_planned else GRANTS.keys()
     remove_invites(state, draft, state.all_invites(*types), command.token_expiry_ms)
     # A removed node that stores an operator's key still controls the cluster, and may even have run this rotation.

@@ -18,9 +18,8 @@ RULES: Final[dict[type[Command], Rule]] = {}
 def rule(function: _Rule) -> _Rule:
     """Register a function as the rule for the command type in the annotation of its parameter `command`.
 
-    A rule changes the state or raises `RuleError`. It must be deterministic, and its result must be encodable
-    as MessagePack. For a routed command without a handler, the result is None or a dict with the fields of
-    the response.
+    A rule's result must be encodable as MessagePack. For a routed command without a handler, the result is None or
+    a dict with the fields of the response.
     """
     RULES[get_type_hints(function)["command"]] = function
     return function

@@ -1,8 +1,7 @@
 """The token lifetime of a group, which is also how long members can transfer files without a tracker.
 
 The tracker service uses the lifetime to issue tokens, and the rules use it to decide how long to store
-revocations. A group without its own lifetime uses the maximum in a cluster with a founder, and otherwise the
-nodes' `token_seconds` setting.
+revocations.
 
 A revocation must be stored until every token that it covers has expired. The times returned here may therefore be too
 late, but never too early.
@@ -16,10 +15,7 @@ from state_machine.state.state import State
 
 
 def group_token_lifetime(state: State, group: str) -> int:
-    """Return the group's token lifetime in seconds, or 0 if the nodes' setting applies.
-
-    The lifetime that the group has chosen comes first, and then the default of a self-hosted cluster.
-    """
+    """Return the group's token lifetime in seconds, or 0 if the nodes' setting applies."""
     row = state.groups.get(group)
     chosen_seconds = 0 if row is None else row.settings.token_lifetime_seconds
     return chosen_seconds or _default_seconds(state)
@@ -39,7 +35,6 @@ def last_token_expiry_ms(state: State, group: str, token_expiry_ms: int) -> int:
     A command's `token_expiry_ms` covers only the node's `token_seconds`. The group's lifetime is added here,
     because it may change between the proposal and the application of the command.
     """
-    # If the group has changed its lifetime, this is when the last token from before the change expires.
     earlier_ms = state.earlier_token_expiries.get(group)
     # The sum counts both lifetimes although a token has only one. That errs on the late side, which is safe.
     expiry_ms = token_expiry_ms + group_token_lifetime(state, group) * 1000
@@ -49,7 +44,7 @@ def last_token_expiry_ms(state: State, group: str, token_expiry_ms: int) -> int:
 def _default_seconds(state: State) -> int:
     """Return the default lifetime: the maximum in a cluster that `trimaran start` created, and otherwise 0.
 
-    Only such a cluster has a founder, whose row is never removed.
+    Only such a cluster has a founder who owns a node, and that row is never removed.
     """
     has_founder = any(owner.is_founder and node != NO_NODE for node, owner in state.tracker_owners.items())
     return TOKEN_LIFETIME_SECONDS_MAX if has_founder else 0

@@ -83,7 +83,6 @@ def nodes_with_permissions(state: State) -> set[str]:
 
 
 def _invites_of_nodes(state: State) -> list[tuple[str, Invite[AnyGrant]]]:
-    """Return the invites that nodes have issued, each with the id of its node."""
     return [
         (invite.issuer.node_id, invite)
         for scope in (TrackerGrant.scope(), AccountGrant.scope())
@@ -154,7 +153,6 @@ def _was_appointed(member: Member, tracker_owner: Member) -> bool:
     Both rows are of the same group, and the role "owner" means the owner of that group. The roles alone are
     not sufficient: any user can transfer a group to a tracker owner, and so become its admin.
     """
-    # `role_epoch` is the revision at which a role began.
     if member.role == "admin" and tracker_owner.role == "owner":
         # Only the group's owner promotes. Equal epochs would mean that the member gave the group away.
         return member.role_epoch > tracker_owner.role_epoch

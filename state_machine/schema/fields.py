@@ -50,7 +50,6 @@ Password = Annotated[str, Meta(min_length=PASSWORD_CHARS_MIN, max_length=1024)]
 PeerId = Annotated[str, matching("[a-z2-7]{52}")]
 # Identifies the device on which a peer runs. "" if it is unknown.
 MachineId = Annotated[str, matching("([0-9a-f]{32})?")]
-# The SHA-256 of a version's manifest, which identifies its content.
 Sha256 = Annotated[str, matching("[0-9a-f]{64}")]
 ManifestId = Sha256
 NodeId = Annotated[str, matching("[a-z0-9][a-z0-9-]{0,62}")]
@@ -59,7 +58,6 @@ ValidSeconds = Annotated[int, Meta(ge=1, le=365 * 86_400)]
 VERSION_MAX = 10**18 - 1
 Version = Annotated[int, Meta(ge=1, le=VERSION_MAX)]
 Message = Annotated[str, Meta(max_length=limits.MESSAGE_CHARS_MAX, extra_json_schema=MESSAGE_SCHEMA)]
-# The number of changes to the replicated state so far.
 Revision = Annotated[int, Meta(ge=0, le=2**63 - 1)]
 InviteGroup = Annotated[str, Meta(description="The group, for the invite types `group` and `key`")]
 InviteSecret = Annotated[str, Meta(min_length=1, max_length=128)]

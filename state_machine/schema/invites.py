@@ -1,9 +1,8 @@
 """Invites: bearer secrets that grant access to a group, an account or the cluster.
 
-Every invite has a creator, an expiry and a typed grant, which defines what redeeming the invite does. An
-access key is a reusable invite. The trackers store only the SHA-256 of the secret, or for an access key
-that of the public key derived from it. Log entries and snapshots
-contain these types, so new fields must be appended with a default.
+See docs/decisions/invites-and-devices.md. An access key is a reusable invite, whose hash is that of the public key
+derived from its secret. Log entries and snapshots contain these types, so new fields must be appended with a
+default.
 
 A CA's *pin* is a hash that identifies it.
 """

@@ -244,11 +244,7 @@ class Route:
 
 
 def _request_field(field: FieldInfo) -> tuple[str, Any, Any]:
-    """Return (name, type, options) for a field as a client sends it.
-
-    A command's field may be annotated with `InRequest(T)`. Requests are then checked against the stricter
-    type T, while the log keeps the plain type, so that old entries still decode after a limit has changed.
-    """
+    """Return (name, type, options) for a field as a client sends it."""
     stricter = [note.type for note in getattr(field.type, "__metadata__", ()) if isinstance(note, InRequest)]
     options = msgspec.field(  # type: ignore[call-overload]
         default=field.default, default_factory=field.default_factory, name=field.encode_name

@@ -1,17 +1,7 @@
 """Version numbering, and the retention policy for a file's history.
 
-A file name and version number never refer to two different contents. A group therefore remembers the last
-number of each name that is no longer in use. When there are too many such names, the lowest numbers are
-merged into one floor for all new names.
-
-Versions are pruned only when a new version is published. Versions from a file watcher are reduced to hourly
-and then daily versions, much like `restic forget`. For 30 days, a version of a folder also stays unless its
-author calls it redundant, because it may have one of the last states of a path, which the trackers cannot see.
-
-Such versions do not count towards a member's limit for the file, and are the first to be evicted from a full
-history. Otherwise a member can evict only the member's own expired versions. The file's owner and admins can
-also evict the expired versions of others. If none has expired, a version from a file watcher still gets in, at
-the cost of another version from a file watcher.
+docs/decisions/version-numbers.md and docs/decisions/file-history.md have the rules. Versions are pruned only when
+a new version is published.
 
 Times come from the clocks of the nodes that proposed the versions, and may be out of order.
 """
@@ -28,8 +18,6 @@ from state_machine.errors import Error, RuleError
 from state_machine.limits import DAY_MS, HOUR_MS
 from state_machine.state.rows import File, author_key, file_key, swarm_key
 from state_machine.state.state import State
-
-# --- numbers ------------------------------------------------------------------------------------
 
 
 def last_version_number(state: State, group: str, name: str) -> int:
@@ -56,9 +44,6 @@ def mark_name_unused(state: State, group: str, name: str, number: int) -> None:
         state.last_numbers.drop(group, forgotten)
     row = state.groups[group]
     state.groups.put(group, replace(row, number_floor=max(row.number_floor, floor)))
-
-
-# --- retention ----------------------------------------------------------------------------------
 
 
 def plan_pruning(

@@ -1,7 +1,4 @@
-"""Rules that publish, revert to and remove a version, rename a file with its history, and set its editors.
-
-`require_writer` accepts access keys with write access, whereas `require_trusted_member` accepts only people.
-"""
+"""Rules that publish, revert to and remove a version, rename a file with its history, and set its editors."""
 
 from __future__ import annotations
 

@@ -4,10 +4,6 @@
 changes. A node also calls `plan_announcement` before it proposes a command, because an announcement without
 changes needs no log entry. Most of the logic enforces the quotas on swarm entries. The node that proposes an
 announcement has already validated its addresses and limited its size.
-
-Each `SwarmUpdate` of an announcement adds, changes or removes a swarm entry. A full announcement is a
-complete list rather than a delta, and `Peer.has_full_announcement` is reset with each new lease. A *hidden*
-entry belongs to a peer that members have reported unreachable.
 """
 
 from __future__ import annotations
@@ -94,7 +90,6 @@ def must_wait(state: State, announcement: Announcement, group: str) -> bool:
 def _plan_swarm_entries(
     state: State, plan: AnnouncementPlan, announcement: Announcement, dropped: list[DroppedUpdate]
 ) -> None:
-    """Plan the difference between the announced items and the peer's current swarm entries."""
     peer_id = announcement.peer_id
     joined = state.peer_swarms(peer_id).keys()
     announced = _announced_swarm_entries(state, announcement, joined, dropped)
@@ -171,7 +166,6 @@ def _announced_swarm_entries(
 
 
 def _item_drop_reason(state: State, user: str, fact: SwarmUpdate) -> DropReason | None:
-    """Return why an item of an announcement is invalid, or None."""
     if state.members.get(fact.group, user) is None:
         return DropReason.NOT_A_MEMBER
     if state.newest_version_with_manifest(fact.group, fact.name, fact.manifest_id) is None:
@@ -283,7 +277,6 @@ def _lacks_seeder_of(state: State, key: str, user: str, budget: WorkBudget) -> b
 
 @rule
 def announce_peers(state: State, command: AnnouncePeers, draft: Draft) -> Any:
-    """Return one `AnnounceResult` for each announcement."""
     values = []
     for announcement in command.announcements:
         value, plan = plan_announcement(state, announcement)

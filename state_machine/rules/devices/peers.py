@@ -1,9 +1,5 @@
 """Rules for peers and their leases.
 
-A peer belongs to one user until it is removed. Its first announcement starts a lease, and the peer is online
-while it has the lease. The lease ends when the peer shuts down, or when the leader has received no heartbeat
-for too long (`ExpirePeers`).
-
 A lease is stored as a renewal counter: the revision of the latest renewal. Revisions only increase, so a
 value never repeats, even across leases. `ExpirePeers` carries the value that the leader saw, like a
 compare-and-swap, and therefore cannot expire a lease that was renewed in the meantime.
@@ -158,8 +154,6 @@ def acknowledge_revocations(state: State, command: AcknowledgeRevocations, draft
 def claim_run(state: State, command: ClaimRun, draft: Draft) -> dict[str, int]:
     """Return the run that now owns the peer's key. Two concurrent runs reveal a cloned home directory.
 
-    A run is one lifetime of the daemon, and is identified by the revision at which it began.
-
     `peer.run` is the owner of the key. A running daemon that sees another run own its key sends its own
     `run`, and that owner as `later_run`. `peer.copy_run` is the latest run that was found to be a clone: the
     runs after `peer.run`, up to and including `copy_run`, learn from it that they are clones.
@@ -182,7 +176,6 @@ def _is_evictable(state: State, peer_id: str) -> bool:
     peer = state.peers[peer_id]
     if peer_id in state.leases or (peer.login_key and not peer.used_password):
         return False
-    # The index lists the groups in which the peer is a replica or reports a sync status.
     return not any(state.replicas.get(group, peer_id) for group in state.role_groups_by_peer.get(peer_id, ()))
 
 
@@ -196,7 +189,6 @@ def renew_peers(state: State, command: RenewPeers, draft: Draft) -> None:
 
 @rule
 def expire_peers(state: State, command: ExpirePeers, draft: Draft) -> None:
-    """End the leases that were not renewed in the meantime."""
     for peer_id, counter in command.peers:
         if state.leases.get(peer_id) == counter:
             end_lease(state, peer_id, command.at_ms)

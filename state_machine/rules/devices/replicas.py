@@ -1,9 +1,4 @@
-"""Rules that add, accept and remove replicas, and grant their claims to files.
-
-There is no central scheduler. Each replica claims the under-replicated files that it finds (see
-`CopyCounter`), and these rules grant only as many claims as are needed. The log also serializes releases,
-so two replicas can never both delete a file in reliance on the other's copy.
-"""
+"""Rules that add, accept and remove replicas, and grant their claims. See docs/decisions/replica-assignment.md."""
 
 from __future__ import annotations
 
@@ -31,7 +26,6 @@ _ROWS_PER_VERSION: Final = 8
 
 @rule
 def put_replica(state: State, command: PutReplica, draft: Draft) -> None:
-    """Add the actor's peer as a replica. An admin's replica is accepted at once, and any other is pending."""
     group, peer_id, user = command.group, command.peer_id, command.actor
     is_admin = require_trusted_member(state, group, user).is_admin
     require_own_peer(state, peer_id, user)
@@ -75,7 +69,6 @@ def _accept(state: State, draft: Draft, command: PutReplica | AcceptReplica, rep
     ):
         raise RuleError(Error.TOO_MANY_REPLICAS, group=group, limit=limits.REPLICAS_PER_GROUP_MAX)
     state.replicas.put(group, command.peer_id, replace(replica, accepted_by=command.actor))
-    # 0 means that this is the group's first accepted replica.
     if not (row := state.groups[group]).replicated_since_ms:
         state.groups.put(group, replace(row, replicated_since_ms=command.at_ms))
     emit_replicas_changed(draft, group)
@@ -84,7 +77,6 @@ def _accept(state: State, draft: Draft, command: PutReplica | AcceptReplica, rep
 
 @rule
 def remove_replica(state: State, command: RemoveReplica, draft: Draft) -> None:
-    """Remove a replica. Members may remove their own, and admins may remove any."""
     group, peer_id = command.group, command.peer_id
     require_member(state, group, command.actor)
     replica = _find_replica(state, group, peer_id)
@@ -103,7 +95,7 @@ def change_claims(state: State, command: ChangeClaims, draft: Draft) -> Any:
     """Return the names of the files whose claim or release was granted, and the names that were deferred.
 
     A name is deferred when the command's work budget is exhausted, and the replica then asks again. The first
-    name is never deferred. A name in none of the three lists was refused.
+    name is never deferred. A name in none of the three lists was rejected.
     """
     group, peer_id = command.group, command.peer_id
     require_member(state, group, command.actor)
@@ -141,8 +133,6 @@ def change_claims(state: State, command: ChangeClaims, draft: Draft) -> Any:
         # A claim can be extended to earlier versions, but never narrowed.
         first = min(version.revision, before.first_revision) if before else version.revision
         is_renewal = before is not None and first == before.first_revision
-        # A new or extended claim is granted if the replica already stores the version, or if the version has
-        # a seeder and would be under-replicated without this replica.
         if (
             is_renewal
             or copy_counter.is_in_replica(peer_id, name, version)
@@ -156,11 +146,9 @@ def change_claims(state: State, command: ChangeClaims, draft: Draft) -> Any:
         rows = _rows_of_history(state, group, name, len(copy_counter.replicas))
         if not reserve_or_defer(name, rows):
             continue
-        # Enough other online replicas must store the current version, and each version that this one has.
         if copy_counter.is_over_replicated(peer_id, name):
             state.claims.drop(key, name)
             released.append(name)
-    # The replica also reports which of the group's removed files it stores, by the revision of the removal.
     for revision, is_held in command.removed:
         record_holder(state, command, revision, is_held=is_held)
     return {"claimed": claimed, "released": released, "deferred": deferred}
