@@ -1,5 +1,3 @@
-"""Creation of the directories that hold keys, such as a home or a tracker's data directory."""
-
 from __future__ import annotations
 
 import os

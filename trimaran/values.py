@@ -1,8 +1,6 @@
 """Parsers for user input: rates, sizes, durations, URLs, addresses and the names of shares.
 
 Invalid input raises `UsageError`, with a hint that shows the expected form.
-
-GROUP/NAME is a share's current version, GROUP/NAME@N is version N, and GROUP/NAME/PATH is a path inside it.
 """
 
 from __future__ import annotations

@@ -1,3 +1,1 @@
-"""The version of this release."""
-
 __version__ = "0.2.0"

@@ -3,8 +3,6 @@ desktop launcher that opens the web UI.
 
 `trimaran start --at-login` writes the service file, and `trimaran stop` removes it. Both service managers discover
 the file at the next login, so this module never runs `systemctl` or `launchctl`.
-
-Each home has its own daemon, and so its own service.
 """
 
 from __future__ import annotations

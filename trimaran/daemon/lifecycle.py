@@ -1,9 +1,4 @@
-"""Starting and stopping the daemon's process. All functions block.
-
-The daemon holds the home's lock while it runs. An on-demand daemon reads its options from standard input, and reports
-a `Result` or `Failure` on standard output once it is ready. Two marker files outlive it: `KEEP_RUNNING` records
-`trimaran start`, and `RESUME` records unfinished work.
-"""
+"""Starting and stopping the daemon's process. All functions block."""
 
 from __future__ import annotations
 

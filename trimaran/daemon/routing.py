@@ -1,8 +1,5 @@
 """Routing of RPC calls for a home that belongs to several clusters.
 
-Each additional cluster has a nested home with its own daemon. A call goes to the cluster of the group that it names,
-or as its method's `Routing` says.
-
 Group names are unique only within a cluster. A nested home records the names that refer to it, and all other names
 refer to the primary cluster. Calls are routed by parameter name: `group`, `shared` (GROUP/NAME) or `entry`. The paths
 `shared` and `other` may also be `trimaran://` URLs.
