@@ -36,8 +36,6 @@ _recorded: ContextVar[list[TrimaranError]] = ContextVar("recorded")
 
 @dataclass(frozen=True, slots=True)
 class Output:
-    """Prints a command's output according to `--json` and `--quiet`."""
-
     json: bool = False
     quiet: bool = False
 

@@ -1,7 +1,6 @@
-"""Draws the live view of a download on a terminal: a piece map, and a table of peers.
+"""Draws the live view of a download on a terminal, which docs/concepts/peers.md explains.
 
-Each cell of the map is a piece. Its digit is the number of connected peers that have it, and its style is its
-state. Import this module lazily, because Rich is slow to load and scripts need none of it.
+Import this module lazily, because Rich is slow to load and scripts need none of it.
 """
 
 from __future__ import annotations

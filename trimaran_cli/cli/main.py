@@ -77,7 +77,6 @@ def dispatch(arguments: Sequence[str]) -> int:
 
 
 def _run(arguments: list[str]) -> int:
-    """Parse and run one command line, and return its exit code."""
     if sys.stdout is None:
         raise usage_error(
             "Stdout is closed, so the result could not be printed. Nothing was done.",
@@ -118,8 +117,7 @@ def _run(arguments: list[str]) -> int:
         # An empty `key` means that no access key is set. `_use_key` unsets it, so `_run` recurses only once.
         key = key_in_environment()
         if words[0] == "cluster":
-            # If the home hosts a tracker, that tracker runs only while the daemon does. This starts a daemon that
-            # `start` asked for and that has died. It leaves a running one alone.
+            # If the home hosts a tracker, that tracker runs only while the daemon does.
             restart_daemon(common)
         if key and words[0] not in _WITHOUT_ACCOUNT:
             _use_key(common, key)

@@ -6,21 +6,17 @@
 from __future__ import annotations
 
 SUGGESTIONS = {
-    # Groups, members and devices.
     "accept": "member accept",
     "group members": "member list",
     "kick": "member remove",
     "leave": "group leave",
     "members": "member list",
-    # Trackers and the cluster.
     "backup": "cluster snapshot",
     "cluster add": "tracker init --join",
     "cluster snapshot save": "cluster snapshot",
     "doctor": "tracker doctor",
-    # The daemon.
     "daemon": "start",
     "serve": "start",
-    # Files and transfers.
     "cancel": "transfer cancel",
     "completion": "--install-completion",
     "delete": "rm",

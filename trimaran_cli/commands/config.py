@@ -1,5 +1,3 @@
-"""The `config` command."""
-
 from __future__ import annotations
 
 from trimaran.settings import SETTINGS, environment_variable

@@ -1,5 +1,3 @@
-"""The `start` and `stop` commands, which control the daemon."""
-
 from __future__ import annotations
 
 import sys

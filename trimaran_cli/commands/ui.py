@@ -1,5 +1,3 @@
-"""The `ui` command, which opens the web UI in a browser."""
-
 from __future__ import annotations
 
 import os

@@ -47,7 +47,6 @@ class FaultInjector:
             self._started.append(self._network.threads.submit(kill))
 
     def finish(self) -> None:
-        """Wait until all started kills are done and reported."""
         for kill in self._started:
             kill.result()
         if self._planned:

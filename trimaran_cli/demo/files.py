@@ -1,5 +1,3 @@
-"""Sample files for the demo, and checksums to compare them with their copies."""
-
 from __future__ import annotations
 
 import hashlib

@@ -55,7 +55,6 @@ class Network:
         self._is_stopping = threading.Event()
 
     async def start(self) -> None:
-        """Start the trackers, and create the clients."""
         base_port = free_port(preferred_base_port(os.getpid()), also_above=PORT_OFFSETS)
         self.cluster = LocalCluster(prepare(self.folder / "trackers", 3, base_port))
         await self.cluster.start()
@@ -109,7 +108,6 @@ class Network:
         return node.id
 
     def wait_for_election(self, old_leader: str) -> Trackers:
-        """Wait until the other nodes have elected a leader, and return the cluster's status."""
         deadline = time.monotonic() + ELECTION_SECONDS_MAX
         while time.monotonic() < deadline and not self._is_stopping.wait(0.1):
             with suppress(TrimaranError):

@@ -53,7 +53,6 @@ class Scenario:
         slow_download.future.result()
         sha256_source, sha256_copy = self._compare(file, Path(report.path))
         revocation_seconds = remove_member_during_download(self.network, self.narrator, GROUP)
-        # `has_survived` is None if the step is skipped, which does not count as a failure.
         has_survived = destroy_sharing_device(self.network, self.narrator) if self.kill else None
         return {
             "path": str(file),

@@ -1,8 +1,4 @@
-"""The menu's loop: show the choices, prompt for arguments, and run a command.
-
-Each choice becomes a command line, which is printed before it runs. The menu thus has no features of its own, and
-teaches the commands.
-"""
+"""The menu's loop: show the choices, prompt for arguments, and run a command."""
 
 from __future__ import annotations
 

@@ -37,7 +37,6 @@ class MenuSession:
         return bool(HomeOptions().resolved().tracker_urls)
 
     def use_trackers(self, addresses: str, ca: str) -> None:
-        """Use these trackers in all commands."""
         os.environ["TRIMARAN_TRACKERS"] = addresses
         os.environ["TRIMARAN_CA"] = str(expand_path(ca))
 
@@ -58,7 +57,6 @@ class MenuSession:
         self._waiting.start()
 
     def summary(self) -> str:
-        """Describe the trackers, for the menu's title."""
         options = HomeOptions().resolved()
         # A local tracker has several URLs, so counting them would mislead.
         if has_tracker(options.home_folder):

@@ -1,5 +1,3 @@
-"""The `register`, `login`, `logout` and `passwd` commands."""
-
 from __future__ import annotations
 
 from contextlib import suppress

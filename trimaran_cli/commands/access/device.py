@@ -1,5 +1,3 @@
-"""The `device` commands."""
-
 from __future__ import annotations
 
 from contextlib import suppress
@@ -144,7 +142,6 @@ def lost(device: str, /, *, yes: Yes = False, common: CommonOptions = DEFAULTS) 
 
 
 def _origin(device: OwnDevice, names: dict[str, str]) -> str:
-    """Describe which devices added this one, for the column ADDED BY."""
     origins = []
     if device.added_through:
         origins.append(f"{device.added_through} (removed)")
@@ -174,7 +171,7 @@ def _possibly_added_by(removed: OwnDevice, devices: list[OwnDevice]) -> list[Own
 
 
 def _note_trackers(out: Output, device: str, trackers: dict[str, str]) -> None:
-    """Explain how to evict a stolen tracker. The cluster knows who owns each node, but not on which device it runs."""
+    """Explain how to evict a stolen tracker."""
     named = " or ".join(f"{node} ({url})" for node, url in trackers.items())
     node = next(iter(trackers)) if len(trackers) == 1 else "NODE"
     out.note(

@@ -1,5 +1,3 @@
-"""The `key` commands."""
-
 from __future__ import annotations
 
 from typing import Annotated

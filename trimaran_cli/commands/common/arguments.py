@@ -58,7 +58,6 @@ Duration = Annotated[str, Parameter(metavar="TIME")]
 Size = Annotated[str, Parameter(metavar="SIZE")]
 HostPort = Annotated[str, Parameter(metavar="HOST:PORT")]
 
-# These parameters have the same help in every command.
 GroupName = Annotated[str, Parameter(help="The group's name.", validator=check_name)]
 UserName = Annotated[str, Parameter(help="The user's name.", validator=check_name)]
 SharedName = Annotated[SharedPath, Parameter(help="The share.")]

@@ -1,5 +1,3 @@
-"""Interactive prompts and confirmations."""
-
 from __future__ import annotations
 
 import sys

@@ -1,5 +1,3 @@
-"""The commands for the history of a share: `log`, `diff`, `mv`, `rm` and `restore`."""
-
 from __future__ import annotations
 
 from typing import Annotated

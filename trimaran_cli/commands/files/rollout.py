@@ -1,5 +1,3 @@
-"""The `rollout` command, which shows the progress of a version across the syncing devices."""
-
 from __future__ import annotations
 
 import time

@@ -1,5 +1,3 @@
-"""The `trash` commands: files on this device that an update has replaced or deleted."""
-
 from __future__ import annotations
 
 from pathlib import Path

@@ -61,7 +61,6 @@ async def add(
         with_cluster_of(common, node_folder), node_folder, name, output_folder
     )
     if output_folder is None:
-        # Later operator commands then find the certificate without `--operator`.
         record_data_folder(common.home_folder, node_folder)
     folder = output_folder or node_folder
     common.output.result(

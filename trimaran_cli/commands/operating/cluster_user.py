@@ -1,5 +1,3 @@
-"""The `cluster user` commands."""
-
 from __future__ import annotations
 
 from cyclopts import App
@@ -40,7 +38,6 @@ async def list_users(
             user.user,
             format_time(user.registered_at),
             "DISABLED" if user.disabled else "enabled",
-            # `peers` maps each of the user's devices to whether it is online.
             f"{sum(user.peers.values())} of {len(user.peers)}",
             format_time(user.newest_device_at) if user.newest_device_at else "-",
             format_names([f"{group} ({role})" for group, role in user.groups.items()]) or "-",

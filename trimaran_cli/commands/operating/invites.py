@@ -34,7 +34,7 @@ from trimaran_cli.operator_access import operator_client
 
 def _client(common: CommonOptions, operator: str) -> AbstractAsyncContextManager[TrackerClient]:
     """Return a client with an operator's certificate. A home's tracker that has none uses its node certificate."""
-    # The home's tracker runs in its daemon. This starts a daemon that `start` asked for and that has died.
+    # The home's tracker runs only while its daemon does.
     restart_daemon(common)
     if operator or not has_tracker(common.home_folder):
         return operator_client(common, operator)

@@ -1,5 +1,3 @@
-"""The `tracker restore` command."""
-
 from __future__ import annotations
 
 import os
