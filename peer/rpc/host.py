@@ -110,7 +110,6 @@ class Host(SessionEvents, ABC):
 
     @property
     def running_engine(self) -> Engine | None:
-        """The engine, or None if it is not running."""
         return self.open_session.engine if self.open_session is not None else None
 
     async def engine(self) -> Engine:

@@ -1,8 +1,5 @@
 """RPC handlers that create, list and revoke access keys, and log in with one.
 
-The key's text contains the tracker addresses and a pin of the cluster's CA, so a new home needs no other
-configuration.
-
 - A device logs in with the key's text as the password. The user name `ANY_KEY` is a placeholder: the trackers
   return the key's actual pseudo-user.
 - A home belongs to one cluster, and to either a person or access keys. The secret is neither sent nor saved: it only

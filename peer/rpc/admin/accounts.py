@@ -1,5 +1,3 @@
-"""RPC handlers for the user's account: registration, login, logout and password changes."""
-
 from __future__ import annotations
 
 import logging
@@ -98,7 +96,6 @@ async def change_password(host: Host, new_password: str, password: str | None) -
 
 
 def _save_cluster(options: HomeOptions, on_note: OnNote) -> None:
-    """Save the tracker addresses in the home after a successful login, and tell the user if they are new."""
     if (file := save_trackers(options)) is not None:
         on_note(f"Saved the tracker addresses in {file}.")
     elif save_new_addresses(options):

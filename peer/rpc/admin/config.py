@@ -69,7 +69,6 @@ async def save(host: Host, changes: dict[str, str]) -> None:
             saved[key] = None  # This removes the key from the file, so that the default applies.
             continue
         parsed = SETTINGS[key].parse(text)
-        # Booleans are saved as TOML booleans. Any other value is saved as the user wrote it.
         saved[key] = parsed if isinstance(parsed, bool) else text
     await asyncio.to_thread(save_settings, host.options.home_folder, **saved)
     overrides = {key: entry for key, entry in host.options.overrides.items() if key not in changes}

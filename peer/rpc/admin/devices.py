@@ -1,5 +1,3 @@
-"""RPC handlers for the devices on which the user is logged in."""
-
 from __future__ import annotations
 
 import asyncio

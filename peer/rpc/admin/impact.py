@@ -2,7 +2,7 @@
 
 The handlers change nothing, and must be kept consistent with these membership rules of the state machine:
 
-- A user who stops being an admin, or who removes a device, loses the invites and keys that they created.
+- A user who stops being an admin, or who changes their password, loses the invites and keys that they created.
 - Removing a member revokes all of the group's invites. Demoting one to reader revokes those that allow
   writing.
 - A member who leaves, is removed or becomes a reader loses their replicas, and their copies no longer count.
@@ -78,7 +78,6 @@ async def impact_of_device_removal(host: Host, peer_id: str) -> r.Impact:
 
 
 async def _keys(host: Host, group: str) -> list[r.AccessKey]:
-    """Return the group's access keys that have not expired."""
     keys = await access_keys.list_keys(host, group)
     return [convert_struct(key, r.AccessKey) for key in keys if not key.is_expired]
 

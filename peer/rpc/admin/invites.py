@@ -1,7 +1,5 @@
 """RPC handlers that create, list and revoke group invites and device invites.
 
-The secret of an invite is generated on this device. The trackers store only its hash.
-
 A *grant* says what an invite allows. A `valid_seconds` of None selects the trackers' default for the grant.
 """
 
@@ -67,7 +65,6 @@ async def create(
 ) -> r.Invite:
     grant: GroupGrant | t.DeviceGrantBody
     if _invite_type(group, device) == "group":
-        # With `ask`, an admin must approve each use. That is the default for an invite with several uses.
         grant = GroupGrant(group, uses=uses, ask=uses > 1 if ask is None else ask, read_only=read_only)
     elif uses != 1 or ask or read_only:
         raise usage_error("A device invite works once, and grants all permissions of your account.")

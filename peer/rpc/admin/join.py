@@ -171,7 +171,6 @@ def _check_has_no_tracker(home: Path) -> None:
 
 
 async def _wait_for_new_tracker(options: HomeOptions) -> NewTracker:
-    """Wait up to `ADMITTED_SECONDS_MAX` for the cluster to admit the new tracker, and return its state."""
     config = load_config(tracker_folder(options.home_folder))
     status: StatusResponse | None = None
     async with tracker_client(options) as client:

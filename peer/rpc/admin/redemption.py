@@ -43,7 +43,6 @@ from trimaran.settings import HomeOptions, is_cluster_of_home
 
 
 def matches_ca_pin(options: HomeOptions, link: InviteLink) -> bool:
-    """Return whether the CA in `options` matches the invite's pin."""
     ca = options.ca_file
     return ca is not None and ca.exists() and ca_pin_from_pem(ca.read_bytes()) == link.pin
 
@@ -189,7 +188,6 @@ async def _add_device(
 
 
 async def _redeem_device_invite(options: HomeOptions, link: InviteLink, staging: Path) -> SavedLogin:
-    """Enroll a staged login key with a device invite."""
     account = saved_login(staging)  # An interrupted command may have redeemed the invite already.
     if account is None or account.user != link.subject or not await _can_log_in(options, account):
         account = _stage_login(options.home_folder, staging, link.subject)

@@ -1,8 +1,4 @@
-"""Resolves the conflicts of synced folders.
-
-The web UI uses this module to let the user keep the group's file, its conflict copy or both.
-CLI users move or delete the files themselves.
-"""
+"""Resolves the conflicts of synced folders."""
 
 from __future__ import annotations
 

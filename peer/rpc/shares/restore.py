@@ -131,7 +131,6 @@ async def restore(
 async def _restore_version(
     host: Host, history: Sequence[t.FileView], number: int, message: str
 ) -> r.RestoredFile:
-    """Publish the whole content of version `number` as a new version."""
     group, name = history[-1].group, history[-1].name
     version = next((listed for listed in history[:-1] if listed.version == number), None)
     if version is not None and version.leechers and not version.seeders:
@@ -236,7 +235,6 @@ async def _restore_deleted(
 async def _restore_path(
     host: Host, history: Sequence[t.FileView], number: int, path: str, message: str
 ) -> t.FileView:
-    """Publish the current version with one file or directory as it was in an earlier version."""
     engine = await host.engine()
     downloads, group, name = engine.downloads, history[-1].group, history[-1].name
     earlier, head = (

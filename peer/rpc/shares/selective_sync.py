@@ -1,8 +1,4 @@
-"""Selective sync: chooses which paths of a synced folder this device stores.
-
-A deselected path is an `exclude` pattern that matches only that path. Its files are deleted here, but only while
-another device has the whole share.
-"""
+"""Selective sync: chooses which paths of a synced folder this device stores. See docs/decisions/selective-sync.md."""
 
 from __future__ import annotations
 
@@ -58,7 +54,6 @@ async def select(
 
 
 async def _free_space(host: Host, live: LiveCopy, folder: FolderConfig, patterns: tuple[str, ...]) -> None:
-    """Delete the unchanged files of a working copy that match the patterns."""
     engine = await host.engine()
     copy, selector = live.copy, Selector(Selection(patterns, has_name=not folder.name))
     async with engine.sync.copies.suspended(live):

@@ -1,5 +1,3 @@
-"""RPC handlers for the version history of a share (rename, editors, diff) and for the local trash."""
-
 from __future__ import annotations
 
 import asyncio
@@ -142,11 +140,7 @@ def differences(old: Manifest, new: Manifest, name: str, within: str = "") -> li
     return sorted(found, key=lambda difference: difference.path)
 
 
-# --- the trash ----------------------------------------------------------------------------------
-
-
 async def _trash(host: Host, below: Path | None) -> tuple[Trash, list[TrashRow]]:
-    """Return the trash and its rows, or only those whose original path is at or below `below`."""
     trash = (await host.engine()).trash
 
     def find() -> list[TrashRow]:
