@@ -7,7 +7,4 @@ State flows to the browser as JSON documents. Background tasks write groups, fil
 `DocumentStore`, and the server streams the changes to each tab as server-sent events. These tasks run only
 while a tab is open. User input flows back as actions: `Actions` maps each POST request to an RPC method or
 to a handler that only the web UI has.
-
-A web UI token grants less than the command line does. It can call only the RPC methods that are marked for
-the web UI, and it cannot write to locations from which programs load code.
 """

@@ -1,9 +1,5 @@
 """Authentication for the web UI: one-time login codes, bearer tokens, and a check of the client's OS user.
 
-The URL that `trimaran ui` prints contains a login code. The browser exchanges the code for a token, and
-keeps the token in the tab's session storage. Cookies are not used, because a browser sends the cookies of
-a host to every port, including the ports of other users' programs.
-
 Codes and tokens exist only in memory. After the server stops, any local user can bind its port and collect
 the tokens of open tabs, so a token must not outlive the server.
 
@@ -53,7 +49,7 @@ class WebUiAuth:
     def new_code(self, operator_until: float | None) -> str:
         """Return a login code that can be used once within `CODE_SECONDS`.
 
-        A code that a tab asks for must get that tab's `operator_until`, or the tab could extend its own rights.
+        A code that a tab asks for must get that tab's `operator_until`, or the tab could extend its own permissions.
         """
         now = time.time()
         self._codes = {digest: valid for digest, valid in self._codes.items() if valid.expiry > now}

@@ -68,7 +68,6 @@ class GroupDocuments:
         self._refresh_seconds = REFRESH_SECONDS
 
     async def run_updates(self) -> None:
-        """Watch the trackers and update the documents until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             for work in (
                 lambda: groups.watch(self._host, self._queue_change),
@@ -92,7 +91,6 @@ class GroupDocuments:
         self._queue_change(_FULL_REFRESH)  # Replace the cached state when a tracker responds.
 
     async def _repeat(self, work: Callable[[], Awaitable[None]]) -> None:
-        """Run `work` in an endless loop, with exponential backoff after failures."""
         failures = 0
         while True:
             try:

@@ -1,11 +1,8 @@
 """Chooses the origin of the web UI and of the welcome page: a random host name and a loopback port.
 
-While the server is stopped, any local user can bind its port. If the browser then loads their page, for
-example in an old tab, the page can register a service worker or fill the HTTP cache. Both persist, and would
-intercept the next login code at that origin. Each start of a server therefore gets a new name below
-`.localhost`, which browsers resolve to the loopback addresses without DNS (RFC 6761, 6.3). Nobody can
-prepare that origin in advance, and the server holds its port from before the name is revealed until the
-codes and tokens are gone.
+docs/decisions/web-ui.md explains why each start needs a new origin. Browsers resolve names below `.localhost`
+without DNS (RFC 6761, 6.3). The server must hold its port from before the name is revealed until the codes and
+tokens are gone.
 """
 
 from __future__ import annotations

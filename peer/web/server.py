@@ -83,8 +83,6 @@ class WebUiServer:
     def has_tabs(self) -> bool:
         return self._store.has_tabs
 
-    # --- start and stop -------------------------------------------------------------------------
-
     async def open(self, operator_until: float | None) -> str:
         """Start the server if necessary, and return its URL with a new login code. Raises TrimaranError."""
         async with self._start_lock:
@@ -121,8 +119,6 @@ class WebUiServer:
         self._origin = ""
         await self._serving.aclose()
 
-    # --- authentication -------------------------------------------------------------------------
-
     async def _log_in(self, request: web.Request) -> web.Response:
         code = (await json_body(request)).get("code")
         token = self._access.exchange_code(code) if isinstance(code, str) else None
@@ -130,8 +126,6 @@ class WebUiServer:
             hint = f"Open the web UI again: {command_line('ui')}"
             return reject(403, "code-used", "This login link has expired or was already used.", hint)
         return json_response({"token": token})
-
-    # --- handlers -------------------------------------------------------------------------------
 
     async def _run_action(self, request: web.Request) -> web.Response:
         result = await self._actions.execute(

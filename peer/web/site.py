@@ -108,7 +108,6 @@ def create_app(index_file: str, hostname: str, is_valid: Callable[[str], bool]) 
 
 
 async def _is_from_same_user(request: web.Request) -> bool:
-    """Return whether the request's connection is still open, and belongs to this process's OS user."""
     client, server = request.get_extra_info("peername"), request.get_extra_info("sockname")
     return bool(client and server) and await asyncio.to_thread(is_same_user, client[:2], server[:2])
 
@@ -116,7 +115,6 @@ async def _is_from_same_user(request: web.Request) -> bool:
 def _check_request(
     request: web.Request, hostname: str, is_valid: Callable[[str], bool]
 ) -> web.Response | None:
-    """Return an error response if the request's host, origin or token is not allowed, and otherwise None."""
     host = request.headers.get("Host", "")
     try:
         is_local = urlsplit(f"//{host}").hostname in (hostname, *_LOOPBACK_HOSTS)

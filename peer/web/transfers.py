@@ -30,7 +30,6 @@ PAUSE_SECONDS_MAX = 30.0  # One stalled poll must not stop the updates for minut
 
 
 async def poll_transfers(store: DocumentStore, host: Host) -> None:
-    """Update the transfer, copy, speed and limits documents until cancelled."""
     async for _ in _ticks(TRANSFERS_SECONDS):
         rows = await files.list_transfers(host)
         store.replace_all(
@@ -49,7 +48,6 @@ async def poll_transfers(store: DocumentStore, host: Host) -> None:
 
 
 async def poll_synced_folders(store: DocumentStore, host: Host) -> None:
-    """Update the document of synced folders until cancelled."""
     store.put("user_home", os.environ.get("HOME"))
     async for _ in _ticks(SYNCED_SECONDS):
         store.put("synced", await sync.list_folders(host))

@@ -1,9 +1,8 @@
 // The file browser of a group. `Shares` lists the top level and searches all shares, and `Folder` lists a
 // folder inside one share. Both have a bar with bulk actions for the selected rows.
 //
-// A share (`file`) is a named file or folder in a group, and an `entry` is a path inside a shared folder.
-// `localOf(file)` returns the share's state on this device, whose `row` is its transfer, if there is one. A
-// download selects files with .gitignore patterns.
+// `file` is a share, and an `entry` is a path inside a shared folder. `localOf(file)` returns the share's
+// state on this device.
 
 import { html, useMemo, useState } from "/preact.js";
 import { ApiError } from "/api.js";

@@ -1,9 +1,4 @@
 // The details dialog of a file: its preview, the devices that have it, its rollout, and its version history.
-//
-// A share (`file`) is a named file or folder in a group, with numbered versions. Equal `manifest_id`s mean
-// equal content. The rollout is the progress of a version on the devices that sync the group. The third
-// argument of `useQuery` triggers a refetch when it changes, and the fourth is the polling interval, where 0
-// disables polling.
 
 import { html, useState } from "/preact.js";
 import { callAction } from "/api.js";
@@ -253,7 +248,6 @@ function Versions({ file, path, history, old, onPreview }) {
   </section>`;
 }
 
-/** The list of files that differ between two versions of a folder. */
 function Changes({ before, after }) {
   const { data: changes, error } = useQuery(
     "client.diff",

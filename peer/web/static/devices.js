@@ -1,9 +1,5 @@
 // The "Your devices" section of Settings. It lists the user's devices, invites a new one, and removes one.
 // It also has the dialogs for "This device is lost", which an operator can use for any member's device.
-//
-// A device is one installation that is logged in to the user's account, identified by its `peer_id`. An
-// access key is a group's credential for servers, and has no account. Other devices verify permissions
-// offline, so those that have not yet heard of a removal ("unconfirmed") may still upload to the removed device.
 
 import { html, useState } from "/preact.js";
 import { callAction } from "/api.js";

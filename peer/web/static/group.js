@@ -1,9 +1,9 @@
 // The view of one group: its breadcrumb and toolbar, the Files, People and Trash tabs, notices about
 // downloads, and the state of its synced folders.
 //
-// A share is a named file or folder in the group. `group.role` is null while the user's join request is
-// pending, and a "reader" can only download. A problem with `consent` is a download that needs confirmation.
-// A transfer row without a `manifest_id` is a share that is queued until a tracker is reachable.
+// `group.role` is null while the user's join request is pending. A problem with `consent` is a download that
+// needs confirmation. A transfer row without a `manifest_id` is a share that is queued until a tracker is
+// reachable.
 
 import { html, useEffect, useRef, useState } from "/preact.js";
 import { callAction } from "/api.js";

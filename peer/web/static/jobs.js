@@ -56,7 +56,6 @@ export async function runJob(label, items, work) {
 /** Run a job with a single item, so that its error is displayed. */
 export const runSingleJob = (label, item, work) => runJob(label, [item], work);
 
-/** Combine the failures of a job into one error for `ErrorNote`. */
 function summarizeFailures({ count, done, failures }) {
   if (count === 1) {
     return failures[0].error;

@@ -1,8 +1,7 @@
 // Dialogs and lists for the credentials that give access to a group: invites, access keys and public links.
 //
-// An invite admits a person to the group. An access key lets servers use the group without an account. A
-// public link is an HTTP URL at which this device serves one file to anyone. The trackers store only a hash
-// of an invite or key, so it can be shown only once. `group.changes` is a counter that triggers a refetch.
+// The trackers store only a hash of an invite or key, so it can be shown only once. `group.changes` is a
+// counter that triggers a refetch.
 
 import { html, useState } from "/preact.js";
 import { callAction, withHints } from "/api.js";
@@ -81,7 +80,6 @@ export function InviteDialog({ group, onClose }) {
     }</p><//>`;
 }
 
-/** The group's active invites. */
 export function Invites({ group: { name: group, changes } }) {
   const [run, outcome] = useActionWithOutcome();
   const { data: invites, error } = useQuery("invites.list", { group }, changes);
@@ -138,7 +136,6 @@ function NewKeyDialog({ group, onClose }) {
         ]}/></div><//>`;
 }
 
-/** The group's access keys. */
 export function AccessKeys({ group: { name: group, changes } }) {
   const [run, outcome] = useActionWithOutcome();
   const [isCreating, setCreating] = useState(false);
@@ -176,7 +173,6 @@ export function AccessKeys({ group: { name: group, changes } }) {
     ${isCreating && html`<${NewKeyDialog} group=${group} onClose=${() => setCreating(false)}/>`}<//>`;
 }
 
-/** Open the dialog that creates a public link to the current version of a share. */
 export function createPublicLink(file) {
   const create = ({ seconds }) =>
     callAction("ui.public_link", { shared: shareRef(file), valid_seconds: Number(seconds) }).catch(

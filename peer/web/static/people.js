@@ -1,8 +1,5 @@
 // The People tab of a group. This module implements the join requests and the member list, which both come
 // from the group's document, and arranges the sections for devices, invites, keys and public links.
-//
-// The checks here only decide which controls are shown; the trackers enforce the permissions. "Unconfirmed"
-// devices have not yet heard of a removal, and may still upload to the removed member.
 
 import { html, useState } from "/preact.js";
 import { callAction } from "/api.js";

@@ -1,6 +1,5 @@
 // Role checks that decide which controls are displayed. The daemon and the trackers enforce the permissions.
 
-/** Whether a user name belongs to an access key instead of a person. */
 export const isAccessKey = (user) => /^key:.+:[0-9]+$/.test(user);
 
 /** Whether the `role` of a group document or of a member is owner or admin. */

@@ -4,10 +4,9 @@
 // `local` is this device's state for a share, as `localOf` returns it: {row, copy, start, problem, failure,
 // conflicts, edits, missing}.
 //
-// A share (`file`) is a named file or folder in a group, and an `entry` is a path inside one. `row` is the
-// share's transfer, whose `manifest_id` identifies the local version. `copy.is_part` marks a partial
-// download, `start` a download that is starting, `problem` an error or a prompt (with `consent`), and
-// `failure` the failed command of a synced folder.
+// `file` is a share, and an `entry` is a path inside one. `row` is the share's transfer, whose `manifest_id`
+// identifies the local version. `copy.is_part` marks a partial download, `start` a download that is starting,
+// `problem` an error or a prompt (with `consent`), and `failure` the failed command of a synced folder.
 
 import { html } from "/preact.js";
 import { callAction } from "/api.js";

@@ -93,7 +93,6 @@ function TreeEntry({ tree, entry, path, outside }) {
     ${isOpen && html`<${Branch} tree=${tree} prefix=${`${path}/`} outside=${outside}/>`}</li>`;
 }
 
-/** Changes which files of a synced folder are on this device. */
 export function SelectionDialog({ folder, files, onClose }) {
   const [before] = useState(deselectedPaths(folder));
   const [deselected, setDeselected] = useState(before);

@@ -1,10 +1,6 @@
 // Sharing from the web UI, in two ways. Files from the browser's file input or from drag and drop are
 // uploaded to the daemon, because the browser hides their paths. Files and folders from the `FilePicker`,
 // which lists the disk through the daemon, are shared in place.
-//
-// A share is a named file or folder in a group, and sharing under an existing name publishes a new version. A
-// working copy is a share's files on this device. The checks here only choose the prompts; the trackers
-// decide who may replace a share.
 
 import { html, useEffect, useRef, useState } from "/preact.js";
 import { ApiError, callAction, uploadFile, withHints } from "/api.js";

@@ -48,7 +48,6 @@ const act = (action, folder) =>
 export const conflictsOf = (folder) =>
   folder.conflicts.filter(({ code }) => code === "conflict" && folder.mode !== "mirror");
 
-/** Count the questions and conflicts of some folders. */
 export const countAnswers = (folders) =>
   folders.reduce((sum, folder) => sum + folder.questions.length + conflictsOf(folder).length, 0);
 
@@ -77,7 +76,6 @@ function stateOf(folder) {
   return isIdle && hasOnlineReceiver ? "sending" : folder.sync_state;
 }
 
-/** The state of one or more folders, as a label. */
 export function SyncState({ folders }) {
   const state = Object.keys(STATES).find((candidate) => folders.map(stateOf).includes(candidate));
   const { tone, icon, text } = STATES[state];
@@ -167,7 +165,6 @@ function Activity({ folder }) {
   );
 }
 
-/** The questions, conflicts and problems of a folder. */
 function Items({ folder, members }) {
   const [limit, setLimit] = useState(ITEMS_SHOWN);
   const conflicts = conflictsOf(folder);

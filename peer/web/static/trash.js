@@ -1,8 +1,5 @@
 // Views for recovering files: the Trash tab (this device's trash, and the shares that were removed from the
 // group), and the "Show in folder" action.
-//
-// A share is a named file or folder in a group. A removed share can be restored only from a replica, a device
-// that stores the group's files and their history.
 
 import { html, useState } from "/preact.js";
 import { callAction } from "/api.js";
@@ -99,7 +96,6 @@ function DeletedFiles({ folder }) {
     ${shown.length < data.files.length && html`<div><button onClick=${() => setAll(true)}>Show all ${data.files.length}</button></div>`}</section>`;
 }
 
-/** The files of the group in this device's trash. */
 function LocalTrash({ group }) {
   const [search, setSearch] = useState("");
   const [busy, error, run, clearError] = useAction();

@@ -1,8 +1,4 @@
 // The views that do not belong to a group: Transfers, Trackers, Settings, and New group.
-//
-// A transfer row is one local copy of a share, whether it is downloading or seeding. The trackers are the
-// nodes of a Raft cluster. A limit of 0 means unlimited. Each cluster that the user joins has its own `home`
-// directory and web UI.
 
 import { html, useState } from "/preact.js";
 import { callAction, withHints } from "/api.js";
