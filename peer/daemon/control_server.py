@@ -1,11 +1,6 @@
-"""The RPC server on a home's Unix control socket.
+"""The RPC server on a home's Unix control socket. `trimaran.protocol` specifies the messages.
 
-Each connection carries one call as length-prefixed MessagePack. The server sends `Accepted`, any number of `Event`
-and `Data` messages, and then a `Result` or a `Failure`. A client cancels its call by closing the connection. The only
-access control is the socket's file mode, 0600.
-
-Each call carries the caller's options and a build id: client and daemon must be the same build. `EXIT` skips that
-check, so that an upgraded client can stop an old daemon.
+The only access control is the socket's file mode, 0600.
 """
 
 from __future__ import annotations
