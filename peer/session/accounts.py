@@ -2,8 +2,6 @@
 
 `AccountSession` is the open home; `LocalSession` extends it with file transfers, and overrides `_set_sign_in` to
 restart them.
-
-An access key acts as a pseudo-user (`is_key_user`), and its text takes the place of the password.
 """
 
 from __future__ import annotations
@@ -139,7 +137,6 @@ class AccountSession:
         the actual user name. Neither is saved.
         """
         home = self._home
-        # A person and an access key must not share a home.
         await asyncio.to_thread(check_home_account_type, home.folder, user)
         async with self._logging_in, contextlib.AsyncExitStack() as cleanup:
             # The staged key may be valid even if this login fails, and `logout` would not delete it.
@@ -170,7 +167,6 @@ class AccountSession:
         return Login.save(self._home.folder / _NEXT_LOGIN_FILE, pem)
 
     async def _save_cluster(self, user: str) -> None:
-        """Save the user that this home belongs to, and the addresses of all trackers of the cluster."""
         trackers = self.tracker_client().with_login(load_login(self._home.folder))
         cluster = HomeCluster(user=user, trackers=tuple(trackers.trackers))
         with contextlib.suppress(TrackerError):  # On failure, `_save_trackers` adds the other trackers later.

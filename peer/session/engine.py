@@ -251,7 +251,6 @@ class Engine:
             self.run_in_background(self.public_link_server.run())
 
     async def _find_addresses(self, host: str, port: int) -> None:
-        """Give the announcer the addresses at which other peers can reach this peer."""
         announcer = self.agent.announcer
         if self.settings.advertise:
             announcer.own_addresses = list(self.settings.advertise)
@@ -427,7 +426,6 @@ class Engine:
             driver.feed(ev.TrackersReachable())
 
     def _drivers(self, group: str, manifest_id: str = "") -> Iterator[DownloadDriver]:
-        """Yield the drivers of a group's downloads and range reads, optionally only those of one version."""
         for driver in self.drivers:
             if driver.group == group and manifest_id in ("", driver.swarm.manifest_id):
                 yield driver

@@ -1,5 +1,3 @@
-"""The callback interface through which a session and its engine notify the daemon."""
-
 from cluster.api.types import AnnounceResponse
 from cluster.client.errors import TrackerError
 

@@ -72,8 +72,6 @@ class LocalSession(AccountSession):
         await asyncio.to_thread(self.database.close)
         self._home.unlock()
 
-    # --- engine ---------------------------------------------------------------------------------
-
     async def start_engine(self, *, resume: bool = False) -> Engine:
         """Return the engine, starting it if necessary. Raises `TrimaranError`.
 
@@ -150,15 +148,11 @@ class LocalSession(AccountSession):
             self.identity = Identity(self._home, self._settings.ca)
         await self.start_engine(resume=True)
 
-    # --- trackers -------------------------------------------------------------------------------
-
     def _trackers_for_engine(self) -> TrackerClient:
-        """Return a tracker client for the logged-in user. Raises `TrimaranError` if no user is logged in."""
         self._user_client = self.logged_in_client()
         return self._user_client
 
     def _search_for_trackers(self, engine: Engine) -> None:
-        """Start the search that rediscovers trackers after their addresses change."""
         if self._user_client is None or self._settings.ca is None:
             return
         search = TrackerSearch(
@@ -173,8 +167,6 @@ class LocalSession(AccountSession):
         engine = await self.start_engine()
         assert self._user_client is not None
         return Account(engine.signed_in_as, self._user_client, self._settings.ca, self._pending_writes)
-
-    # --- status, also while the engine is stopped -------------------------------------------------
 
     async def list_transfers(self) -> list[Transfer]:
         if (engine := self.engine) is not None:
@@ -218,8 +210,6 @@ class LocalSession(AccountSession):
         if self.engine is None:
             return await asyncio.to_thread(saved_public_links, self.database)
         return [self.engine.public_links.report(link) for link in self.engine.public_links]
-
-    # --- serving --------------------------------------------------------------------------------
 
     async def serve(self) -> None:
         """Seed all shares, resume downloads and sync groups, now and after each later login."""

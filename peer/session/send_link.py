@@ -97,7 +97,6 @@ class LinkSession(LocalSession):
 
     @property
     def port(self) -> int:
-        """The port on which this peer accepts connections."""
         assert self.engine is not None
         return int(self.engine.listen_address.rpartition(":")[2])
 
