@@ -35,11 +35,7 @@ class Account:
     _pending: PendingWrites
 
     async def write(self, action: tuple[str, ...], call: Callable[[str], Awaitable[A]]) -> A:
-        """Run `call` with an idempotency key for `action`, which is the name and arguments of the write.
-
-        The key is saved in the home first. If this process is killed, a repeated command reuses the key, and the
-        trackers apply the write only once.
-        """
+        """Run `call` with an idempotency key for `action`, which is the name and arguments of the write."""
         return await self._pending.run_once("/".join((self.user, *action)), call)
 
 

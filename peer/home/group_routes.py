@@ -1,9 +1,7 @@
-"""Records which group names refer to a secondary cluster. Clients route calls by these names.
+"""Records which group names refer to a nested home. Clients route calls by these names.
 
-A home belongs to one tracker cluster. For each further cluster that the user joins, the primary home contains a
-nested home with its own daemon. `GROUPS_FILE` in a nested home lists the group names that it serves. All other names
-go to the primary home, which has no such file. A wrong entry would share files with another cluster's group of the
-same name.
+All other names go to the primary home, which has no `GROUPS_FILE`. A wrong entry would share files with another
+cluster's group of the same name.
 """
 
 from __future__ import annotations

@@ -116,13 +116,10 @@ class Home:
             shutil.rmtree(staging, ignore_errors=True)
 
     def unlock(self) -> None:
-        """Undo one call of `lock`. The last one releases the lock."""
         self._lock_count -= 1
         if self._lock is not None and not self._lock_count:
             os.close(self._lock)
             self._lock = None
-
-    # --- manifests ------------------------------------------------------------------------------
 
     def manifest_file(self, manifest_id: str) -> Path:
         return self.manifests / manifest_id

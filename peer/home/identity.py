@@ -1,9 +1,4 @@
-"""The identity of a device: its private key, its certificate and its login.
-
-`Identity` stores all three in the home, builds the engine's mutual TLS contexts, and computes when a renewal is due.
-
-A home that turns out to be a clone of another stages a new identity in `Home.next_identity`.
-"""
+"""The identity of a device: its private key, its certificate and its login."""
 
 from __future__ import annotations
 
@@ -38,7 +33,6 @@ class SignIn(Struct, frozen=True):
 
 
 def load_sign_in(home: Path) -> SignIn | None:
-    """Return the login that is saved in a home, or None if no user is logged in."""
     try:
         return msgspec.json.decode((home / SIGN_IN_FILE).read_bytes(), type=SignIn)
     except (OSError, msgspec.DecodeError):
@@ -79,8 +73,6 @@ class Identity:
         self._sign_in_lock = threading.Lock()
         self._contexts: dict[ContextMaker, ssl.SSLContext] = {}
 
-    # --- login ------------------------------------------------------------------------------------
-
     def set_sign_in(self, sign_in: SignIn | None) -> None:
         """Save a new login, or None after a logout. Blocks. Raises `OSError`."""
         with self._sign_in_lock:
@@ -98,8 +90,6 @@ class Identity:
         else:
             write_durably(self._home.sign_in_file, msgspec.json.encode(sign_in), mode=0o600)
         self.sign_in = sign_in  # This comes last, so that the old login stays in effect if the write fails.
-
-    # --- certificate ----------------------------------------------------------------------------
 
     def certificate_request(self) -> str:
         """Return a certificate signing request in PEM format."""
@@ -142,8 +132,6 @@ class Identity:
                 # After a rotation, only the new chain names the CA that certified the other peers.
                 certificates.trust_cas(context, self._ca, self._home.certificate_file)
                 certificates.load_chain(context, self._home.certificate_file, self._home.key_file)
-
-    # --- TLS contexts ---------------------------------------------------------------------------
 
     def server_context(self) -> ssl.SSLContext:
         """Return the context for incoming connections. Raises as `client_context` does."""

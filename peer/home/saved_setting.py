@@ -56,7 +56,6 @@ class SavedSetting:
         self._changed.set()
 
     async def run_autosave(self) -> None:
-        """Save the content whenever it has changed, until cancelled."""
         while True:
             await self._changed.wait()
             size_bytes = await self.save()
