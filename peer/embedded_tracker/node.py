@@ -3,9 +3,6 @@
 `trimaran start` creates the node as the first member of a new cluster, and `trimaran join` with a tracker invite adds
 it to an existing cluster. The daemon runs the node in a child process, and restarts it if it exits.
 
-The node tracks changes of the device's addresses itself. With `--map-port`, it also gets an external address through
-port forwarding on the router.
-
 The daemon and the node communicate through files in the node's data folder (`DataFolder`): the daemon writes `owner`,
 `external_url_file` and `device`, and the node touches `last_contact_file` when a member contacts it. The *owner* is
 the user on whose device the node runs, and the *founder* is the node that created the cluster.
@@ -151,7 +148,6 @@ def tracker_loopback_url(config: NodeConfig) -> str:
 
 
 def tracker_node_id(home: Path) -> str | None:
-    """Return the node id of the home's tracker, or None if the home has no tracker."""
     return load_config(tracker_folder(home)).node_id if has_tracker(home) else None
 
 
@@ -256,7 +252,6 @@ async def _start(home: Path) -> LocalCluster:
 @asynccontextmanager
 async def running_tracker(home: Path, *, map_port: bool) -> AsyncIterator[None]:
     """Run the home's tracker, if it has one, inside the `async with` block."""
-    # In a clone of a running home, this moves the tracker's data away, so that the node does not run twice.
     await disable_if_running_elsewhere(home)
     if not has_tracker(home):
         yield
@@ -291,7 +286,6 @@ async def _forwarded_port(home: Path) -> AsyncIterator[None]:
 
 @asynccontextmanager
 async def _supervised_tracker(home: Path) -> AsyncIterator[None]:
-    """Run the home's tracker inside the block, and restart it whenever it exits."""
     cluster = await _start(home)
 
     async def keep_running() -> None:

@@ -1,11 +1,7 @@
 """A device's request to run a tracker, and its join after an operator has approved the request.
 
-The device generates the secret of a tracker invite itself, saves it in its home, and publishes only the hash with
-its replica. An operator approves by creating the invite with that hash. The secret therefore never travels between
-people. Only the device that asked can redeem the invite and receive the CA's private key, because it must also
-present its login.
-
-A home without the saved secret never joins, so an operator cannot make a device run a tracker against its user's will.
+See docs/decisions/invites-and-devices.md. Only the device that asked can redeem the invite, because it must also
+present its login. A home without the saved secret never joins.
 """
 
 from __future__ import annotations
