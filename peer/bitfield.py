@@ -97,7 +97,6 @@ class PieceCounts:
         self._planes: list[PieceSet] = []
 
     def add(self, mask: PieceSet) -> None:
-        """Increment the count of every piece in `mask`."""
         # Binary addition on all counts at once, from the lowest bit.
         planes, carry = self._planes, mask
         for level, plane in enumerate(planes):
@@ -109,7 +108,6 @@ class PieceCounts:
             planes.append(carry)
 
     def remove(self, mask: PieceSet) -> None:
-        """Decrement the count of every piece in `mask`."""
         planes, borrow = self._planes, mask
         for level, plane in enumerate(planes):
             if not borrow:
@@ -124,7 +122,6 @@ class PieceCounts:
         return sum(((plane >> index) & 1) << level for level, plane in enumerate(self._planes))
 
     def at_least_one(self) -> PieceSet:
-        """Return the pieces whose count is not zero."""
         return reduce(or_, self._planes, 0)
 
     def rarest(self, among: PieceSet) -> tuple[int, PieceSet]:

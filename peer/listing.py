@@ -125,7 +125,6 @@ class Tree:
                 name, slash, _ = path[name_start:].partition("/")
                 after = first + 1
                 if slash and after < stop:
-                    # The child is a folder, so skip all paths that start with "name/".
                     after = bisect_left(paths, f"{path[:name_start]}{name}0", after, stop)
                 found.append((name, first, after))
                 first = after
@@ -286,7 +285,6 @@ class Listings:
         return self._cached((manifest.id, *order, search), rows)
 
     def walk(self, manifest: Manifest, folder: int, depth: int | None) -> Sequence[int]:
-        """Return the cached result of `Tree.walk`."""
         return self._cached((manifest.id, folder, depth), lambda: Tree(manifest).walk(folder, depth))
 
     def _cached(self, key: _Key, make: Callable[[], Iterator[int]]) -> Sequence[int]:
