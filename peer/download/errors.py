@@ -70,9 +70,6 @@ def bad_manifest(file: t.FileView | Entry, error: ValueError) -> TrimaranError:
     )
 
 
-# --- reading ----------------------------------------------------------------------------------------
-
-
 def no_such_file(entry: Entry) -> TrimaranError:
     return NotFoundError(
         f"{share_label(entry)} has no file {entry.path!r}."

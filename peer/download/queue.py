@@ -70,7 +70,6 @@ class DownloadQueue:
             self._schedule(0)
 
     def _enqueue(self, download: Download, *, has_failed: bool = False) -> asyncio.Event:
-        """Add a ticket for a download, and return the event that is set when it gets a slot."""
         is_new, size_bytes = download not in self._open, download.version.size_bytes
         ticket = _Ticket(is_new, has_failed, size_bytes, next(self._numbers), download)
         heapq.heappush(self._lanes.setdefault(_lane_of(download), []), ticket)
@@ -100,7 +99,6 @@ class DownloadQueue:
             self._schedule(self._timings.stall_seconds / 4)
 
     def _grant_slots(self) -> None:
-        """Grant slots to waiting downloads in priority order, until no lane is eligible."""
         now = time.monotonic()
         started = Counter(map(_lane_of, self._open))
         moving = Counter(

@@ -1,7 +1,4 @@
-"""Free space checks for downloads.
-
-When space runs out, old versions are evicted from the trash and the history store, but only if that makes the download fit.
-"""
+"""Free space checks for downloads."""
 
 from __future__ import annotations
 
