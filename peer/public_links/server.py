@@ -8,9 +8,6 @@ The file URLs follow the web seed layout (BEP 19), and support range and conditi
 The server has its own port, separate from the peer protocol. It starts when the first link is created, or
 with the daemon if there are saved links. `PublicLinks` authorizes every request, and a running transfer is
 aborted as soon as its link may no longer be served.
-
-The data comes from the user's own files, which can change at any time, so it must be read through the store, which
-verifies hashes.
 """
 
 from __future__ import annotations
@@ -160,7 +157,6 @@ class PublicLinkServer:
     # --- requests -------------------------------------------------------------------------------
 
     async def _handle(self, request: web.BaseRequest) -> web.StreamResponse:
-        """Authorize a request by the secret in its path, and respond with a page or a file."""
         if request.method not in ("GET", "HEAD"):
             return _plain(405, "Only GET and HEAD are allowed.")
         path, _, query = request.raw_path.partition("?")
@@ -203,7 +199,6 @@ class PublicLinkServer:
     async def _send_file(
         self, request: web.BaseRequest, link: PublicLink, group: GroupKey, entry: FileEntry
     ) -> web.StreamResponse:
-        """Send a file or the requested range of it, after evaluating the conditional headers."""
         size_bytes = entry.size_bytes
         etag = f'"{hashlib.sha256(link.secret.encode() + entry.file_hash).hexdigest()[:32]}"'
         headers = {
