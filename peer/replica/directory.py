@@ -10,9 +10,7 @@ The directory describes itself, and needs neither the home nor the trackers.
     DIR/.trimaran/shares/ID/lost+found/HASH    objects that may belong to a version whose manifest is corrupt
     DIR/.trimaran/trash/                       content that has left the history, and local changes
 
-Each share has its own objects, so deleting one share can never damage another. A version is recorded before
-any of its objects arrive, so every object belongs to a recorded version. All functions block, and raise
-OSError.
+All functions block, and raise OSError.
 """
 
 from __future__ import annotations

@@ -163,8 +163,6 @@ class ObjectStore:
                 version.is_whole = manifest is not None and not share.missing_files(manifest)
                 version.was_whole |= version.is_whole
 
-    # --- Adding objects ---
-
     def add(self, share: StoredShare, sources: Mapping[bytes, Path]) -> None:
         """Move verified and durable files into a share's objects, replacing damaged ones."""
         for file_hash, source in sources.items():
@@ -197,8 +195,6 @@ class ObjectStore:
             self.add(share, {file_hash: location(row) for file_hash, row in rows.items()})
             self._store.index.delete_trash(rows.values())
 
-    # --- Verification ---
-
     def is_intact(self, path: str, file_hash: bytes, on_read: OnRead = lambda count: None) -> bool:
         """Read a file from the disk, and return whether it has this hash. Saves a missing chunk list."""
         try:
@@ -225,8 +221,6 @@ class ObjectStore:
                 if (manifest := self._store.manifest(manifest_id)) is not None:
                     share.directory.save_manifest(manifest)
                 self.update_completeness(share, manifest_id)
-
-    # --- Removing objects ---
 
     def retire(self, share: StoredShare, ended: Sequence[StoredVersion], now: float) -> None:
         """Move the objects that only the `ended` versions use to the trash, where they expire after 30 days.

@@ -140,7 +140,6 @@ class Replica:
         self._woken.set()
 
     def share_changed(self, view: GroupView, share_id: int) -> None:
-        """Handle an event that has added, changed or removed a share in the group view."""
         if (head := view.shares.get(share_id)) is None:
             self.request_full_round()  # Only a full round asks whether the share is deleted or orphaned.
             return
@@ -433,7 +432,6 @@ class Replica:
             await inventory.delete_when_due(share, response)
 
     async def _execute(self, actions: _Actions, response: t.AssignmentsResponse) -> None:
-        """Send the claims and releases, and act on those that the trackers grant."""
         granted = t.ClaimsResponse(claimed=[], released=[])
         if actions.claims or actions.releases:
             granted = await self._send_claims(actions.claims, actions.releases)
@@ -451,7 +449,6 @@ class Replica:
                 self.mark_dirty(assignment.name)
 
     async def _send_claims(self, claims: dict[str, int], releases: list[str]) -> t.ClaimsResponse:
-        """Send claims and releases. Each request also says whether this replica is full."""
         response = await self._agent.client.change_claims(
             self._group_name, self._agent.peer_id, tuple(claims.items()), tuple(releases), self._is_full
         )
@@ -475,7 +472,6 @@ class Replica:
     # --- Status ---
 
     async def report(self) -> LocalReplica:
-        """Return the status of this replica, including the problem of the last round if it failed."""
         inventory, downloads = self.inventory, self.downloads
         used_bytes = await asyncio.to_thread(downloads.used_bytes)
         records = sorted(

@@ -129,8 +129,6 @@ class Replicas:
         for share_id in share_ids or ():
             replica.share_changed(view, share_id)
 
-    # --- Commands ---
-
     def folder_of(self, group: GroupKey) -> Path | None:
         """Return the directory of a group's current or removed replica."""
         return self._all[group].inventory.folder if group in self._all else None
@@ -202,7 +200,6 @@ class Replicas:
         await replica.inventory.announce(replica.inventory.shares)
 
     async def _save(self) -> None:
-        """Save the configurations of all replicas in the home, including those of removed replicas."""
         body = msgspec.msgpack.encode([replica.config for replica in self._all.values()])
         name = _SETTING_PREFIX + self._agent.records_owner
         await asyncio.to_thread(self._store.database.put_setting, name, body)
@@ -229,10 +226,7 @@ class Replicas:
                 )
         return bool(shares)
 
-    # --- Orphans ---
-
     def _find_orphan(self, group: str, name: str) -> StoredShare:
-        """Return a share with this name that has orphaned versions. Raises `NotFoundError`."""
         for share in self._shares_named(group, name):
             if share.record.orphaned_versions():
                 return share

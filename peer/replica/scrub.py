@@ -181,7 +181,6 @@ class Scrubber:
 
 
 def _signature(path: str) -> Signature | None:
-    """Return the signature of a file, or None if it does not exist. Raises OSError."""
     try:
         return Signature.from_stat(os.lstat(path))
     except FileNotFoundError:
