@@ -2,8 +2,6 @@
 
 A peer's service name starts with the link's daily rendezvous key. The network learns that key, the peer's address,
 and that it runs Trimaran. This module needs the optional `lan` extra.
-
-The addresses found are untrusted, and the caller verifies them with a TLS handshake.
 """
 
 from __future__ import annotations

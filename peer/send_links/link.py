@@ -32,7 +32,7 @@ from trimaran.structs import FrozenStruct
 
 SCHEME: Final = "trimaran:"
 SECRET_BYTES: Final = 16
-_VERSION: Final = 2  # Matches the version of the manifest format.
+_VERSION: Final = 2
 _CHECKSUM_BYTES: Final = 4
 _CODE: Final = re.compile(r"[A-Za-z0-9_-]{70,4000}")
 _COPY_AGAIN: Final = "Copy the whole link. If it is still rejected, ask the sender for it again."
