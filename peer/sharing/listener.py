@@ -4,9 +4,8 @@ There are three separate pools of slots: connections in the TLS handshake, unaut
 have not sent a valid token yet, and authenticated connections. Unauthenticated clients thus cannot displace
 users.
 
-When a pool is full, the network or user with the most connections loses its oldest one. An authenticated
-connection's age counts from its latest request, and swarm connections are counted separately. Otherwise a
-fleet's idle connections would evict its active ones.
+An authenticated connection's age counts from its latest request, and swarm connections are counted separately.
+Otherwise a fleet's idle connections would evict its active ones.
 """
 
 from __future__ import annotations
@@ -167,8 +166,6 @@ class LimitedServer(web.Server):
 
 
 class Connection(BoundedConnection):
-    """A connection of a `LimitedServer`."""
-
     relayed_caller = ""  # The remote IP address, if a relay forwards the connection.
     network = ""  # The `client_network` of the remote peer, even behind a relay.
     peer_id = ""  # The remote peer's id, or "" if it has no peer certificate.

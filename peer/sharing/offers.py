@@ -287,7 +287,6 @@ class Offers:
     # --- changes in the group -------------------------------------------------------------------
 
     def _view_changed(self, view: GroupView, share_ids: Collection[int] | None) -> None:
-        """Apply changes in a group to its rows. `share_ids` is None if any share may have changed."""
         shares = self._held.get(view.key, {})
         for share_id in list(shares if share_ids is None else shares.keys() & share_ids):
             for held in self._of_share(view.key, share_id):
@@ -308,7 +307,6 @@ class Offers:
         self._tasks.start(wait()).add_done_callback(lambda _: done.set())
 
     def _compare_with_history(self, view: GroupView, share_id: int) -> None:
-        """Bring the rows and the swarms of a share up to date with the view."""
         rows = self._of_share(view.key, share_id)
         # An empty history means that the group has no such share. None means that the history is not loaded
         # yet.
@@ -470,7 +468,6 @@ class Offers:
         return task
 
     async def _wait_for_writes(self, group: GroupKey) -> None:
-        """Wait for the background writes of a group that are pending now."""
         if tasks := [task for task, written in self._writes.items() if written == group]:
             await asyncio.wait(tasks)
 
@@ -530,7 +527,6 @@ class Offers:
         self._has_unmeasured.set()
 
     async def _keep_measuring(self) -> None:
-        """Measure the shares that `_measure_later` has queued, with pauses that limit the load."""
         pause_seconds = MEASURE_PAUSE_SECONDS
         while True:
             await self._has_unmeasured.wait()
@@ -604,7 +600,6 @@ class Offers:
         )
 
     def _sync_swarm(self, key: SwarmKey) -> None:
-        """Make a swarm and its announcements agree with the rows."""
         group, manifest_id = key
         offered = {self._share_key(held): held for held in self._listed(key) if self._is_offered(held)}
         measured = next(iter(offered.values()), None)
@@ -629,7 +624,6 @@ class Offers:
             self._on_withdrawn()
 
     def _set_pieces(self, swarm: Swarm, have: PieceSet) -> None:
-        """Tell the connected peers which pieces this peer has now."""
         previous, swarm.have = swarm.have, have
         # A `have` message can only add pieces, so after a loss the peers must reconnect for a new bitfield.
         if without(previous, have):
