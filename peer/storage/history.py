@@ -80,8 +80,6 @@ class History:
         """Return the size of the largest file that the store accepts."""
         return self.budget_bytes() // 2
 
-    # --- Adding entries ---
-
     def capture(
         self, copy: WorkingCopy, files: Mapping[str, Row], version: int, on_write: OnRead = lambda _: None
     ) -> set[str]:
@@ -108,7 +106,7 @@ class History:
     def absorb(self, rows: Sequence[TrashRow], on_write: OnRead = lambda _: None) -> None:
         """Replace the group's files among these trash entries with chunks. `rows` are oldest first.
 
-        An entry that the store has no room for is deleted, unless it is `unabsorbable_rows`.
+        An entry that the store has no room for is deleted, unless it is among `unabsorbable_rows`.
         """
         if not (rows := [row for row in self._trash.evictable_rows(rows) if row.scope]):
             return
@@ -158,7 +156,6 @@ class History:
         return True
 
     def _flush(self, rows: Iterable[TrashRow]) -> None:
-        """Make the chunks of entries durable."""
         for name in {chunk_name(row.group, chunk) for row in rows for chunk in self._trash.chunks_of(row)}:
             with open_regular_file(str(self._chunks.folder / name)) as file:
                 if sync_file_system(file):
@@ -169,8 +166,6 @@ class History:
     def _save_usage(self, used_bytes: int) -> None:
         self.used_bytes = used_bytes
         self._store.database.put_setting(_USED_SETTING, b"%d" % used_bytes)
-
-    # --- Eviction ---
 
     def collect(self, new: Sequence[TrashRow] = ()) -> list[TrashRow]:
         """Evict the entries that exceed the budget, and delete unused chunks.

@@ -1,9 +1,5 @@
 """The trash: entries that an update replaced or removed, kept in the working copy's metadata directory.
 
-An entry expires after 30 days by both the local clock and the trackers' clock. The index has a row for each
-entry. `History` absorbs or evicts the published files. An absorbed file keeps its row, and can still be restored from
-here. Local changes are never absorbed or evicted.
-
 A relative symlink stays inside its share only at its original depth. A link, or a folder that may contain
 links, is therefore stored under its full path inside a wrapper folder (see `Origin.entry`).
 
@@ -306,7 +302,6 @@ class Trash:
             remove_tree(temporary)
 
     def _assemble(self, row: TrashRow, path: Path) -> None:
-        """Create a file from the chunks of an absorbed entry."""
         with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, row.mode), "wb") as file:
             for chunk in self.chunks_of(row):
                 buffer = buffer_for([chunk])
