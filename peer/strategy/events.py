@@ -102,8 +102,6 @@ class Disconnected(_Message):
 
 
 class Have(_Message):
-    """A connected peer announced new pieces."""
-
     peer_id: str
     pieces: PieceSet
 
@@ -136,14 +134,12 @@ class PieceVerified(_Message):
 
 
 class PieceCorrupt(_Message):
-    """A chunk of the piece failed verification. Senders verify what they send, so an honest peer never causes this."""
+    """A chunk of the piece failed verification."""
 
     request: int
 
 
 class PieceFailed(_Message):
-    """A request ended without a piece."""
-
     request: int
     failure: Failure
     retry_after_seconds: float = 0.0
@@ -210,16 +206,12 @@ class Connect(_Message):
 
 
 class DropPeer(_Message):
-    """Close the connection to a peer."""
-
     peer_id: str
     reason: str
     banned: bool = False  # It sent a corrupt piece, so this swarm neither accepts nor serves it.
 
 
 class RequestPiece(_Message):
-    """Request a piece from a peer."""
-
     request: int
     peer_id: str
     index: int

@@ -4,9 +4,6 @@ The delay lets the first receiver forward the part. Without it, all devices woul
 the publisher before they discover each other. The piece server calls `HeadStart.may_send` for each *part*: a
 piece, the manifest or the chunk lists.
 
-The delay grows with the number of downloaders, up to `SECONDS_MAX`, so little is lost if peers cannot reach
-each other or the first receiver forwards nothing. With at most two downloaders there is no delay.
-
 Times are monotonic seconds.
 """
 
@@ -45,7 +42,6 @@ class HeadStart:
         self._is_over = True
 
     def count(self, downloader: str, now: float) -> None:
-        """Record that a downloader is active."""
         self._asked_at.pop(downloader, None)
         self._asked_at[downloader] = now
         evict_oldest(self._asked_at, _DOWNLOADERS_MAX)
@@ -70,7 +66,6 @@ class HeadStart:
         return first_receiver == downloader or now >= sent_at + delay_seconds
 
     def _forget_old_copies(self, now: float) -> None:
-        """Drop the first copies for which even the longest delay has passed."""
         while self._first_copies:
             oldest = next(iter(self._first_copies))
             _, sent_at = self._first_copies[oldest]

@@ -4,9 +4,6 @@ The table maintains two invariants:
 
 - A piece is in `PiecePicker.free` exactly while it is missing and has no open request.
 - `SourcePeer.in_flight` equals the number of that peer's open requests whose piece has not fully arrived.
-
-With `RequestNext`, the seeder chooses the piece, and `index` is None until it has. A request stays open while its
-piece is verified (`Stage.CHECKING`).
 """
 
 from __future__ import annotations
@@ -65,7 +62,6 @@ class OpenRequests:
         self._actions.append(ev.RequestNext(request.number, source.peer_id, wanted))
 
     def peer_chose(self, request: Request, index: int) -> None:
-        """Record which piece the peer chose for a `RequestNext`."""
         length = self.piece_length(index)
         self._peers[request.peer_id].in_flight_bytes += length - request.length_bytes
         request.index = index
@@ -74,7 +70,6 @@ class OpenRequests:
         self._assign_piece(request, index)
 
     def bytes_arrived(self, request: Request, count: int, now: float) -> None:
-        """Record `count` received bytes, and update the peer's rate estimates."""
         if request.stage is Stage.CHECKING:
             return
         request.mark_received(now)

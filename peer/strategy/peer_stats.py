@@ -1,6 +1,5 @@
 """Per-peer download state: the peer's bitfield, its measured speed, and its backoff timers.
 
-The measurements determine the request pipeline depth, the expected arrival time of a piece, and the stall timeouts.
 All times are monotonic seconds.
 """
 
@@ -40,8 +39,6 @@ class ConnectionState(Enum):
 
 @dataclass(slots=True, eq=False)
 class SourcePeer:
-    """A remote peer as a current or potential source of pieces."""
-
     peer_id: str
     addresses: tuple[str, ...] = ()  # From the trackers or the peer itself.
     unverified_addresses: tuple[str, ...] = ()  # From the latest PEX message.
@@ -144,7 +141,6 @@ class SourcePeer:
         self.pipeline_depth_max = max(1, self.in_flight)
 
     def piece_verified(self, length_bytes: int) -> None:
-        """Record a verified piece: reset the backoff, and let the pipeline grow by one."""
         self.failures = 0
         self.is_rejecting = False
         self.pipeline_depth_max = min(self.pipeline_depth_max + 1, PIPELINE_DEPTH_MAX)

@@ -7,10 +7,6 @@ The picker applies these rules, in order:
 2. Prefer the piece that the fewest connected peers have. Rare pieces are the most easily lost and the most in demand.
 3. Break ties at random, so that downloaders do not all request the same piece.
 
-For streaming reads, the order given to `want` replaces rules 2 and 3.
-
-Availability counts are updated incrementally, so a pick does not loop over all pieces.
-
 After `want`, `have` also contains the pieces that are not wanted, so it no longer describes the disk.
 """
 
@@ -22,8 +18,6 @@ from peer.bitfield import PieceCounts, PieceSet, full_mask, mask_from_indices, r
 
 
 class PiecePicker:
-    """Tracks which pieces are present, requested or free, and their availability among the connected peers."""
-
     def __init__(self, pieces: int, have: PieceSet, rng: random.Random) -> None:
         self.pieces = pieces
         self._all = full_mask(pieces)

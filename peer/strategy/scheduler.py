@@ -1,7 +1,5 @@
 """The download scheduler: a sans-I/O state machine that turns events into the actions a download needs next.
 
-The scheduler does no I/O and reads no clock, so the tests can simulate swarms of hundreds of schedulers.
-
 This module dispatches events and handles failures:
 
 - The piece of a failed request becomes free at once, so another peer can be asked for it.
@@ -189,7 +187,6 @@ class PieceScheduler:
             self.peers.candidates.add(source.peer_id)
 
     def _handle_response(self, request: Request, event: Event, now: float) -> None:
-        """Handle an event about a request that is still open."""
         source = self.peers[request.peer_id]
         match event:
             case ev.BytesArrived():
@@ -348,14 +345,9 @@ class PieceScheduler:
             self._actions.append(ev.Done())
 
     def _find_peers_if_needed(self, now: float) -> None:
-        """Update `wait_reason`, and replace unhelpful connections.
-
-        Ask the trackers for peers, with backoff, while the download is waiting, is starved, or has fewer than
-        two connections.
-        """
+        """Update `wait_reason`, and replace unhelpful connections."""
         self.wait_reason = None if self.requests else self._find_wait_reason()
 
-        # Replace a peer without needed pieces, once all peers have lacked them for `USELESS_SECONDS_MAX`.
         if self.wait_reason is not WaitReason.PIECES_MISSING:
             self._replace_useless_at = None
         elif self._replace_useless_at is None:

@@ -4,10 +4,9 @@ Downloaders that choose for themselves often request the same piece before they 
 A lone seeder then uploads about 20% more than the file before every piece has a copy. To avoid that, the
 piece server calls `SeedPicker.pick`, which chooses a piece that no leecher has or is currently receiving.
 
-An upload counts as a copy for `UNCONFIRMED_SECONDS`. If the downloader has not announced the piece by then, the
-piece becomes eligible again, so a slow or lying downloader cannot monopolize it. Each seeder has its own
-random seed, so seeders tend to send different pieces. If every wanted piece has a copy elsewhere, `pick`
-returns None and the downloader chooses.
+An upload counts as a copy for `UNCONFIRMED_SECONDS`. If the downloader has not announced the piece by then, the piece
+becomes eligible again, so a slow or lying downloader cannot monopolize it. Each seeder has its own random seed, so
+seeders tend to send different pieces.
 """
 
 from __future__ import annotations
@@ -48,7 +47,6 @@ class SeedPicker:
             self.peer_has(peer_id, have)
 
     def peer_has(self, peer_id: str, pieces: PieceSet) -> None:
-        """Add new pieces of a connected peer."""
         if peer_id in self._counted:
             self._copies.add(without(pieces, self._counted[peer_id]))
             self._counted[peer_id] |= pieces

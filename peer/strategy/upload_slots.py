@@ -134,7 +134,6 @@ class UploadSlots:
         return len(self._tickets) - len(self._sending)
 
     def retry_after_seconds(self, downloader: str, now: float) -> float:
-        """Estimate when the downloader could get a slot."""
         expected = (self.queued + 1) * self._seconds_per_send / self._slots
         if downloader in self._sending:
             _, since = self._sending[downloader]
