@@ -203,7 +203,6 @@ class PieceConnection(asyncio.BufferedProtocol):
             raise FetchError(Failure.MALFORMED, "the response headers are too long")
 
     def _resume_or_finish(self) -> None:
-        """Resume reading, and finish the request if its response is complete."""
         self.transport.resume_reading()
         if self._response is not None and not self._unfilled:
             self._request, self._unfilled = None, self._head
@@ -211,7 +210,6 @@ class PieceConnection(asyncio.BufferedProtocol):
                 self._complete.set_result(None)
 
     def _check_silence(self) -> None:
-        """Fail the request if the stall deadline has passed. Otherwise check again at the deadline."""
         if self._loop.time() >= self._stalled_at:
             self._fail(Failure.STALLED)
         else:
@@ -254,7 +252,6 @@ class PeerClient:
         return await connection.request(request)
 
     def _take_idle(self, endpoint: Endpoint) -> PieceConnection | None:
-        """Remove the most recently used connection to a peer from the pool, and return it."""
         for connection in [idle for idle in reversed(self._idle) if idle.peer_id == endpoint.peer_id]:
             self._idle.remove(connection)
             if connection.address in endpoint.addresses:

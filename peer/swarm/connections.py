@@ -1,8 +1,6 @@
 """Manages the control connections: WebSockets on which the peers of a swarm announce their pieces.
 
-Two peers keep one connection per shared swarm, and either may open it. In the handshake, each sends a `Hello`
-with its group token and bitfield, and closes the connection if the other's token is invalid. Everything here
-runs on the event loop.
+Everything here runs on the event loop.
 """
 
 from __future__ import annotations
@@ -74,8 +72,6 @@ class PeerRejectedError(Exception):
 
 @dataclass(eq=False, kw_only=True)
 class SwarmConnections:
-    """All control connections of this peer."""
-
     peer_id: str
     swarms: Swarms
     authorizer: Authorizer
@@ -143,7 +139,6 @@ class SwarmConnections:
         task.add_done_callback(lambda _: self._opening.pop(key, None))
 
     async def _open_in_turn(self, swarm: Swarm, endpoint: Endpoint) -> None:
-        """Connect once the shares of the swarm's publisher may have another attempt."""
         attempts = self._attempts.setdefault(
             self.publisher(swarm), asyncio.Semaphore(ATTEMPTS_PER_PUBLISHER_MAX)
         )
@@ -357,7 +352,6 @@ class SwarmConnections:
             _send_have(swarm, connection)
 
     def push_token(self, group: str) -> None:
-        """Send the renewed token of this peer on every connection of the group."""
         token = self.token(group)
         if token is None:
             return
@@ -377,10 +371,7 @@ class SwarmConnections:
             asyncio.get_running_loop().call_later(GOODBYE_SECONDS, connection.close)
 
     def reopen(self, swarm: Swarm) -> None:
-        """Close a swarm's connections without `gone`, so that peers reconnect and receive a new bitfield.
-
-        This is needed after losing pieces, because a `have` frame can only add pieces.
-        """
+        """Close a swarm's connections without `gone`, so that peers reconnect and receive a new bitfield."""
         for connection in list(swarm.connections.values()):
             connection.close()
 

@@ -17,8 +17,6 @@ CHOICE_PIECES: Final = 2  # A peer that already knows of this many needed pieces
 
 
 class ConnectedPeer(Protocol):
-    """The other end of a connection."""
-
     have: PieceSet  # The remote peer's pieces.
     announced: PieceSet  # The local pieces that were announced to the remote peer.
 

@@ -29,7 +29,6 @@ SWARM_PATH: Final = re.compile(r"/v2/swarms/([0-9a-f]{64})/([a-z]+)(?:/([0-9]{1,
 
 
 def swarm_path(manifest_id: str, resource: str) -> str:
-    """Return the path of a request about one swarm. `SWARM_PATH` matches it."""
     return f"/v2/swarms/{manifest_id}/{resource}"
 
 
@@ -68,8 +67,6 @@ class PexFrame(Struct, frozen=True, tag="pex", array_like=True):
 
 
 class TokenFrame(Struct, frozen=True, tag="token", array_like=True):
-    """The sender's renewed token."""
-
     token: Annotated[str, Meta(max_length=2048)]
 
 
@@ -119,7 +116,6 @@ def have_mask(frame: HaveFrame, pieces: int) -> PieceSet:
 
 
 def frame_bytes_max(pieces: int) -> int:
-    """Return the size limit of a frame, for a file with `pieces` pieces."""
     return (pieces + 7) // 8 + 256 * 1024
 
 
@@ -152,19 +148,12 @@ class NextBody(Body):
 
 
 class PagesBody(Body):
-    """The body of `POST .../pages`. `pages` holds indexes into the page hashes of the manifest's root.
-
-    The response is a msgpack array with all of these pages, each compressed.
-    """
+    """The body of `POST .../pages`. `pages` holds indexes into the page hashes of the manifest's root."""
 
     pages: Annotated[list[_Count], Meta(min_length=1, max_length=PAGES_MAX)]
 
 
 class ListsBody(Body):
-    """The body of `POST .../lists`. `files` holds file numbers in the manifest.
-
-    The response is a msgpack array with the chunk lists of a prefix of `files`. An entry is empty if the peer
-    lacks that list.
-    """
+    """The body of `POST .../lists`. `files` holds file numbers in the manifest."""
 
     files: Annotated[list[_Count], Meta(min_length=1, max_length=LISTS_MAX)]

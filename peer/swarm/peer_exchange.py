@@ -26,7 +26,6 @@ class PeerExchange:
         self._newcomers: dict[Swarm, list[SwarmConnection]] = {}
 
     def schedule_peer_list(self, swarm: Swarm, connection: SwarmConnection) -> None:
-        """Schedule a list of the connected peers to be sent to a newcomer."""
         newcomers = self._newcomers.setdefault(swarm, [])
         newcomers.append(connection)
         if len(newcomers) == 1:

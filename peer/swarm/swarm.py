@@ -1,8 +1,5 @@
 """The local state of a swarm: the peers that exchange one version of a share within one group.
 
-A swarm is keyed by group and manifest id. Any member can publish any manifest id, so a lookup by id alone
-could leak content between groups.
-
 The piece server, the control connections and the downloads share this state. Use it only on the event loop.
 
 A swarm without `names` exists only for a local streaming read, and serves no one.
