@@ -176,7 +176,7 @@ class Binder:
             copy.is_removed = True
             await self._copies.save_or_forget(live)
         elif base is not None and other is None:
-            # Whoever creates the share owns it, and servers may deploy it.
+            # The member who creates the share owns it, and servers may deploy it.
             copy.is_restricted = base.editors != "all"
             if copy.is_restricted and base.owner != self._agent.user:
                 message = f"the trackers have lost {copy.label}; its owner must publish it again"

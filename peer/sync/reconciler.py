@@ -172,7 +172,6 @@ class Reconciler:
     # --- events ---------------------------------------------------------------------------------
 
     def _view_changed(self, view: GroupView, share_ids: Collection[int] | None) -> None:
-        """Mark the affected working copies as dirty. `share_ids` is None if any share may have changed."""
         if share_ids is None:
             affected = [live for live in self._copies if live.copy.group == view.key]
             self.retry_waiting(affected)
@@ -332,8 +331,8 @@ class Reconciler:
     def _try_end_time_slice(self, live: LiveCopy) -> bool:
         """Return whether the running download may be interrupted now. If so, adjust its next time slice.
 
-        The slice grows until it has room for a transfer, so that a steady stream of versions cannot starve the
-        download. An eager download makes lasting progress with every file, whereas a mirror has to complete a version.
+        The slice grows until a transfer fits into it, so that a steady stream of versions cannot starve the
+        download. An eager download makes durable progress with every file, whereas a mirror has to complete a version.
         """
         download, superseded_seconds = live.download, self._agent.timings.superseded_seconds
         if download is None or (state := download.progress().state) is State.QUEUED:

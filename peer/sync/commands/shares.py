@@ -146,7 +146,6 @@ class Shares:
         return self._agent.announcer.revision
 
     def _working_copy(self, group: GroupKey, name: str, path: Path) -> LiveCopy:
-        """Find or create the working copy to publish from."""
         copies = self._copies
         copies.reject_replica(path)
         found = [live for live in copies.at(str(path)) if live.copy.group == group and live.name == name]

@@ -25,8 +25,6 @@ _POLL_SECONDS_MAX: Final = 0.5
 
 @dataclass(eq=False)
 class Hooks:
-    """Starts hooks and checks as supervised processes, and waits for them."""
-
     _home: Home
     _lock: KeyedLocks = field(default_factory=KeyedLocks)
 
@@ -102,7 +100,6 @@ class Hooks:
         await asyncio.to_thread(hook_process.end, self._state_file(folder))
 
     def _state_file(self, folder: FolderConfig) -> Path:
-        """Return the file in which the supervisor records the latest run of a folder's hook."""
         name = hashlib.sha256(f"{folder.group}/{folder.path}".encode()).hexdigest()[:32]
         return self._home.folder / "commands" / name
 

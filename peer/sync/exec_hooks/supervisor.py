@@ -64,7 +64,7 @@ def supervise(lock: int, mark: str, seconds_max: float, command: str) -> None:
         # The second record is longer than the first, so the file needs no truncation.
         os.pwrite(lock, json.dumps(record).encode(), 0)
 
-    # Survive a SIGTERM to the process group, whoever sends it, in order to record the outcome. Unlike
+    # Survive a SIGTERM to the process group, from any process, in order to record the outcome. Unlike
     # SIG_IGN, a handler is not inherited by the command.
     signal.signal(signal.SIGTERM, lambda *_: None)
     started_at, output = time.time(), _Output()

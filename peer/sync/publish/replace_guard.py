@@ -1,4 +1,4 @@
-"""Keeps `share` from replacing the head with files that would undo somebody's work."""
+"""Keeps `share` from replacing the head with files that would undo changes in it."""
 
 from __future__ import annotations
 

@@ -1,7 +1,6 @@
 """The publisher's half of the retention policy: finds the versions of a folder that no file's history needs.
 
-The trackers see no paths, so they prune a recent version only after its author has called it redundant. A version is
-needed if it wrote one of a file's last states, deleted a file, or wrote the state that was deleted.
+docs/decisions/file-history.md defines which versions are needed.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Executes `share`: publishes everything in a working copy as it is on disk, or nothing.
 
 Unlike an automatic publish, it reads every file, because some change without a trace in their timestamps. It
-does not merge, so it refuses a working copy that lacks a part of the head.
+does not merge, so it rejects a working copy that lacks a part of the head.
 """
 
 from __future__ import annotations
@@ -205,7 +205,7 @@ class SharePublisher:
         return await finish_even_if_cancelled(record())
 
     async def _reject_conflict_copies(self, copy: WorkingCopy, tree: Tree) -> None:
-        """Refuse to publish a conflict copy that the group does not have. The user has yet to resolve it."""
+        """Reject a conflict copy that the group does not have. The user has yet to resolve it."""
         if copy.base is None:
             return
         for path in [path for path in tree if path != copy.top and conflict_original_path(path) in tree]:

@@ -219,7 +219,6 @@ def _read_only_paths(job: UpdateJob, plan: Plan) -> dict[str, PathIssue]:
 
 
 def _issues_bytes(issues: Mapping[str, PathIssue]) -> int:
-    """Estimate the memory that the skipped paths of a working copy take."""
     return sum(
         sys.getsizeof(path) + sys.getsizeof(issue.message) + _ISSUE_OVERHEAD_BYTES
         for path, issue in issues.items()

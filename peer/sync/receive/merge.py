@@ -2,7 +2,6 @@
 
 `make_plan` has the rule for a single path. This module gathers its inputs and applies the guards. It changes the disk
 only to create the parent directory of a `get`, to finish an interrupted update, and to let local changes follow a move.
-The `Merge` step is unrelated: it combines two versions (see `DivergentVersions`).
 """
 
 from __future__ import annotations
@@ -318,6 +317,5 @@ def _has_false_size(item: TargetEntry, row: Row | None) -> bool:
 
 
 def _is_outdated(manifest: Manifest, path: str, row: Row) -> bool:
-    """Return whether a row is a file that the manifest lacks, or has with other content."""
     entry = manifest.find(path_in_share(path))
     return row.is_file and (entry is None or entry.file_hash != row.content)

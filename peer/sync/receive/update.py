@@ -208,12 +208,11 @@ class Receiver:
                     job.outdated_plans += 1
 
     async def _execute(self, job: UpdateJob, download: Download, work: Work) -> None:
-        """Download the files of a plan, and apply it in batches."""
         if job.is_two_way:
             if work.rows:
                 job.advance_base(work)  # From here on, local changes to other paths can be published.
             await self._moved_files.reuse(job, download, work)
-        # Making room must not evict the content that is wanted, of which this device may have the last copy.
+        # Freeing space must not evict the content that is wanted, of which this device may have the last copy.
         download.pin(item.content for item in work.plan.new_files.values())
         await self._quota.claim(job, work.plan)
         place = partial(self._placer.place, job, work)

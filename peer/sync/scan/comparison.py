@@ -1,8 +1,4 @@
-"""Compares a working copy on disk with its rows.
-
-Size, times and inode only decide whether a file is hashed again. Nothing relies on the result for integrity,
-because the store verifies every byte that it reads.
-"""
+"""Compares a working copy on disk with its rows."""
 
 from __future__ import annotations
 

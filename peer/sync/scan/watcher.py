@@ -86,7 +86,6 @@ class Watcher:
             await cancel_and_wait(*tasks)
 
     async def _watch(self, roots: dict[FolderConfig, _Root], *, is_recursive: bool) -> None:
-        """Watch the `roots` (see `_find_roots`) whose recursion flag is `is_recursive`, until cancelled."""
         paths = {folder: root.path for folder, root in roots.items() if root.is_recursive == is_recursive}
         if not paths:
             return
@@ -112,7 +111,6 @@ class Watcher:
                 await self._dispatch(paths, changed)
         except (OSError, RuntimeError) as error:  # There are too many directories, or a name is not UTF-8.
             log.warning("file system notifications are unavailable, so watched folders are polled: %s", error)
-        # Notifications have failed, so fall back to polling.
         for folder in paths:
             watched_since.pop(folder, None)
         while True:

@@ -1,8 +1,6 @@
 """Finds and changes the settings of a shared or synced path.
 
-`share` and `sync add` both start from the path's saved `FolderConfig`, and change only the options that they are
-given. The record outlives `sync remove` and `unshare`. A path also inherits the patterns of every record whose files
-it may have, so that moving or renaming a private file does not publish it. Permissions are never inherited.
+docs/decisions/folder-settings.md explains how settings are kept and inherited.
 
 Functions that take the database block, and raise `OSError` if they cannot save.
 """
@@ -25,7 +23,7 @@ from trimaran.reports import OPTION_FLAGS, FolderOptions, SyncMode
 from trimaran.values import exact_pattern
 
 SHARE_OPTIONS: Final = ("exclude", "allow_secrets", "dereference")
-# `share` cannot set `include`, but obeys that of a folder which was synced.
+# `share` cannot set `include`, but applies that of a folder which was synced.
 SHARE_SETTINGS: Final = (*SHARE_OPTIONS, "include")
 _WHOLE_DIRECTORY: Final = "/**/**"  # What a pattern that names a directory amounts to inside it.
 _PERMISSIONS: Final = ("allow_secrets", "allow_unsafe", "allow_mass_deletion", "dereference")

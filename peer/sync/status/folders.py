@@ -249,7 +249,6 @@ def saved_folder_reports(database: StateDatabase, user: str) -> list[SyncFolder]
 
 
 def _empty_report(folder: FolderConfig) -> SyncFolder:
-    """Return a report that has a folder's configuration, but no status yet."""
     return SyncFolder(
         group=folder.group.name,
         name=folder.name,

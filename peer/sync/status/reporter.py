@@ -203,7 +203,6 @@ def _spans(files: list[ShareStatus]) -> tuple[list[SyncSpan], SyncStatus]:
 
 
 def _line(text: str) -> str:
-    """Make a reason printable, and truncate it to the length that the trackers accept."""
     return printable(text)[: limits.MESSAGE_CHARS_MAX]
 
 

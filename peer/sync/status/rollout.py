@@ -33,7 +33,7 @@ _PRECEDENCE: Final[tuple[SyncStatus, ...]] = ("failed", "fetching", "done", "unw
 
 
 class DebouncedReason(Struct):
-    """Why a version has not arrived. Only lasting reasons are sent, because each report is a Raft write."""
+    """Why a version has not arrived. Only persistent reasons are sent, because each report is a Raft write."""
 
     needed_seconds: float  # How long a reason must last. It doubles with each reason that is reported.
     reason: str = ""  # The reason that was last observed.

@@ -1,7 +1,6 @@
 """Discovers the top-level entries of synced folders, in the group and on disk.
 
-A folder that syncs one share is itself the working copy. A group folder contains a working copy for each share of
-its group, named after the share. It has a metadata folder, whose absence means that its disk is unmounted.
+A group folder has a metadata folder, whose absence means that its disk is unmounted.
 """
 
 from __future__ import annotations
@@ -55,8 +54,6 @@ class TopLevel:
         self._copies.on_vacated = self._fill_vacancy
         self._agent.views.subscribe(self._view_changed)
 
-    # --- working copies for the group's shares --------------------------------------------------
-
     def _view_changed(self, view: GroupView, share_ids: Collection[int] | None) -> None:
         for folder in self._copies.folders.values():
             if folder.group == view.key:
@@ -92,8 +89,6 @@ class TopLevel:
                 path = f"{folder.path.rstrip('/')}/{head.name}"
                 if not has_member((*copies.for_share(folder.group, head.file_id), *copies.at(path))):
                     copies.create(folder.group, head.name, Path(path), head)
-
-    # --- working copies for the user's new files ------------------------------------------------
 
     async def scan_all(self) -> None:
         for folder in list(self._copies.folders.values()):
