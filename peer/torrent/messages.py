@@ -42,8 +42,6 @@ class Failed(FrozenStruct, tag=True):
 
 
 class Crashed(FrozenStruct, tag=True):
-    """The subprocess raised an unexpected exception."""
-
     traceback: str
 
 

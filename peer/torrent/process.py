@@ -63,7 +63,6 @@ async def _result(process: Process, request: Download, on_progress: OnProgress) 
 
 
 async def _stop(process: Process) -> None:
-    """Ask the subprocess to exit by closing its stdin, and kill it if it does not exit in time."""
     assert process.stdin is not None
     process.stdin.close()
     try:
