@@ -1,6 +1,6 @@
 """The tracker agent, which runs everything in a peer that talks to the trackers, and detects outages.
 
-The `Authorizer` *holds* (delays) a group's requests until this peer has fetched its revocations, or an outage is
+The `Authorizer` blocks a group's requests until this peer has fetched its revocations, or an outage is
 confirmed. `join_group` and `leave_group` change only what this peer tracks, not the user's membership.
 """
 
@@ -124,8 +124,6 @@ class TrackerAgent:
             await setting.save()
         await self.announcer.stop(leaving=leaving)
 
-    # --- groups ---------------------------------------------------------------------------------
-
     async def ensure_token(self, group: str) -> None:
         """Obtain a valid token for the group, and start watching the group. Raises `TrackerError`."""
         await self.credentials.ensure_token(group, fail_fast=self.is_outage_confirmed)
@@ -162,8 +160,6 @@ class TrackerAgent:
             await asyncio.sleep(min(pause_seconds, self.credentials.seconds_to_next_expiry()))
             self.credentials.renew_due(list(self._watch.groups))
             self._events.permissions_changed()  # Other peers' tokens may have expired too.
-
-    # --- outage detection -----------------------------------------------------------------------
 
     @property
     def has_current_views(self) -> bool:

@@ -1,9 +1,6 @@
 """Obtains and renews this peer's credentials: a token for each group, and its certificate.
 
-A token is renewed halfway through its lifetime, or after `TOKEN_AGE_MS_MAX` if that is sooner. `TrackerAgent` calls
-`renew_due` about once a second.
-
-Tokens are persisted in `SavedPermissions`, so transfers continue during a tracker outage until they expire.
+`TrackerAgent` calls `renew_due` about once a second.
 """
 
 from __future__ import annotations
@@ -61,8 +58,6 @@ class Credentials:
         self._certify_at = 0.0  # The earliest time of the next certificate request, on the monotonic clock.
         self.login_error: TrackerError | None = None  # Set once the login has ended.
 
-    # --- login ----------------------------------------------------------------------------------
-
     def handle_login_error(self, error: TrackerError) -> bool:
         """Return whether `error` means that the login is no longer valid. If so, stop renewing and serving.
 
@@ -95,8 +90,6 @@ class Credentials:
         """
         if expiry_ms - self._clock.now_ms() <= TOKEN_AGE_MS_MAX:
             self.renew_all_tokens()
-
-    # --- tokens ---------------------------------------------------------------------------------
 
     def token(self, group: str) -> str | None:
         """Return the group's token, or None if it is missing or expired."""
@@ -210,11 +203,8 @@ class Credentials:
         self._generations.clear()
 
     def forget_group(self, group: str) -> None:
-        """Delete the group's token, after the user has lost access."""
         self._rights.remove_token(group)
         self._generations.pop(group, None)
-
-    # --- certificate ----------------------------------------------------------------------------
 
     async def certify(self) -> None:
         """Request a new certificate, and save it. Raises `TrackerError`, `OSError` and `CertificateError`."""
@@ -229,8 +219,6 @@ class Credentials:
             log.info("no certificate yet: %s", error.message)
         except (OSError, CertificateError) as error:
             log.warning("the new certificate cannot be used: %s", error)
-
-    # --- renewal --------------------------------------------------------------------------------
 
     def renew_due(self, groups: Iterable[str]) -> None:
         """Start background renewals of the credentials that are due, and report expired tokens to `events`."""

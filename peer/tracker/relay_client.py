@@ -4,9 +4,6 @@ The peer keeps a streaming request open to one tracker, and announces that track
 each inbound connection, the tracker sends a ticket on the stream. The peer then connects to the tracker,
 presents the ticket, and serves the socket as if it had accepted it. If the tracker fails, the peer moves to
 another one.
-
-The relay only forwards bytes. TLS runs end to end between the two peers, so a relayed connection is
-authenticated like a direct one.
 """
 
 from __future__ import annotations
@@ -79,7 +76,6 @@ class RelayClient:
         await cancel_and_wait(*self._connect_tasks, self._relay_task)
 
     async def _maintain_relay(self) -> None:
-        """Use each tracker until it fails, and back off when none is available."""
         failures = 0
         last = None  # The tracker whose relay broke most recently is tried last.
         while True:

@@ -1,11 +1,6 @@
 """Finds an embedded tracker again after its IP address has changed.
 
-Normally the tracker pushes its new addresses to this peer. A peer behind a firewall cannot receive that
-request, so during an outage it also asks other peers. In both cases the addresses are only hints. The peer
-requests the status there, accepts it only from a node whose key it already knows, and adopts the addresses in
-that status.
-
-The piece server requires a certificate from the cluster's CA, but no group token, for the two routes.
+Addresses from the tracker or from other peers are only hints; see docs/decisions/relay-and-roaming.md.
 """
 
 from __future__ import annotations
@@ -57,8 +52,6 @@ class TrackerSearch:
             await self._client.update_from_status(status)
         return status is not None
 
-    # --- asking other peers ---------------------------------------------------------------------
-
     async def run(self) -> None:
         """While the trackers are unreachable, periodically ask a random sample of cached peers."""
         while True:
@@ -75,8 +68,6 @@ class TrackerSearch:
                 await self._verify_and_adopt(new)
         except Exception:  # Nothing restarts the search, so one peer's response must not end it.
             log.exception("asking peer %s for the trackers' addresses failed", peer_id)
-
-    # --- routes ---------------------------------------------------------------------------------
 
     async def handle_get(self, _: web.BaseRequest) -> web.Response:
         """Handle GET: return the known tracker URLs.
