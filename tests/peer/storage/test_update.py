@@ -273,6 +273,22 @@ def test_concurrent_save_is_never_lost(
         assert policy is Policy.REPLACE or not changes, number
 
 
+def test_a_concurrent_save_survives_the_replacement_of_its_directory(tmp_path: Path) -> None:
+    for number, ben in receivers(tmp_path, {"sub/file": b"old"}, {}):
+        calls: list[int] = []
+
+        def hook(call: int, number: int = number, ben: Receiver = ben, calls: list[int] = calls) -> None:
+            if call == number and (ben.target / "sub/file").exists():
+                calls.append(call)
+                save_in_place(ben.target / "sub/file")
+
+        with before_each_call(hook):
+            ben.get({"sub": b"new"})
+        if not calls:
+            break
+        assert b"saved just now" in ben.content().values(), number
+
+
 @pytest.mark.parametrize("new", [{"sub/file": b"new"}, {"other": b"new"}], ids=str)
 @pytest.mark.parametrize("is_killed", [False, True])
 def test_a_write_to_a_file_that_was_just_trashed_becomes_a_conflict_copy(
