@@ -94,7 +94,6 @@ class ServiceSettings(FrozenStruct):
     watch_unsent_bytes_max: int = 128 << 20  # total send buffers; above this, the slowest watches are closed
     watch_history_changes_max: int = 100_000  # changes retained for watches that lag or reconnect
     watch_history_bytes_max: int = 64 << 20  # memory for the retained changes
-    watch_ahead_seconds: float = 3.0  # how long a new watch waits for this node to reach its revision
 
     def __post_init__(self) -> None:
         for name in _POSITIVE_SETTINGS:

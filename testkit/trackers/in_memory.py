@@ -244,7 +244,6 @@ QUICK: dict[str, Any] = {
     "hash_passes": 1,
     "propose_seconds": 2.0,
     "read_seconds": 0.5,
-    "watch_ahead_seconds": 0.3,
     "relay_connections_max": 0,  # The listener of these nodes does not hand connections to the relay.
 }
 

@@ -99,7 +99,7 @@ async def watch(service: Service, request: Request, args: t.Watch) -> web.Stream
     await service.barrier()
     # After the read barrier, this node has every committed revision. A higher revision can only come from
     # before the cluster was restored from a backup, so the error tells the client to list the resources again.
-    if since is not None and not await service.wait_for_revision(since, service.settings.watch_ahead_seconds):
+    if since is not None and since > service.machine.revision:
         raise _history_gone(service, since)
     if request.http_request.transport is None:
         raise ConnectionResetError("the client has disconnected")
