@@ -12,16 +12,12 @@ from contextlib import suppress
 from typing import Final
 
 from cluster.api.invite_links import ADDRESSES_MAX, InviteLink, LinkType, ca_pin_from_pem, new_secret
+from cluster.api.network.addresses import is_loopback_url
 from cluster.api.types import StatusResponse
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
 
 RESPONSE_SECONDS_MAX: Final = 3.0
-_LOOPBACK: Final = ("//127.", "//localhost", "//[::1]")
-
-
-def is_loopback_url(url: str) -> bool:
-    return any(part in url for part in _LOOPBACK)
 
 
 def reachability_warning(link: InviteLink) -> str | None:

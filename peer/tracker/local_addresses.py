@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable
 from typing import Final, TypeAlias
 from urllib.parse import urlsplit
 
-from cluster.api.network.addresses import join_host_port
+from cluster.api.network.addresses import is_loopback, join_host_port
 from cluster.api.network.own_addresses import source_address_for
 from state_machine import limits
 
@@ -80,18 +80,6 @@ def _local_addresses(targets: Iterable[IpAddress]) -> list[IpAddress]:
     sources = (source_address_for(str(target), _FAMILIES[target.version]) for target in targets)
     found = map(ipaddress.ip_address, dict.fromkeys(sources))
     return [local for local in found if not local.is_loopback and not local.is_link_local]
-
-
-def is_loopback(host: str) -> bool:
-    """Return whether `host` is a loopback address or "localhost".
-
-    The device's own host name does not count even if it resolves to loopback, because other devices can use
-    that name.
-    """
-    try:
-        return ipaddress.ip_address(host).is_loopback
-    except ValueError:
-        return host == "localhost"
 
 
 def peer_url(scheme: str, host: str, port: int) -> str:

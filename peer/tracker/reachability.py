@@ -19,12 +19,12 @@ from typing import Final
 from urllib.parse import urlsplit
 
 from cluster.api import types as t
+from cluster.api.network.addresses import is_loopback_url
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
 from peer.settings import Timings
 from peer.swarm.cluster_clock import ClusterClock
 from peer.tracker.announcer import Announcer
-from peer.tracker.local_addresses import is_loopback
 from peer.tracker.relay_client import RelayClient
 
 log = logging.getLogger("trimaran.peer.trackers")
@@ -120,7 +120,7 @@ def _is_private(url: str) -> bool:
 
 def _describe(checks: list[t.AddressCheck], relay: RelayClient) -> str:
     reached = [check.address for check in checks if check.result == "reached"]
-    if reached and all(is_loopback(urlsplit(url).hostname or "") for url in reached):
+    if reached and all(map(is_loopback_url, reached)):
         return f"Only peers on this device can reach this one at {', '.join(reached)}."
     if reached:
         where = " in the same network" if all(map(_is_private, reached)) else ""

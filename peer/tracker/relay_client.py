@@ -15,18 +15,16 @@ import socket
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, Final, TypeAlias
-from urllib.parse import urlsplit
 
 from cluster.api import types as t
 from cluster.api.network.acceptor import ConnectionSlots, client_network
-from cluster.api.network.addresses import host_and_port
+from cluster.api.network.addresses import host_and_port, is_loopback_url
 from cluster.api.network.backoff import backoff_seconds
 from cluster.api.tasks import TaskSet, cancel_and_wait
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
 from peer.tracker.announcer import Announcer
 from peer.tracker.events import TrackerEvents
-from peer.tracker.local_addresses import is_loopback
 
 log = logging.getLogger("trimaran.peer.trackers")
 
@@ -100,7 +98,7 @@ class RelayClient:
                     is_used, self.error = True, None
                     log.info("relaying inbound connections through %s", message.address)
                     # A tracker behind NAT has an external and an internal address, so announce both.
-                    dialled = [] if is_loopback(urlsplit(tracker).hostname or "") else [tracker]
+                    dialled = [] if is_loopback_url(tracker) else [tracker]
                     self._announcer.set_relayed_addresses(list(dict.fromkeys([*dialled, message.address])))
                 if message.ticket:
                     # The name is resolved only once, so that a flood of tickets takes no threads.

@@ -8,8 +8,9 @@ received from the network must therefore pass `host_and_port` before it is diall
 from __future__ import annotations
 
 import re
-from ipaddress import IPv6Address
+from ipaddress import IPv6Address, ip_address
 from typing import Final
+from urllib.parse import urlsplit
 
 HELLO_PATH: Final = "/v1/hello"  # Returns the peer's id. Needs no token.
 
@@ -39,3 +40,19 @@ def host_and_port(address: str) -> tuple[str, int]:
 
 def join_host_port(host: str, port: int) -> str:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def is_loopback(host: str) -> bool:
+    """Return whether `host` is a loopback address or "localhost".
+
+    The device's own host name does not count even if it resolves to loopback, because other devices can use
+    that name.
+    """
+    try:
+        return ip_address(host).is_loopback
+    except ValueError:
+        return host == "localhost"
+
+
+def is_loopback_url(url: str) -> bool:
+    return is_loopback(urlsplit(url).hostname or "")

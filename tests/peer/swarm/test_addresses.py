@@ -8,12 +8,17 @@ from pathlib import Path
 
 import pytest
 
-from cluster.api.network.addresses import HELLO_PATH, host_and_port
+from cluster.api.network.addresses import HELLO_PATH, host_and_port, is_loopback_url
 from peer.swarm.client import Endpoint, PeerClient, Request
 from testkit.logins import peer_id, peer_key
 from testkit.peers.devices import Devices
 from testkit.tls import peer_server_tls
 from testkit.waiting import until
+
+
+def test_a_host_name_that_only_starts_like_a_loopback_address_is_not_one() -> None:
+    assert all(is_loopback_url(f"https://{host}:7000") for host in ("localhost", "127.0.0.2", "[::1]"))
+    assert not any(is_loopback_url(f"https://{host}") for host in ("localhost.example", "127.example"))
 
 
 @pytest.mark.parametrize(
