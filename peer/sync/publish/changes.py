@@ -84,8 +84,14 @@ class ChangePublisher:
             self._build, situation, delays, parent, changes, busy, lineage
         )
         # Only its owner may change the kind of a share. Any member may delete it, and the new entry then becomes another.
-        is_replaced = manifest and head and manifest.kind != head.kind and self._copies.is_plain_entry(live)
-        if is_replaced and head and await self._deletions.try_remove(live, situation, head):
+        if (
+            manifest
+            and head
+            and manifest.kind != head.kind
+            and head.owner != situation.user
+            and self._copies.is_plain_entry(live)
+            and await self._deletions.try_remove(live, situation, head)
+        ):
             return
         if manifest is None:
             # The content is unchanged, but the rows may have new signatures.

@@ -87,6 +87,11 @@ async def test_any_member_replaces_a_file_with_a_directory_and_the_reverse(team:
     shell(team.bens, "rm -r offer trip; mkdir offer; printf draft > offer/draft; printf over > trip")
     await team.converge_on({**ARCHIVE, "offer/draft": "draft", "trip": "over"})
 
+    # Ben owns the new shares, so his next replacement keeps their history.
+    shell(team.bens, "rm -r offer; printf final > offer")
+    await team.converge_on({**ARCHIVE, "offer": "final", "trip": "over"})
+    assert [version.kind for version in await team.ben.log("boats/offer")][-2:] == ["folder", "file"]
+
 
 @pytest.mark.parametrize("first", ["edit", "deletion"])
 async def test_an_edit_beats_the_deletion_of_its_share(team: Team, first: str) -> None:
