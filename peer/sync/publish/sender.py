@@ -191,7 +191,7 @@ class VersionSender:
         def rebased_rows() -> RowUpdates:
             old = target_entries(parent, copy.top) if parent is not None else None
             rows = next_version.rebase(store.index.rows(copy), old, target_entries(manifest, copy.top))
-            # No update has run since this device published these files, so a link in their path is the user's own.
+            # No update has touched these paths since this device published them, so a link there is the user's own.
             for path, row in rows.items():
                 if row is not None and row.is_file and is_behind_link(copy, path):
                     rows[path] = replace(row, is_dereferenced=True)
