@@ -27,7 +27,7 @@ from trimaran.reports import SyncState
 # The loop pauses this many times as long as it worked, which bounds its CPU use in very large groups.
 PAUSE_FACTOR: Final = 5
 # A reason to wait is first reported when it has lasted this many times `Timings.status_report_seconds`.
-LASTING_REPORTS: Final = 1.5
+DEBOUNCE_REPORTS: Final = 1.5
 # If several folders sync one share, the status that comes first here is reported.
 _PRECEDENCE: Final[tuple[SyncStatus, ...]] = ("failed", "fetching", "done", "unwanted")
 
@@ -133,7 +133,7 @@ class Rollout:
         for head in view.shares.values():
             sync_status, reason = found.get(head.file_id, ("unwanted", "it syncs other shares"))
             if sync_status == "fetching":
-                reason = self._lasting_reason(group, head, reason, earlier_waits)
+                reason = self._debounced_reason(group, head, reason, earlier_waits)
             shares[head.name] = ShareStatus.from_file(head, sync_status, reason)
         has_patterns = any(folder.include or folder.exclude for folder in folders)
         self._reporter.set_report(group, GroupSyncStatus(view.revision, shares, has_patterns))
@@ -169,7 +169,7 @@ class Rollout:
             return "done", ""
         return "fetching", "" if is_publishing else reason
 
-    def _lasting_reason(
+    def _debounced_reason(
         self, group: str, head: t.FileView, reason: str, earlier: dict[int, DebouncedReason]
     ) -> str:
         """Return the debounced reason why `head` is still being fetched, or "".
@@ -178,7 +178,7 @@ class Rollout:
         kept.
         """
         wait = earlier.get(head.version_id) or DebouncedReason(
-            LASTING_REPORTS * self._agent.timings.status_report_seconds
+            DEBOUNCE_REPORTS * self._agent.timings.status_report_seconds
         )
         self._waits.setdefault(group, {})[head.version_id] = wait
         # A retry briefly has no reason. Keep the previous reason until the download has a peer.
