@@ -399,7 +399,7 @@ def _why_not_followed(situation: Situation, successor: t.FileView) -> Status | N
         return None  # This is the folder's first share.
     # An access key that may publish may also replace any share.
     has_trusted_owner = successor.owner == previous.owner or is_key_user(successor.owner)
-    # Any editor could have renamed a share that is open to all, whoever owns it.
+    # Any editor could have renamed a share that is open to all, regardless of its owner.
     if previous.editors == "all" or (has_trusted_owner and successor.editors != "all"):
         return None
     label = folder.target
