@@ -11,6 +11,7 @@ import asyncio
 import logging
 import ssl
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from datetime import datetime
 
 from cluster.api import certificates
@@ -60,27 +61,21 @@ def issue_node_certificate(config: NodeConfig, authority: tls.ClusterAuthority, 
     write_durably(folder.certificate, pem.encode())
 
 
+@dataclass(eq=False)
 class CertificateRenewal:
     """Checks hourly whether the certificates need renewal, and implements the service's `CaRotation`.
 
-    After a change, it reloads `contexts` and calls `on_renewed`. `clock_error` returns a message while the
+    After a change, it reloads `_contexts` and calls `_on_renewed`. `clock_error` returns a message while the
     node's clock is wrong; no certificates are issued during that time.
     """
 
-    def __init__(
-        self,
-        config: NodeConfig,
-        contexts: Sequence[ssl.SSLContext],
-        on_renewed: Callable[[], None],
-        *,
-        clock_error: Callable[[], str | None] = lambda: None,
-        now: Callable[[], datetime] = utc_now,
-    ) -> None:
-        self._config = config
-        self._contexts = contexts
-        self._on_renewed = on_renewed
-        self._clock_error = clock_error
-        self._now = now
+    _config: NodeConfig
+    _contexts: Sequence[ssl.SSLContext]
+    _on_renewed: Callable[[], None]
+    clock_error: Callable[[], str | None] = lambda: None
+    now: Callable[[], datetime] = utc_now
+
+    def __post_init__(self) -> None:
         self._write_lock = asyncio.Lock()  # Serializes changes to the certificate files.
         self._warned_at: datetime | None = None
 
@@ -96,9 +91,9 @@ class CertificateRenewal:
 
     async def check(self) -> bool:
         """Renew what is due, unless this node's clock is wrong. Return whether certificates were renewed."""
-        if self._clock_error():
+        if self.clock_error():
             return False
-        now = self._now()
+        now = self.now()
         try:
             async with self._write_lock:
                 if not await asyncio.to_thread(renew_if_due, self._config, now):
@@ -133,8 +128,8 @@ class CertificateRenewal:
             await self._switch_ca(authority, publish=publish)
 
     async def _switch_ca(self, authority: tls.ClusterAuthority, *, publish: bool) -> None:
-        config, now = self._config, self._now()
-        if error := self._clock_error():
+        config, now = self._config, self.now()
+        if error := self.clock_error():
             raise AuthorityError(error, hint="set this node's clock, then run the command again")
 
         def write() -> None:

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 from typing import Final
 
 from cluster.api import problems as kinds
@@ -31,36 +32,29 @@ _THROTTLED_MS: Final = 300_000
 _EVICTIONS_PER_SECOND: Final = 5
 
 
+@dataclass(eq=False)
 class KeyPeers:
     """Binds the peers of access keys, rate-limits their writes, and deletes peers that stay offline."""
 
-    def __init__(
-        self,
-        machine: StateMachine,
-        settings: ServiceSettings,
-        write: Write,
-        write_for: Callable[[str, AnyCommand], Awaitable[object]],
-        wall_ms: Callable[[], int],
-        monotonic: Callable[[], float],
-    ) -> None:
-        """Both callbacks propose a command, and raise `ProblemError` unless it was applied.
+    _machine: StateMachine
+    _settings: ServiceSettings
+    # Both callbacks propose a command, and raise `ProblemError` unless it was applied.
+    _write: Write  # For the node's own cleanup.
+    _write_for: Callable[[str, AnyCommand], Awaitable[object]]  # Queues and charges it as the given key.
+    _wall_ms: Callable[[], int]
+    _monotonic: Callable[[], float]
 
-        `write` is for the node's own cleanup. `write_for(user, command)` queues and charges it as that key.
-        """
-        self._machine = machine
-        self._write = write
-        self._write_for = write_for
-        self._wall_ms = wall_ms
-        rate = settings.key_changes_per_second
+    def __post_init__(self) -> None:
+        rate = self._settings.key_changes_per_second
         # Each write counts against the key's own limit, and against the combined limit of its creator's keys.
         self._changes = KeyRateLimit(
-            "changes", CHANGES_BURST_SECONDS * rate, rate, self._creator_of, monotonic
+            "changes", CHANGES_BURST_SECONDS * rate, rate, self._creator_of, self._monotonic
         )
         self._evictions = RateLimit(
             "new devices with this access key",
             _EVICTIONS_PER_SECOND,  # The burst size.
             _EVICTIONS_PER_SECOND,
-            monotonic,
+            self._monotonic,
         )
         # The time of the last rejected announcement, by peer id. This is not replicated, so other nodes do not
         # know it, and a restart forgets it.
