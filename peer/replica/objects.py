@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -90,11 +90,9 @@ class ObjectStore:
     _group: GroupKey
     _store: Store
     _trash: Trash
-
-    def __post_init__(self) -> None:
-        # The shares that have each object, by file hash. The values are tuples, so that other threads can
-        # iterate over them safely.
-        self.holders: dict[bytes, tuple[StoredShare, ...]] = {}
+    # The shares that have each object, by file hash. The values are tuples, so that other threads can
+    # iterate over them safely.
+    holders: dict[bytes, tuple[StoredShare, ...]] = field(default_factory=dict)
 
     def load(self) -> list[StoredShare]:
         """Read the records of all shares, and index their objects."""

@@ -6,7 +6,7 @@ import asyncio
 import os
 from collections.abc import Collection
 from contextlib import AsyncExitStack, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from msgspec.structs import replace
@@ -48,9 +48,7 @@ class Folders:
     _scanner: Scanner
     _hooks: Hooks
     _top_level: TopLevel
-
-    def __post_init__(self) -> None:
-        self._lock = asyncio.Lock()  # Held while the set of folders changes.
+    _lock: asyncio.Lock = field(default_factory=asyncio.Lock)  # Held while the set of folders changes.
 
     async def load(self) -> None:
         """Load the user's synced folders. Call this after the working copies are loaded."""

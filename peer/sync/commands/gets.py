@@ -53,10 +53,8 @@ class Gets:
     _renames: Renames
     _binder: Binder
     _tasks: TaskSet
-
-    def __post_init__(self) -> None:
-        # Set while the daemon shuts down, so that the commands that it cancels do not pause their downloads.
-        self.is_stopping = False
+    # Set while the daemon shuts down, so that the commands that it cancels do not pause their downloads.
+    is_stopping: bool = False
 
     def target(self, group: str, name: str, folder: Path) -> Path:
         """Return the path of a download into a folder.

@@ -27,13 +27,11 @@ _POLL_SECONDS_MAX: Final = 0.5
 class Hooks:
     _home: Home
     _lock: KeyedLocks = field(default_factory=KeyedLocks)
-
-    def __post_init__(self) -> None:
-        # The working copies whose hook is executing, as opposed to waiting for its turn.
-        self.running: set[WorkingCopy] = set()
-        # The run that each state file recorded when this daemon first used it, which is an earlier daemon's
-        # last run.
-        self._inherited: dict[Path, hook_process.Run] = {}
+    # The working copies whose hook is executing, as opposed to waiting for its turn.
+    running: set[WorkingCopy] = field(default_factory=set)
+    # The run that each state file recorded when this daemon first used it, which is an earlier daemon's
+    # last run.
+    _inherited: dict[Path, hook_process.Run] = field(default_factory=dict)
 
     async def run(self, folder: FolderConfig, copy: WorkingCopy, mark: str) -> str:
         """Run a folder's hook for a working copy's base version. Return why it failed, or "" on success.

@@ -63,9 +63,7 @@ class Scanner:
     _scan_threads: FileThreads
     _tasks: TaskSet
     _timings: Timings
-
-    def __post_init__(self) -> None:
-        self._scheduled: dict[LiveCopy, _ScheduledScan] = {}  # An entry exists while its task runs.
+    _scheduled: dict[LiveCopy, _ScheduledScan] = field(default_factory=dict)  # Present while the task runs.
 
     def schedule(
         self, live: LiveCopy, paths: Iterable[str], delay_seconds: float = 0.0, suspect: str = ""

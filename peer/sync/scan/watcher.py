@@ -12,7 +12,7 @@ import logging
 import time
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -55,9 +55,7 @@ class Watcher:
     _scan_top_level: Callable[[FolderConfig], Awaitable[None]]
     _tasks: TaskSet
     _timings: Timings
-
-    def __post_init__(self) -> None:
-        self._roots: dict[FolderConfig, _Root] | None = {}  # None if the watches must be set up again.
+    _roots: dict[FolderConfig, _Root] | None = field(default_factory=dict)  # None forces new watches.
 
     async def run(self) -> None:
         """Watch until cancelled."""
