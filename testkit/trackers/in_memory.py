@@ -213,6 +213,7 @@ async def start_node(
     consensus = trackers.cluster.add(node_id, machine)
     parts.setdefault("authority", NodeAuthority(node_folder(), cluster_id="test", consensus=consensus))
     service = Service(consensus, machine, settings, **parts)
+    machine.subscribe(service.hub.publish, service.on_snapshot_restored)
     await consensus.start()
     await service.start()
     # An ephemeral port could be taken by another test's connection while `unreachable` has closed it.
