@@ -41,6 +41,16 @@ from trimaran.structs import convert_struct
 T = TypeVar("T")
 
 
+class ReplicaConfig(msgspec.Struct, kw_only=True):
+    """What `replica add` configured. It is saved in the home by field name."""
+
+    group: GroupKey
+    folder: str
+    quota_bytes: int  # 0 is unlimited.
+    # Whether the user has removed the replica. It then still serves its files, but no longer changes them.
+    is_removed: bool = False
+
+
 @dataclass(eq=False)
 class Inventory:
     """Tracks the shares that a replica stores, and applies the trackers' decisions to its directory.
@@ -54,12 +64,13 @@ class Inventory:
     _trash: Trash
     _offers: Offers
     _space: DiskSpace
-    group: GroupKey
-    folder: Path
-    quota_bytes: int  # 0 is unlimited.
+    _config: ReplicaConfig
     on_change: Callable[[str], None]
 
     def __post_init__(self) -> None:
+        self.group = self._config.group
+        self.folder = Path(self._config.folder)
+        self.quota_bytes = self._config.quota_bytes
         self.objects = ObjectStore(self.folder, self.group, self._store, self._trash)
         self.shares: dict[int, StoredShare] = {}  # By share id. Empty unless `is_open`.
         self.is_open = False  # The directory is mounted, and belongs to this replica.

@@ -11,7 +11,6 @@ import logging
 import math
 import time
 from contextlib import suppress
-from pathlib import Path
 from typing import Final
 
 from msgspec import Struct
@@ -22,10 +21,9 @@ from cluster.api.tasks import cancel_and_wait, wait_for_event
 from cluster.client.errors import TrackerError
 from peer.download.downloads import Downloads
 from peer.download.space import DiskSpace
-from peer.home.records import GroupKey
 from peer.replica.directory import Owner, read_owner
 from peer.replica.downloads import Job, Problem, ReplicaDownloads
-from peer.replica.inventory import Inventory
+from peer.replica.inventory import Inventory, ReplicaConfig
 from peer.replica.rules import EvictionStep, LocalShareState, StoreVersions, next_replica_action
 from peer.replica.scrub import Scrubber
 from peer.sharing.offers import Offers
@@ -53,16 +51,6 @@ _NO_SOURCE_CODES: Final = ("no-peers", "missing-pieces", "unfinished")
 GROUP_REPLACED: Final = Problem(
     "group-replaced", "the group was deleted, and another group has its name. The files are kept"
 )
-
-
-class ReplicaConfig(Struct, kw_only=True):
-    """What `replica add` configured. It is saved in the home by field name."""
-
-    group: GroupKey
-    folder: str
-    quota_bytes: int
-    # Whether the user has removed the replica. It then still serves its files, but no longer changes them.
-    is_removed: bool = False
 
 
 class _Actions(Struct):
@@ -93,17 +81,7 @@ class Replica:
         self._agent = agent
         self._group_name = config.group.name
         self.config = config
-        self.inventory = Inventory(
-            agent,
-            store,
-            trash,
-            offers,
-            space,
-            config.group,
-            Path(config.folder),
-            config.quota_bytes,
-            self.mark_dirty,
-        )
+        self.inventory = Inventory(agent, store, trash, offers, space, config, self.mark_dirty)
         self.downloads = ReplicaDownloads(agent, store, trash, offers, downloads, self.inventory)
         self.scrubber = Scrubber(agent.timings, file_threads, self.inventory)
         self.lock = asyncio.Lock()  # Held during a round.

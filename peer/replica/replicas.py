@@ -18,8 +18,9 @@ from peer.home.records import GroupKey
 from peer.home.state_db import StateDatabase
 from peer.paths import METADATA_FOLDER
 from peer.replica import directory
+from peer.replica.inventory import ReplicaConfig
 from peer.replica.objects import StoredShare
-from peer.replica.replica import Replica, ReplicaConfig
+from peer.replica.replica import Replica
 from peer.sharing.offers import Offers
 from peer.sharing.publish import publish_manifest
 from peer.storage.store import Store
