@@ -21,7 +21,6 @@ from peer.sync.binding import Binder
 from peer.sync.commands.answers import Answers
 from peer.sync.commands.folders import Folders
 from peer.sync.commands.gets import Gets
-from peer.sync.commands.links import follow_links
 from peer.sync.commands.shares import Shares
 from peer.sync.exec_hooks.hooks import Hooks
 from peer.sync.planning import situation as s
@@ -161,7 +160,7 @@ class SyncEngine:
         await wait_for_event(self.copies.watcher_ready, WATCHER_WAIT_SECONDS)
         await self.scanner.scan_all(self.copies, skips_locked=True)
         self._tasks.start(self.scanner.run(self._top_level.scan_all))
-        self._tasks.start(follow_links(self.folders, self.copies))
+        self._tasks.start(self.folders.follow_links())
 
     def resume(self) -> None:
         """Start the downloads, hooks and reports that no command is waiting for."""

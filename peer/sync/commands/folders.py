@@ -8,11 +8,13 @@ from collections.abc import Collection
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import Final
 
 from msgspec.structs import replace
 
 from cluster.api.durable_files import sync_folder
 from cluster.api.tasks import finish_even_if_cancelled
+from peer.errors import path_as_utf8
 from peer.home.records import FolderConfig, GroupKey, WorkingCopy
 from peer.paths import METADATA_FOLDER, is_housekeeping, may_overlap
 from peer.patterns import Patterns
@@ -33,10 +35,13 @@ from peer.sync.state.copies import LiveCopy, WorkingCopies
 from peer.sync.state.local_state import LocalState
 from peer.sync.top_level.discovery import TopLevel
 from peer.tracker.agent import TrackerAgent
-from trimaran.errors import ConflictError, UnfinishedError
+from trimaran.errors import ConflictError, DeniedError, TrimaranError, UnfinishedError
 from trimaran.formatting import format_names
 from trimaran.hints import command_line
+from trimaran.ownership import resolve_trusted_links
 from trimaran.reports import SyncMode
+
+LINK_POLL_SECONDS: Final = 2.0
 
 
 @dataclass(eq=False)
@@ -349,6 +354,31 @@ class Folders:
                 await copies.forget_excluded_deletions(live, folder)
         await self.scan(moved)
         return moved
+
+    async def follow_link(self, folder: FolderConfig) -> None:
+        """Move a send-only folder to where its symbolic link, such as `current`, leads now, if that exists."""
+        links: list[Path] = []
+        target = await asyncio.to_thread(resolve_trusted_links, Path(folder.link), links.append)
+        if str(target) == folder.path or not await asyncio.to_thread(target.exists):
+            return
+        if any(self._copies.at(str(parent)) for path in (*links, target) for parent in path.parents):
+            raise DeniedError(
+                f"{folder.link} leads into another share, which its editors can change. Nothing was published.",
+                code="unsafe-link",
+                hint="Check where it leads, and sync that path instead.",
+            )
+        await self.move(folder, replace(folder, path=path_as_utf8(target)))
+
+    async def follow_links(self) -> None:
+        """Poll the links of all folders until cancelled."""
+        while True:
+            linked = [folder for folder in self._copies.all_folders() if folder.link]
+            for folder in linked:
+                with suppress(OSError, TrimaranError):  # The folder's status reports it.
+                    await self.follow_link(folder)
+            if not linked:
+                await self._copies.folders_changed.wait()
+            await asyncio.sleep(LINK_POLL_SECONDS)
 
     async def _relocate(
         self, folder: FolderConfig, moved: FolderConfig, members: list[LiveCopy]
