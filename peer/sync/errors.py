@@ -192,32 +192,6 @@ def stale_copy(copy: WorkingCopy, head: t.FileView, *, is_own_work: bool) -> Tri
     )
 
 
-def would_delete_excluded(copy: WorkingCopy, paths: list[str]) -> TrimaranError:
-    """Return the error for a manual version that lacks index `paths`, because they are ignored or excluded."""
-    named = format_names(sorted(path_in_share(path) or path for path in paths))
-    return ConflictError(
-        f"{copy.label} has files that this folder's patterns leave out ({named}). Nothing was shared.",
-        code="deletes-excluded",
-        hint="A two-way folder publishes your other changes without them. To delete those files for everyone, add --force.",
-    )
-
-
-def mass_deletion(copy: WorkingCopy, files_before: int, files_after: int) -> TrimaranError:
-    return ConflictError(
-        f"{copy.label} was not published, because {files_after} of its {format_count(files_before, 'file')} would remain.",
-        code="mass-deletion",
-        hint="If that is intended, add --allow-mass-deletion.",
-    )
-
-
-def own_name_taken(copy: WorkingCopy) -> TrimaranError:
-    return ConflictError(
-        f"You already share different content as {copy.label}. Nothing was changed.",
-        code="conflict",
-        hint="To publish a new version, add --replace. Otherwise, choose another name with --name.",
-    )
-
-
 def withdrawn_before_restore(copy: WorkingCopy) -> TrimaranError:
     message = "the trackers have lost this version, and it has withdrawn files"
     return ConflictError(f"{message}; to publish it anyway: {_forced_share(copy)}", code="ahead")

@@ -26,7 +26,7 @@ from peer.tracker.agent import TrackerAgent
 from peer.tracker.group_view import position_of
 from state_machine.schema.names import is_key_user
 from trimaran.errors import ConflictError, TrimaranError
-from trimaran.formatting import format_names
+from trimaran.formatting import format_count, format_names
 from trimaran.hints import command_line
 
 COMPARE_SECONDS_MAX: Final = 5.0  # The timeout for fetching the head's manifest.
@@ -76,12 +76,21 @@ class ReplaceGuard:
             if is_stale and await self.may_replace(head):
                 raise errors.stale_copy(copy, head, is_own_work=not unseen)
             if left_out := await asyncio.to_thread(self._excluded_group_files, live, manifest):
-                raise errors.would_delete_excluded(copy, left_out)
+                named = format_names(sorted(path_in_share(path) or path for path in left_out))
+                raise ConflictError(
+                    f"{copy.label} has files that this folder's patterns leave out ({named}). Nothing was shared.",
+                    code="deletes-excluded",
+                    hint="A two-way folder publishes your other changes without them. To delete those files for everyone, add --force.",
+                )
         if checks_loss and theirs is not None:
             before, after = len(theirs.files), len(manifest.files)
             # An empty directory is usually a failed build or an unmounted disk.
             if next_version.is_mass_deletion(before, after) or (before and not after):
-                raise errors.mass_deletion(copy, before, after)
+                raise ConflictError(
+                    f"{copy.label} was not published, because {after} of its {format_count(before, 'file')} would remain.",
+                    code="mass-deletion",
+                    hint="If that is intended, add --allow-mass-deletion.",
+                )
         return manifest
 
     async def unseen_versions(self, copy: WorkingCopy, head: t.FileView) -> list[t.FileView]:

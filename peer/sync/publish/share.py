@@ -24,7 +24,6 @@ from peer.storage.plan import Selector
 from peer.storage.scanner import Scan, raise_for_issues, scan
 from peer.storage.store import Store
 from peer.storage.threads import FileThreads, OnRead
-from peer.sync import errors
 from peer.sync.planning.next_version import RowUpdates, Tree
 from peer.sync.planning.situation import Share, Situation
 from peer.sync.private_paths import scan_options
@@ -175,7 +174,11 @@ class SharePublisher:
                 and head.shared_by == self._agent.user
                 and await self._replace_guard.may_replace(head)
             ):
-                raise errors.own_name_taken(copy) from error
+                raise ConflictError(
+                    f"You already share different content as {copy.label}. Nothing was changed.",
+                    code="conflict",
+                    hint="To publish a new version, add --replace. Otherwise, choose another name with --name.",
+                ) from error
             raise
 
         async def record() -> ShareResult:
