@@ -29,6 +29,7 @@ from peer.tracker.group_view import position_of
 from trimaran.formatting import format_names
 from trimaran.hints import command_line
 from trimaran.reports import State, SyncState, Transfer
+from trimaran.structs import convert_struct
 
 
 @dataclass(eq=False)
@@ -216,18 +217,12 @@ def _stopped_row(copy: WorkingCopy, head: t.FileView | None, status: Status) -> 
 
 def _download_row(download: Download, path: str) -> Transfer:
     progress, driver = download.progress(), download.driver
-    row = Transfer(
-        group=progress.group,
-        name=progress.name,
-        state=progress.state,
-        done_bytes=progress.done_bytes,
-        size_bytes=progress.size_bytes,
-        rate_bytes_per_second=progress.rate_bytes_per_second,
-        peers=progress.peers,
+    row = convert_struct(
+        progress,
+        Transfer,
         manifest_id=download.version.manifest_id,
         version=download.version.version,
         path=path,
-        reason_code=progress.reason_code,
         reason=progress.message,
         swarm=swarm_snapshot(driver),
     )
