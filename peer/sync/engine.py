@@ -39,7 +39,6 @@ from peer.sync.receive.manifest_search import ManifestSearch
 from peer.sync.receive.merge import Merger
 from peer.sync.receive.moved_files import MovedFiles
 from peer.sync.receive.place import Placer
-from peer.sync.receive.quota import FolderQuota
 from peer.sync.receive.update import Receiver
 from peer.sync.reconciler import Reconciler, StepFunctions
 from peer.sync.scan.scanner import WATCHER_WAIT_SECONDS, Scanner
@@ -89,18 +88,16 @@ class SyncEngine:
         self._top_level = top_level = TopLevel(agent, store, copies, scanner, renames, tasks)
         self.deletions = deletions = Deletions(agent, store, trash, offers, copies, scanner)
 
-        quota = FolderQuota(space, copies)
         receiver = Receiver(
             store,
             downloads,
             copies,
             scanner,
-            quota,
             Merger(store, trash, copies),
             MovedFiles(agent, store, trash, copies),
             FileFetcher(store, offers, copies),
             Checker(space, hooks),
-            Placer(agent, store, trash, space, offers, copies, scanner, quota, file_threads),
+            Placer(agent, store, trash, space, offers, copies, scanner, file_threads),
         )
 
         capturer = Capturer(store, history, file_threads, tasks)

@@ -8,16 +8,17 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import islice
 from typing import Final
 
-from cluster.api.tasks import finish_even_if_cancelled
+from cluster.api.tasks import KeyedLocks, finish_even_if_cancelled
 from peer.download.errors import stalled
-from peer.download.space import DiskSpace
+from peer.download.space import DiskSpace, unfinished_bytes
 from peer.home.records import PendingSwitch, Selection
 from peer.sharing.offers import Offers
 from peer.storage import sqlite_files
+from peer.storage.index import TrashReason, disk_bytes
 from peer.storage.plan import Plan, Policy, Step
 from peer.storage.staging import allocated_bytes
 from peer.storage.store import Store
@@ -28,12 +29,11 @@ from peer.sync import errors
 from peer.sync.private_paths import ignores_of
 from peer.sync.receive.guards import blocked_private_paths, fits_issue_limit
 from peer.sync.receive.job import OutdatedPlanError, UpdateJob, Work, unchanged_files, unplaced_content
-from peer.sync.receive.quota import FolderQuota
 from peer.sync.scan.scanner import Scanner
 from peer.sync.state import folder_settings
 from peer.sync.state.copies import WorkingCopies
 from peer.tracker.agent import TrackerAgent
-from trimaran.errors import ConflictError
+from trimaran.errors import ConflictError, TrimaranError
 from trimaran.formatting import format_names
 
 log = logging.getLogger("trimaran.peer.sync")
@@ -54,8 +54,42 @@ class Placer:
     _offers: Offers
     _copies: WorkingCopies
     _scanner: Scanner
-    _quota: FolderQuota
     _file_threads: FileThreads
+    _quota_lock: KeyedLocks = field(default_factory=KeyedLocks)
+
+    async def claim_quota(self, job: UpdateJob, plan: Plan) -> None:
+        """Reserve the space that a plan needs within the folder's quota, or raise `TrimaranError`.
+
+        The reservation replaces this working copy's previous one, so an empty plan releases it. The
+        reservations of other running downloads in the folder count as used. A plan that writes nothing is
+        never rejected.
+        """
+        copy, folder = job.copy, job.folder
+        if folder is None or not folder.quota_bytes:
+            return
+        evictable_bytes = sum(
+            disk_bytes(step.old.signature.size_bytes)
+            for step in plan.puts
+            if step.old and step.new and step.reason is TrashReason.REPLACED and not copy.is_source
+        )
+        added_bytes = plan.new_bytes - evictable_bytes
+        async with self._quota_lock(copy.folder):
+            job.live.claimed_bytes = 0
+            claims = {
+                other.copy.staging_path: other.claimed_bytes
+                for other in self._copies.within(str(copy.folder))
+                if other is not job.live and (other.claimed_bytes or other.copy.staging)
+                if (other.copy.group, other.copy.folder) == (copy.group, copy.folder)
+            }
+            needed_bytes = added_bytes + await asyncio.to_thread(unfinished_bytes, claims)
+            try:
+                await asyncio.to_thread(
+                    self._space.require_quota, copy.group, copy.folder, folder.quota_bytes, needed_bytes
+                )
+            except TrimaranError:
+                if plan.new_bytes:
+                    raise
+            job.live.claimed_bytes = max(0, added_bytes)
 
     async def place(self, job: UpdateJob, work: Work, staged: set[bytes], *, is_last: bool = False) -> None:
         """Apply the steps that need no content besides the `staged` files, and remove them from `work.plan`.
@@ -155,7 +189,7 @@ class Placer:
         if is_last:
             await self._finish(job, work, outcome)
         else:
-            await self._quota.claim(job, work.plan)
+            await self.claim_quota(job, work.plan)
             if outcome.conflict_copies or live.local.observation.changes:
                 self._scanner.schedule(live, outcome.conflict_copies)
 
@@ -176,7 +210,7 @@ class Placer:
         is_whole = work.takes_all or job.was_whole
         # In a synced folder, a partial `get` leaves the rest to the next automatic update.
         is_partial = job.is_partial_get and not is_whole and live.synced_folder is not None
-        await self._quota.claim(job, Plan())
+        await self.claim_quota(job, Plan())
         if live.local.observation.modified or live.synced_folder is not None:
             await self._scanner.scan(live, changed_paths, may_hash=False)
         copy.selection = Selection() if is_whole else job.selection

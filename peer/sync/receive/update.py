@@ -34,7 +34,6 @@ from peer.sync.receive.job import OutdatedPlanError, UpdateJob, Work
 from peer.sync.receive.merge import Merger
 from peer.sync.receive.moved_files import MovedFiles
 from peer.sync.receive.place import Placer
-from peer.sync.receive.quota import FolderQuota
 from peer.sync.scan.scanner import Scanner
 from peer.sync.state import metadata
 from peer.sync.state.copies import LiveCopy, WorkingCopies
@@ -52,7 +51,6 @@ class Receiver:
     _downloads: Downloads
     _copies: WorkingCopies
     _scanner: Scanner
-    _quota: FolderQuota
     _merger: Merger
     _moved_files: MovedFiles
     _file_fetcher: FileFetcher
@@ -214,7 +212,7 @@ class Receiver:
             await self._moved_files.reuse(job, download, work)
         # Freeing space must not evict the content that is wanted, of which this device may have the last copy.
         download.pin(item.content for item in work.plan.new_files.values())
-        await self._quota.claim(job, work.plan)
+        await self._placer.claim_quota(job, work.plan)
         place = partial(self._placer.place, job, work)
         last_batch = await self._file_fetcher.fetch(job, download, work, place)
         if work.checked_by is not None:
