@@ -18,12 +18,11 @@ from typing import Final
 from cluster.api.tasks import KeyedLocks, finish_in_thread
 from peer.download.download import Download
 from peer.download.space import DiskSpace
-from peer.home.records import FolderConfig, WorkingCopy
 from peer.storage.atomic import reflink, remove_tree
 from peer.storage.store import open_regular_file
 from peer.storage.threads import OnRead
 from peer.sync.exec_hooks.hooks import Hooks
-from peer.sync.planning.next_version import Tree
+from peer.sync.receive.job import UpdateJob, Work
 from trimaran.errors import ConflictError
 from trimaran.reports import State
 
@@ -41,17 +40,14 @@ class Checker:
     _hooks: Hooks
     _lock: KeyedLocks = field(default_factory=KeyedLocks)
 
-    async def check_version(
-        self,
-        folder: FolderConfig,
-        copy: WorkingCopy,
-        download: Download,
-        wanted: Tree,
-    ) -> None:
-        """Run a folder's check on a temporary copy of a completely staged version, whose entries are `wanted`.
+    async def check_version(self, job: UpdateJob, download: Download, work: Work) -> None:
+        """Run the folder's check, if the plan needs it, on a temporary copy of the completely staged version.
 
         Raises `TrimaranError` if the check fails, and `OSError` if the copy cannot be made.
         """
+        copy, folder = job.copy, work.checked_by
+        if folder is None:
+            return
         # The name is unique, because a check that has outlived its daemon may still write to the path that it was
         # given.
         scratch = download.staging_path / f"check-{secrets.token_hex(4)}"
@@ -59,7 +55,7 @@ class Checker:
 
         def copy_version(on_read: OnRead) -> None:
             scratch.mkdir()
-            for path, item in sorted(wanted.items()):
+            for path, item in sorted(work.wanted.items()):
                 target = scratch / path
                 if item.is_folder:
                     target.mkdir()

@@ -215,6 +215,5 @@ class Receiver:
         await self._placer.claim_quota(job, work.plan)
         place = partial(self._placer.place, job, work)
         last_batch = await self._file_fetcher.fetch(job, download, work, place)
-        if work.checked_by is not None:
-            await self._checker.check_version(work.checked_by, job.copy, download, work.wanted)
+        await self._checker.check_version(job, download, work)
         await place(last_batch, is_last=True)
