@@ -49,8 +49,6 @@ ADOPTION_RETRIES: Final = 4
 
 @dataclass(eq=False)
 class Binder:
-    """Executes `Record`, `Adopt`, `Recreate` and `Rebind`."""
-
     _agent: TrackerAgent
     _store: Store
     _offers: Offers

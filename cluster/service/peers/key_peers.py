@@ -34,8 +34,6 @@ _EVICTIONS_PER_SECOND: Final = 5
 
 @dataclass(eq=False)
 class KeyPeers:
-    """Binds the peers of access keys, rate-limits their writes, and deletes peers that stay offline."""
-
     _machine: StateMachine
     _settings: ServiceSettings
     # Both callbacks propose a command, and raise `ProblemError` unless it was applied.

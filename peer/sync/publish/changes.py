@@ -36,8 +36,6 @@ log = logging.getLogger("trimaran.peer.sync")
 
 @dataclass(eq=False)
 class ChangePublisher:
-    """Executes `Publish`."""
-
     _store: Store
     _downloads: Downloads
     _copies: WorkingCopies

@@ -27,8 +27,6 @@ from trimaran.errors import UnfinishedError
 
 @dataclass(eq=False)
 class DivergentVersions:
-    """Executes `Merge`."""
-
     _store: Store
     _downloads: Downloads
     _copies: WorkingCopies

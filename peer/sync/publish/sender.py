@@ -43,8 +43,6 @@ UNSYNCED_SECONDS: Final = 120.0
 
 @dataclass(eq=False)
 class VersionSender:
-    """Sends the versions that other steps have built, and executes `Resend` and `Confirm`."""
-
     _agent: TrackerAgent
     _store: Store
     _offers: Offers

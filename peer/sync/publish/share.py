@@ -44,8 +44,6 @@ IGNORED_NAMED_MAX: Final = 100
 
 @dataclass(eq=False)
 class SharePublisher:
-    """Executes `Share`."""
-
     _agent: TrackerAgent
     _store: Store
     _offers: Offers

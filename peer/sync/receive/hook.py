@@ -16,8 +16,6 @@ log = logging.getLogger("trimaran.peer.sync")
 
 @dataclass(eq=False)
 class HookRunner:
-    """Executes `RunHook`."""
-
     _copies: WorkingCopies
     _scanner: Scanner
     _hooks: Hooks

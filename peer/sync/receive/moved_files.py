@@ -37,8 +37,6 @@ RENAME_BYTES_MIN: Final = 1 << 20
 
 @dataclass(eq=False)
 class MovedFiles:
-    """Lets the updates of two-way folders reuse the trash of other shares."""
-
     _agent: TrackerAgent
     _store: Store
     _trash: Trash

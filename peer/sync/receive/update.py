@@ -45,8 +45,6 @@ _DISK_AWAY: Final = (errno.ENOENT, errno.ENOTDIR, errno.EIO, errno.ESTALE, errno
 
 @dataclass(eq=False)
 class Receiver:
-    """Executes `Update`, `Get` and `Discard`."""
-
     _store: Store
     _downloads: Downloads
     _copies: WorkingCopies

@@ -52,8 +52,6 @@ class DebouncedReason(Struct):
 
 @dataclass(eq=False)
 class Rollout:
-    """Recomputes the sync status of each group that has changed, and passes it to the `Reporter`."""
-
     _agent: TrackerAgent
     _copies: WorkingCopies
     _hooks: Hooks

@@ -42,8 +42,6 @@ log = logging.getLogger("trimaran.peer.sync")
 
 @dataclass(eq=False)
 class Deletions:
-    """Executes `DeleteShare` and `ApplyDeletion`."""
-
     _agent: TrackerAgent
     _store: Store
     _trash: Trash

@@ -39,8 +39,6 @@ log = logging.getLogger("trimaran.peer.sync")
 
 @dataclass(eq=False)
 class Renames:
-    """Executes `Move`, `RenameShare` and `SetAside`, and renames working copies for other components."""
-
     _agent: TrackerAgent
     _store: Store
     _trash: Trash
