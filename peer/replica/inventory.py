@@ -242,10 +242,7 @@ class Inventory:
     async def reconcile(
         self, share: StoredShare, assignment: t.AssignmentView, response: t.AssignmentsResponse
     ) -> LocalShareState:
-        """Update a stored share, its plain files and its offers to match the trackers' history.
-
-        Unlisted versions are either marked as orphaned or retired.
-        """
+        """Update a stored share, its plain files and its offers to match the trackers' history."""
         record, head = share.record, assignment.versions[-1]
         record_before = msgspec.json.encode(record)
         record.name, record.is_orphaned, record.removed_at = assignment.name, False, None
@@ -334,11 +331,7 @@ class Inventory:
                     await self._show(share, manifest)
 
     async def _show(self, share: StoredShare, manifest: Manifest) -> None:
-        """Make a share's plain files match a version.
-
-        This does nothing if the share is released, the version is incomplete, or the share's name is unsafe
-        or is taken by another share or by a file of the user.
-        """
+        """Make a share's plain files match a version, unless its name is unsafe or taken."""
         record = share.record
         if record.released_at is not None or not plain_files.is_safe_name(record.name):
             return
@@ -507,10 +500,7 @@ class Inventory:
         await self.on_disk(self.objects.delete, share)
 
     def _clocks(self) -> tuple[float, float]:
-        """Return the Unix time of this device and of the trackers. Either clock may be wrong.
-
-        If the trackers' time is unknown, this device's time is returned for both.
-        """
+        """Return the Unix time of this device, and that of the trackers if it is known. Either may be wrong."""
         return time.time(), self._agent.clock.tracker_time_seconds() or time.time()
 
 

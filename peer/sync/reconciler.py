@@ -202,10 +202,7 @@ class Reconciler:
             self._copies.mark_dirty(live)
 
     def retry_waiting(self, copies: Collection[LiveCopy] | None = None) -> int:
-        """Shorten the backoff of the steps that wait for a peer or a tracker. Return how many there are.
-
-        `copies` defaults to all working copies that are backing off.
-        """
+        """Shorten the backoff of the steps that wait for a peer or a tracker. Return how many there are."""
         count = 0
         for live in list(self._copies.backing_off) if copies is None else copies:
             for step_type, failure in list(live.failures.items()):
@@ -377,7 +374,6 @@ class Reconciler:
                 self._copies.on_vacated(copy.group, *before[:2])
 
     def _step_ended(self, live: LiveCopy) -> None:
-        """Mark a working copy as idle, and plan all working copies of its name again."""
         self._copies.running.discard(live)
         live.task = live.step = None
         for affected in (live, *self._copies.by_name(live.copy.group.name, live.copy.name)):

@@ -251,11 +251,7 @@ class Folders:
     async def _apply_new_options(
         self, live: LiveCopy, folder: FolderConfig, previous: FolderConfig | None
     ) -> None:
-        """Make a working copy start afresh under a folder's new options.
-
-        This cancels its step, clears its failures, unpins it, and retries its skipped paths. Nothing is done
-        while it runs a hook whose command is unchanged.
-        """
+        """Make a working copy start afresh under a folder's new options, unless it runs an unchanged hook."""
         if previous is not None and previous.command == folder.command and isinstance(live.step, RunHook):
             return
         async with self._copies.suspended(live):
@@ -332,10 +328,7 @@ class Folders:
         return await asyncio.to_thread(relocation.is_same_folder, self._store.index, members, folder, path)
 
     async def move(self, folder: FolderConfig, moved: FolderConfig) -> FolderConfig:
-        """Continue a synced folder as `moved`, which has another path, and return that as saved.
-
-        The directory is renamed, unless the user has already moved or copied it, or its link leads elsewhere now.
-        """
+        """Continue a synced folder as `moved`, which has another path, and return that as saved."""
         copies = self._copies
         async with self._lock, self._top_level.lock(folder.path), AsyncExitStack() as stack:
             if folder not in copies.all_folders():

@@ -117,8 +117,6 @@ class Gets:
             if live.download is not None:
                 live.download.set_limit(options.down_bytes_per_second)
                 self._tasks.start(self._copies.save_if_possible(live))
-        # Join the running download if it does everything that this command asks for. Otherwise replace its
-        # request.
         current_request = live.copy.request
         is_running = isinstance(live.step, Get) and live.step.version_id == version.version_id
         if not (isinstance(current_request, GetRequest) and is_running and _serves(current_request, request)):
@@ -308,11 +306,7 @@ class Gets:
         return None
 
     async def _give_up(self, live: LiveCopy, progress: Progress) -> None:
-        """Fail the waiting commands because no peer is sending.
-
-        If the download has a staging folder, its request is kept but not retried automatically. Otherwise the
-        request is dropped.
-        """
+        """Fail the waiting commands because no peer is sending. A download that has begun stays resumable."""
         copy, reason = live.copy, progress.message or NO_PEER_ONLINE
         step = live.step or (failure.step if (failure := live.failures.get(Get)) else None)
         async with self._copies.suspended(live):

@@ -184,10 +184,7 @@ class Shares:
         return replace(result, warnings=tuple(warnings), is_waiting=True, saved_at=saved_at)
 
     async def _publish(self, live: LiveCopy, request: ShareRequest, on_progress: OnProgress) -> ShareResult:
-        """Hand a request to the reconciler, and wait for its result.
-
-        If the step fails, the request that this one replaced, such as a queued one, is put back.
-        """
+        """Hand a request to the reconciler, and wait for its result. A failure puts back the earlier request."""
         earlier = live.copy.request
         await self._set_request(live, request)
         outcome = live.expect_outcome()

@@ -240,11 +240,7 @@ class Merger:
         }
 
     def _changes_to_revert(self, job: UpdateJob, tree: atomic.Tree, wanted: Tree) -> LocalChanges:
-        """Return what a mirror needs to revert local changes: the untracked paths and the hook's output.
-
-        If the version is unchanged, the result also tells how often each path has been trashed, so that the
-        plan can give up on a path that keeps changing.
-        """
+        """Return what a mirror needs to revert local changes: the untracked paths and the hook's output."""
         if job.policy is not Policy.MIRROR:
             return LocalChanges()
         copy = job.copy

@@ -182,10 +182,7 @@ class Receiver:
             return error.errno in _DISK_AWAY
 
     async def _bring_up_to_date(self, job: UpdateJob, download: Download) -> None:
-        """Fetch the manifest, and then plan, download and apply until the update has finished.
-
-        Another plan is needed if some files do not fit, or if local files change meanwhile.
-        """
+        """Fetch the manifest, and then plan, download and apply until the update has finished."""
         async with download.manifest_in_turn(job.copy.top) as manifest:
             await self._file_fetcher.reuse_unlisted(job, download, manifest)
             # Local changes follow a move only if a scan has found them, and their events may still be on the way.

@@ -322,11 +322,7 @@ class WorkingCopies:
         self.reindex(live)
 
     def reindex(self, live: LiveCopy) -> None:
-        """Update the lookups after the path, the name or the share of a working copy has changed.
-
-        This also marks it as dirty. A working copy that is no longer in `by_id` is only removed from the
-        lookups.
-        """
+        """Update the lookups for a changed or removed working copy. A changed one is also marked as dirty."""
         copy = live.copy
         if (previous := self._indexed.pop(copy.id, None)) is not None:
             del self._paths[bisect_left(self._paths, (previous[0], copy.id))]

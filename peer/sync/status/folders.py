@@ -201,7 +201,6 @@ class FolderReports:
         return folder is not None and folder.mode == "mirror"
 
     def _ignored(self, folder: FolderConfig) -> Iterator[Conflict]:
-        """Yield the paths that a folder skips on purpose."""
         for live in self._copies.in_folder(folder):
             for path, issue in (live.copy.issues | live.local.observation.ignored).items():
                 if folder.skips_on_purpose(issue):

@@ -4,15 +4,7 @@ A report describes the shares of one group as of one revision of the trackers' s
 later version as being fetched, so a report stays true when a version appears. That matters because every new
 report is a write to the trackers' Raft log.
 
-A report has a bounded size, however many shares the group has. The trackers take the status of a share from
-the first of these parts that covers it:
-
-- A note, which names one share and can give a reason.
-- A span, which gives one status to an inclusive range of share ids (`file_id`).
-- `others`, the default. If it is "unwanted", the trackers still count a share as "done" if this device has
-  announced that it holds the version.
-
-`Rollout` computes a `GroupSyncStatus` for each group, and `Reporter` decides when to send it.
+A report has a bounded size, however many shares the group has. `SyncReport` describes its parts.
 """
 
 from __future__ import annotations
@@ -63,7 +55,6 @@ class ShareStatus(NamedTuple):
 
     shared_at: str  # When the head was published. Newer shares have priority in a report.
     version: int
-    # "done", "fetching", "failed", or "unwanted" if this device does not sync the share.
     sync_status: SyncStatus
     reason: str = ""  # The reason for the status, or "". Other members of the group can read it.
     file_id: int = 0  # The share's id, which spans refer to.
@@ -94,11 +85,7 @@ class GroupSyncStatus(Struct, frozen=True):
     failure: str = ""  # Why no share can be synced, or "". If it is set, every share is reported as failed.
 
     def report(self) -> SyncReport:
-        """Encode the status as a report that is within the trackers' size limits.
-
-        Notes go to the newest shares that are fetching or failed, and then to the newest unwanted shares.
-        Spans and `others` cover the remaining shares.
-        """
+        """Encode the status as a report that is within the trackers' size limits."""
         if self.failure:
             return SyncReport(seen_revision=self.seen_revision, others="failed", reason=_line(self.failure))
         behind = [name for name, file in self.files.items() if file.sync_status in ("fetching", "failed")]

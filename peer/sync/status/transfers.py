@@ -42,10 +42,7 @@ class TransferReports:
     _reconciler: Reconciler
 
     def transfer_rows(self, reachability: str) -> list[Transfer]:
-        """Return a row for each working copy, queued share and download of a replica.
-
-        `reachability` is copied into every row. A working copy that a synced folder has only planned has no row.
-        """
+        """Return a row for each working copy, queued share and download of a replica."""
         rows = [
             _download_row(download, str(download.staging_path))
             for download in self._downloads.active

@@ -1,7 +1,4 @@
-"""Discovers the top-level entries of synced folders, in the group and on disk.
-
-A group folder has a metadata folder, whose absence means that its disk is unmounted.
-"""
+"""Discovers the top-level entries of synced folders, in the group and on disk."""
 
 from __future__ import annotations
 
