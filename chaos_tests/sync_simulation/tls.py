@@ -65,7 +65,7 @@ class Authority:
 
 
 def install() -> None:
-    """Give each peer one certificate for good, because a real one would expire by the real clock."""
+    """Give each peer one permanent certificate, because a real one would expire by the real clock."""
     by_peer_id: dict[str, Certificate] = {}
 
     def peer_certificate(identity: Identity) -> Certificate:
