@@ -215,7 +215,7 @@ UNSUPPORTED = ProblemType(
     "unsupported",
     501,
     "Not supported",
-    "This cluster does not support the request, because it runs an older version.",
+    "This cluster does not support the request: it runs an older version, or its relay is disabled.",
     "Upgrade the nodes, or see the detail.",
 )
 INTERNAL = ProblemType(
