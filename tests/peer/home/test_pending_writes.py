@@ -21,7 +21,8 @@ from cluster.api.types import Problem
 from cluster.client.client import TrackerClient
 from cluster.client.errors import ApiProblem, TrackerError, Unavailable, UnknownOutcome
 from cluster.client.idempotency import new_idempotency_key
-from cluster.http.dispatcher import Dispatcher
+from cluster.http import dispatcher
+from cluster.service.request import Request
 from peer.home.pending_writes import KEY_SECONDS_MAX, PendingWrites
 from peer.home.state_db import StateDatabase
 from state_machine import limits
@@ -29,6 +30,7 @@ from testkit.forked_cli import fork_or_spawn
 from testkit.peers.devices import Devices
 from testkit.tls import ca_file
 from testkit.trackers.in_memory import PASSWORD
+from testkit.waiting import until
 from trimaran.errors import Exit
 
 
@@ -83,19 +85,18 @@ async def test_a_repeated_command_gets_the_original_response(
     await before(devices)
     await ada.stop()
     home = tmp_path / ("yan" if argv == ("register", "yan") else "ada")  # A home belongs to one user.
-    is_applied, is_killed = asyncio.Event(), asyncio.Event()
-    handle = Dispatcher.handle
+    is_applied, is_abandoned = asyncio.Event(), asyncio.Event()
+    send = dispatcher._send_small
 
-    async def withhold_response(
-        dispatcher: Dispatcher, request: web.BaseRequest, owner: str
-    ) -> web.StreamResponse:
-        response = await handle(dispatcher, request, owner)
-        if "Idempotency-Key" in request.headers:
+    async def withhold_response(request: Request, body: bytes) -> web.StreamResponse:
+        if request.request_id and not is_abandoned.is_set():
             is_applied.set()
-            await is_killed.wait()
-        return response
+            # The daemon outlives the command, and closes this connection when it notices that the command is gone.
+            await until(lambda: request.http_request.transport is None)
+            is_abandoned.set()
+        return await send(request, body)
 
-    monkeypatch.setattr(Dispatcher, "handle", withhold_response)
+    monkeypatch.setattr(dispatcher, "_send_small", withhold_response)
     first = command(home, devices.trackers[0].url, *argv)
     try:
         async with asyncio.timeout(60):
@@ -103,7 +104,7 @@ async def test_a_repeated_command_gets_the_original_response(
     finally:
         first.send_signal(signal.SIGKILL)
         await asyncio.to_thread(first.wait)
-        is_killed.set()
+    await until(is_abandoned.is_set)
     again = command(home, devices.trackers[1].url, *argv)
     printed, errors = await asyncio.to_thread(again.communicate)
     assert again.returncode == Exit.DONE, errors
