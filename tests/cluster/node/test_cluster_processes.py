@@ -292,7 +292,7 @@ async def test_local_trackers_exit_with_their_parent_and_are_not_restarted(tmp_p
         assert parent.stderr is not None
         line = await asyncio.wait_for(parent.stdout.readline(), DEADLINE_SECONDS)
         document = orjson.loads(line)
-        assert document["ca"] is None
+        assert Path(document["ca"]).is_file()
         pids = [node["pid"] for node in document["nodes"]]
         urls = [node["http"] for node in document["nodes"]]
         os.kill(pids[1], signal.SIGKILL)
