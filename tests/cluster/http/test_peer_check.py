@@ -20,11 +20,6 @@ from testkit.trackers.in_memory import Trackers, running
 ME = peer_id("ada")
 
 
-@pytest.fixture(autouse=True)
-def quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(dial_back, "SECONDS", 0.3)
-
-
 @pytest.fixture
 async def trackers(tmp_path: Path) -> AsyncIterator[Trackers]:
     async with running(tmp_path) as started:
@@ -60,8 +55,11 @@ async def test_a_responding_peer_is_reached(trackers: Trackers, peer: str) -> No
     assert await checked(trackers, peer) == ("reached", "")
 
 
-async def test_all_failures_have_the_same_reason_and_duration(trackers: Trackers) -> None:
+async def test_all_failures_have_the_same_reason_and_duration(
+    trackers: Trackers, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Otherwise a member could scan the ports of this host."""
+    monkeypatch.setattr(dial_back, "SECONDS", 0.3)
     other_program = await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.1", 0)
     silent = await asyncio.start_server(lambda _, __: None, "127.0.0.1", 0)
     open_ports = [server.sockets[0].getsockname()[1] for server in (other_program, silent)]
