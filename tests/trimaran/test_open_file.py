@@ -38,7 +38,8 @@ class Peer(Files):
     def open(self) -> OpenFile:
         names = {"group": "crew", "name": "x", "manifest_id": "", "path": "", "modified_at": ""}
         return OpenFile(
-            self, Entry(**names, group_id=1, file_id=1, version=1, kind="file", size_bytes=len(DATA))
+            self.read_bytes,
+            Entry(**names, group_id=1, file_id=1, version=1, kind="file", size_bytes=len(DATA)),
         )
 
 
