@@ -165,6 +165,8 @@ def carry_along(
             continue  # The link might point out of the share.
         own = tree.get(destination)
         if not has_same_content(own, entry):
+            if own is not None and entry.is_folder:
+                continue  # A file has that name, and the update resolves this conflict first.
             if own is not None and not has_same_content(own, rows.get(path)):
                 # Both sides have changed it.
                 destination = _free_conflict_path(destination, conflict_label, tree, parent)

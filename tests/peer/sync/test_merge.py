@@ -15,7 +15,6 @@ from peer.storage.index import FOLDER, FileStatus, Row, Signature
 from peer.storage.plan import Selector, TargetEntry, target_entries
 from peer.sync.planning.moves import Moves
 from peer.sync.planning.next_version import (
-    Tree,
     apply_changes,
     carry_along,
     is_mass_deletion,
@@ -64,7 +63,9 @@ def flat(entries: Mapping[str, Row | TargetEntry | None]) -> dict[str, bytes]:
     return {path: entry.content for path, entry in entries.items() if entry is not None}
 
 
-def merged(base: Content, disk: Content, head: Content) -> tuple[Tree, dict[str, Row | None]]:
+def merged(
+    base: Content, disk: Content, head: Content
+) -> tuple[dict[str, TargetEntry], dict[str, Row | None]]:
     return apply_changes(tree_of(head), rows_of(base), changes_between(base, disk))
 
 
@@ -127,6 +128,15 @@ def test_a_move_overwrites_no_conflict_copy(moves: Moves, moved: str) -> None:
     carry_along(after, updates, rows, moves, ALL, parent, "me-2026-01-01")
     hashes = {file.file_hash for file in next_manifest(parent, before, after, ()).files}
     assert hashes == {file.file_hash for file in Shared({**head, "mine": b"mine"}).manifest.files}
+
+
+def test_a_move_onto_an_unseen_file_carries_nothing() -> None:
+    """The move stays unpublished until that file arrives, so anything that it added would be added again and again."""
+    base: Content = {"a/x": b"old"}
+    head: Content = {"a/x": b"new", "b": b"unseen"}
+    tree, updates = merged(base, {"b/x": b"old"}, head)
+    assert not carry_along(tree, updates, rows_of(base), {"top/a": "top/b"}, ALL, Shared(head).manifest, "me")
+    assert flat(tree) == flat(tree_of(head))
 
 
 def test_a_touched_file_updates_its_row_but_not_the_version() -> None:
