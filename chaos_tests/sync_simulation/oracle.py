@@ -59,10 +59,9 @@ class Oracle:
         self._own: dict[str, Entry | None] = {}  # The files with a single writer, as that user left them.
         self._reverted_paths: set[str] = set()
         self._restores: list[tuple[t.FileView, Tree]] = []
-        self._rivals_of_restores: set[int] = (
-            set()
-        )  # The files whose names a concurrent restore gave to directories.
-        self._unconfirmed: set[int] = set()
+        # The edits at paths that a restore has made directories, if they preceded it or were concurrent with it.
+        self._rivals_of_restores: set[int] = set()
+        self._unconfirmed: set[int] = set()  # The edits of the versions that `lost_unconfirmed` has recorded.
         self.withdrawn: set[int] = set()
 
     # --- Actions of users ---
@@ -124,10 +123,8 @@ class Oracle:
         self._rewritten.update(placed for placed in files if self._removed[placed])
         self._note_rivals_of_restore(tree, self._existed)
 
-    def _note_rivals_of_restore(self, tree: Tree, concurrent: Iterable[Placed]) -> None:
-        self._rivals_of_restores.update(
-            entry.edit for path, entry in concurrent if tree.get(path) == DIRECTORY
-        )
+    def _note_rivals_of_restore(self, tree: Tree, entries: Iterable[Placed]) -> None:
+        self._rivals_of_restores.update(entry.edit for path, entry in entries if tree.get(path) == DIRECTORY)
 
     def withdrew(self, tree: Tree, listed: list[Tree]) -> None:
         """Record the withdrawal of a version. `listed` has the trees of the remaining versions."""
@@ -187,10 +184,10 @@ class Oracle:
         """Check the state on which the devices have converged."""
         for edit, device in self._live.items():
             disk = disks[device]
-            held_back = {
+            unpublished = {
                 path: entry for path, entry in disk.items() if is_name_clash(device, disk, head, path)
             }
-            if edit not in edits_in(disk if edit in self._private else head) | edits_in(held_back):
+            if edit not in edits_in(disk if edit in self._private else head) | edits_in(unpublished):
                 self._fail("lost edit", f"#{edit} of {device.name}")
         for path, entry in head.items():
             if self._removers(path, entry):
