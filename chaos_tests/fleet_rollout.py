@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Final
 
 from testkit.cli_users import Person, first_json_output
+from testkit.files import paths_below
 from testkit.network_namespaces import Host, Unavailable, limited
 from testkit.processes import Process, wait_until
 from testkit.trackers.processes import Trackers
@@ -37,7 +38,7 @@ def sent_bytes(host: Host) -> int:
 
 
 def files_of(folder: Path) -> dict[Path, bytes]:
-    return {path.relative_to(folder): path.read_bytes() for path in folder.rglob("*") if path.is_file()}
+    return {path.relative_to(folder): path.read_bytes() for path in paths_below(folder) if path.is_file()}
 
 
 def write_version(model: Path, version: int) -> int:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import fnmatch
 import os
 import threading
 from collections.abc import Callable, Iterator, Mapping
@@ -51,6 +52,18 @@ def read(directory: Path) -> dict[str, bytes]:
         except (FileNotFoundError, NotADirectoryError, IsADirectoryError):
             assert not path.is_symlink(), f"{path} is a dangling link"
     return contents
+
+
+def paths_below(directory: Path, pattern: str = "*") -> list[Path]:
+    """Return the sorted paths of the entries below a directory whose names match a glob pattern.
+
+    Use this while a daemon runs: `Path.rglob` raises an error if a directory disappears before it is listed.
+    """
+    return sorted(
+        Path(parent, name)
+        for parent, directories, files in os.walk(directory)
+        for name in fnmatch.filter(directories + files, pattern)
+    )
 
 
 def names(directory: Path) -> set[str]:

@@ -9,6 +9,7 @@ from pathlib import Path
 from chaos_tests.checkers.verdict import Verdict, held, violated
 from chaos_tests.history import Fault, History, Load, Operation, Presence, Transfer, Uptime
 from chaos_tests.machine_load import LOAD_SAMPLE_SECONDS
+from testkit.files import paths_below
 
 DEADLINE_SLACK_SECONDS = 1.0
 READING_GAP_SECONDS = 3.0  # A longer pause between two reads counts as an outage.
@@ -153,7 +154,7 @@ def check_deadlines(operations: list[Operation], loads: Sequence[Load] = ()) -> 
 def check_logs(folder: Path) -> Verdict:
     """Check that no process printed a traceback."""
     name = "no tracebacks"
-    logs = sorted(folder.rglob("*.log"))
+    logs = paths_below(folder, "*.log")
     for log in logs:
         if log.name.startswith("journal-"):
             continue

@@ -27,6 +27,7 @@ from peer.bitfield import mask_indices
 from peer.paths import conflict_original_path
 from peer.storage.plan import Plan, Policy
 from peer.storage.staging import Staging
+from testkit.files import paths_below
 from testkit.peers.manifests import Content, Shared
 from testkit.peers.receiver import Killed, Receiver, before_each_call
 
@@ -181,7 +182,9 @@ class Run:
             if data is not None and (conflict_original_path(path) or path, data) not in self._allowed:
                 raise Violation(f"{path!r} has wrong bytes")
         # The conflict copy of a share that is a single file is next to the working copy.
-        conflict_copies = [path.read_bytes() for path in self._receiver.copy.folder.rglob("*.conflict-*")]
+        conflict_copies = [
+            path.read_bytes() for path in paths_below(self._receiver.copy.folder, "*.conflict-*")
+        ]
         for path, data in self._user_files.items():
             if found.get(path) != data and data not in (*conflict_copies, *self._receiver.trashed()):
                 raise Violation(f"the user's {path!r} was lost")

@@ -34,6 +34,7 @@ from chaos_tests import shutdown
 from chaos_tests.folders.team_device import GROUP, Device
 from chaos_tests.small_disks import SmallDisks
 from peer.paths import conflict_original_path
+from testkit.files import paths_below
 from testkit.trackers.processes import Trackers
 from trimaran.errors import TrimaranError
 
@@ -81,7 +82,7 @@ class Week:
                 device.peer.kill()
             await self._trackers.close()
             self._disks.unmount()
-        for log in self._folder.rglob("*.log"):
+        for log in paths_below(self._folder, "*.log"):
             if not log.name.startswith("journal-") and _has_traceback(log):
                 raise Violation(f"{log} has a traceback")
 

@@ -34,6 +34,7 @@ from chaos_tests import shutdown
 from chaos_tests.replication.deployment import GROUP, SECONDS_MAX, SHARER, Deployment, Device
 from chaos_tests.replication.faulty_replica import FAULTS
 from cluster.client.errors import TrackerError
+from testkit.files import paths_below
 from testkit.peers.processes import PROGRAM
 from trimaran.errors import IntegrityError
 
@@ -108,7 +109,7 @@ class Run:
                 await self._until_replicated()
             await self._fetch_all()
             watching.cancel()
-        for log in self._site.folder.rglob("*.log"):
+        for log in paths_below(self._site.folder, "*.log"):
             if not log.name.startswith("journal-") and "Traceback" in log.read_text(errors="replace"):
                 raise Violation(f"{log} has a traceback")
         print(

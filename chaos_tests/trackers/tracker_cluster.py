@@ -20,6 +20,7 @@ from chaos_tests.small_disks import SmallDisks
 from chaos_tests.trackers import status_recorder, wall_clock
 from chaos_tests.trackers.api_client import Api
 from chaos_tests.trackers.links import DirectedLink, NetworkLinks
+from testkit.files import paths_below
 from testkit.network.ports import free_ports
 from testkit.trackers.processes import Tracker, create_trackers
 from testkit.waiting import until
@@ -313,7 +314,7 @@ class TrackerCluster:
 
     def save_logs(self, out: Path) -> None:
         """Copy the logs of trackers, of peers, and of the commands in their homes."""
-        for log in self.folder.rglob("*.log"):
+        for log in paths_below(self.folder, "*.log"):
             if not log.name.startswith("journal-"):
                 shutil.copy(log, out / "-".join(log.relative_to(self.folder).parts))
 

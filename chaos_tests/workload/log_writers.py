@@ -15,6 +15,7 @@ from contextlib import asynccontextmanager
 from chaos_tests import shutdown
 from chaos_tests.trackers.tracker_cluster import TrackerCluster
 from cluster.client.idempotency import new_idempotency_key
+from testkit.files import paths_below
 
 WRITERS = 6
 PASSWORD = "only the log shall grow"
@@ -58,7 +59,9 @@ async def _write(cluster: TrackerCluster, nodes: Sequence[str], number: int) -> 
 
 def newest_snapshot(cluster: TrackerCluster, node_id: str) -> str:
     """Return the file name of a tracker's latest complete snapshot, or "". Names sort by log position."""
-    return max((path.name for path in cluster.nodes[node_id].folder.rglob("snapshot-*.snap")), default="")
+    return max(
+        (path.name for path in paths_below(cluster.nodes[node_id].folder, "snapshot-*.snap")), default=""
+    )
 
 
 async def until_newer_snapshots(

@@ -13,6 +13,7 @@ import pytest
 import trimaran
 from cluster.api.invite_links import parse_access_key
 from testkit.cli_users import Person
+from testkit.files import paths_below
 from testkit.network.ports import free_base_port
 from testkit.processes import wait_until
 from trimaran.errors import Exit, UsageError
@@ -104,7 +105,7 @@ def test_a_key_works_on_fresh_devices_until_it_is_revoked(ana: Person, tmp_path:
         assert program.status().groups == ["crew"]
         wait_until(lambda: synced.read_bytes() == b"the next version", 60, "the next version")
     assert not [
-        log for log in tmp_path.rglob("*.log") if key.split("/")[-2] in log.read_text(errors="replace")
+        log for log in paths_below(tmp_path, "*.log") if key.split("/")[-2] in log.read_text(errors="replace")
     ]
 
 
@@ -119,7 +120,9 @@ def test_a_server_survives_routine_maintenance_but_not_a_reported_theft(ana: Per
         server.answer("ls", "crew")
         server.answer("stop")
         secret = parse_access_key(key).secret.encode()
-        assert not [file for file in server.home.rglob("*") if file.is_file() and secret in file.read_bytes()]
+        assert not [
+            file for file in paths_below(server.home) if file.is_file() and secret in file.read_bytes()
+        ]
 
         ana.answer("device", "remove", "old-laptop")
         for _ in range(2):

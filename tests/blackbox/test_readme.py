@@ -15,6 +15,7 @@ import pytest
 from rig import PASSWORD, Process, run, wait_for
 
 from testkit.cli_users import Person
+from testkit.files import paths_below
 from testkit.network.ports import free_base_port
 from testkit.network_namespaces import hosts_or_loopback
 from trimaran.home import lock_holder
@@ -81,7 +82,7 @@ def test_the_core_example_downloads_from_two_peers_and_restarts_the_killed_leade
         return [node["id"] for node in nodes if not node["ready"]]
 
     def locked_folders() -> list[Path]:
-        return [lock.parent for lock in tmp_path.rglob("lock") if lock_holder(lock.parent)]
+        return [lock.parent for lock in paths_below(tmp_path, "lock") if lock_holder(lock.parent)]
 
     try:
         for line in lines:

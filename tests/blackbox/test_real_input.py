@@ -20,6 +20,8 @@ from pathlib import Path
 import pytest
 from rig import CLEAN, COMMAND, Person, staged_bytes, wait_for
 
+from testkit.files import paths_below
+
 MakePerson = Callable[[str], Person]
 FULL = bool(os.environ.get("TRIMARAN_FULL"))
 MIB = 1 << 20
@@ -51,7 +53,7 @@ def sums_of(folder: Path) -> dict[str, str]:
         path.relative_to(folder).as_posix(): (
             "folder" if path.is_dir() else f"{sum_of(path)} {path.stat().st_mode & 0o100}"
         )
-        for path in folder.rglob("*")
+        for path in paths_below(folder)
         if not path.is_symlink()
     }
 

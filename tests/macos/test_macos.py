@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from testkit.cli_users import ROOT, Person
+from testkit.files import paths_below
 from testkit.network.ports import free_base_port, free_ports
 
 MIB = 1 << 20
@@ -34,7 +35,7 @@ def people(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[list[Per
 def read_tree(folder: Path) -> dict[str, bytes | None]:
     return {
         str(path.relative_to(folder)): path.read_bytes() if path.is_file() else None
-        for path in folder.rglob("*")
+        for path in paths_below(folder)
     }
 
 

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from peer.storage import atomic
+from testkit.files import paths_below
 from testkit.peers.devices import Device, Devices
 from testkit.peers.manifests import Content, read_content, write_content
 from testkit.peers.web_ui import web_ui
@@ -19,7 +20,7 @@ TARGET = "../../../../.ssh"  # This is `docs/.ssh` only while the link is four f
 
 
 def escaping_links(folder: Path) -> list[Path]:
-    links = (path for path in folder.rglob("*") if path.is_symlink())
+    links = (path for path in paths_below(folder) if path.is_symlink())
     return [link for link in links if not link.resolve().is_relative_to(folder.resolve())]
 
 

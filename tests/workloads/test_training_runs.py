@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 from deployment import TIMEOUT_SECONDS, Deployment, read_text, wait_for_text, write_files
 
+from testkit.files import paths_below
 from testkit.processes import wait_until
 
 pytestmark = pytest.mark.long
@@ -42,7 +43,7 @@ def rewriting(path: Path) -> Iterator[None]:
 
 def contains_content(folder: Path, content: bytes) -> bool:
     """Return whether any file below a folder has this content, whatever its name."""
-    for path in folder.rglob("*"):
+    for path in paths_below(folder):
         with suppress(FileNotFoundError):  # The daemon renames files meanwhile.
             if path.is_file() and path.stat().st_size == len(content) and path.read_bytes() == content:
                 return True

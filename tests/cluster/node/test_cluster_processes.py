@@ -21,6 +21,7 @@ from cluster.node.config import load_config
 from cluster.node.init import init_join
 from cluster.node.process import EXIT_CONFLICT
 from cluster.service.authority import AuthorityError
+from testkit.files import paths_below
 from testkit.invites import new_tracker_invite
 from testkit.logins import log_in
 from testkit.network.ports import free_base_port, free_ports
@@ -156,7 +157,7 @@ async def test_a_fourth_node_joins_by_invite_and_is_removed(trackers: Trackers, 
     link = parse_invite_link(invite)
     assert link.node == ("n4", f"127.0.0.1:{raft_port}")
     secret = link.secret
-    for kept in trackers.folder.rglob("*"):
+    for kept in paths_below(trackers.folder):
         assert not kept.is_file() or secret.encode() not in kept.read_bytes(), "the nodes keep only a hash"
     flags = {"http": f"127.0.0.1:{port}"}
     with pytest.raises(AuthorityError, match="another cluster"):

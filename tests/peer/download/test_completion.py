@@ -15,7 +15,7 @@ from peer.storage import update
 from peer.storage.atomic import DirEntryRef, exchange, remove_tree, rename_new
 from peer.storage.index import Index
 from peer.storage.trash import TRASH
-from testkit.files import corrupt, names, read
+from testkit.files import corrupt, names, paths_below, read
 from testkit.peers.devices import Device, Devices, fails
 from trimaran.errors import Exit, TrimaranError
 from trimaran.reports import Progress, State
@@ -29,7 +29,7 @@ def whole_trash(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def trashed(folder: Path) -> list[bytes]:
     """Return the contents of the files in the trash of a folder."""
-    return sorted(path.read_bytes() for path in (folder / TRASH).rglob("*") if path.is_file())
+    return sorted(path.read_bytes() for path in paths_below(folder / TRASH) if path.is_file())
 
 
 @pytest.mark.parametrize("older", [False, True])

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from testkit.files import names
+from testkit.files import names, paths_below
 from testkit.peers.devices import Devices, fails, fast
 from trimaran.errors import Exit, TrimaranError
 from trimaran.reports import State
@@ -32,7 +32,7 @@ def same(one: Path, other: Path) -> bool:
     def files(root: Path) -> dict[str, bytes | None]:
         return {
             str(path.relative_to(root)): path.read_bytes() if path.is_file() else None
-            for path in root.rglob("*")
+            for path in paths_below(root)
         }
 
     return files(one) == files(other)

@@ -17,7 +17,7 @@ from aiohttp import web
 from peer.sharing.listener import DESCRIPTORS
 from peer.storage.store import Store
 from peer.sync.scan.comparison import Comparison
-from testkit.files import random_file, write
+from testkit.files import paths_below, random_file, write
 from testkit.peers.devices import Devices, fails, fast
 from testkit.waiting import eventually, until
 from trimaran.client import Client
@@ -74,9 +74,9 @@ async def test_a_folder_is_downloaded_with_all_its_files_and_modes(devices: Devi
     assert (listed.name, listed.kind, listed.size_bytes) == ("boat", "folder", 370_010)
     await ben.get("boats/boat", tmp_path / "there")
     there = tmp_path / "there/boat"
-    found = sorted(str(path.relative_to(there)) for path in there.rglob("*"))
-    assert found == sorted(str(path.relative_to(root)) for path in root.rglob("*"))
-    for path in root.rglob("*"):
+    found = sorted(str(path.relative_to(there)) for path in paths_below(there))
+    assert found == sorted(str(path.relative_to(root)) for path in paths_below(root))
+    for path in paths_below(root):
         other = there / path.relative_to(root)
         assert other.is_dir() == path.is_dir()
         if path.is_file():
@@ -103,7 +103,7 @@ async def test_thousands_of_small_files_are_downloaded(devices: Devices, tmp_pat
     ada, ben = await devices.add("ada"), await devices.add("ben")
     await ada.share(root, "boats")
     await ben.get("boats/many", tmp_path / "there")
-    for path in root.rglob("*.bin"):
+    for path in paths_below(root, "*.bin"):
         assert (tmp_path / "there/many" / path.relative_to(root)).read_bytes() == path.read_bytes()
 
 

@@ -16,7 +16,7 @@ from peer.chunks import blake3_digest
 from peer.manifest import FileEntry, LinkEntry
 from peer.swarm.client import Endpoint, FetchError, PeerClient, Request
 from peer.swarm.messages import FrameError, decode
-from testkit.files import corrupt
+from testkit.files import corrupt, paths_below
 from testkit.logins import peer_key
 from testkit.peers.devices import Device, Devices, fails
 from testkit.peers.fake_seeder import fake_seeder
@@ -132,7 +132,7 @@ async def test_a_manifest_with_a_dangerous_path_is_rejected(
     """Its author can publish and serve it. Only the downloader can reject it."""
     ben = await devices.add("ben")
     forged = forge([[FileEntry(path, 1, blake3_digest(b"x")), *([link] if link else [])]])
-    before = sorted(tmp_path.rglob("*"), key=str)
+    before = paths_below(tmp_path)
     async with fake_seeder(devices, "ada") as seeder:
         await seeder.publish("bad", Shared({"a": b"x"}).manifest, sent=forged)
         assert (
@@ -140,7 +140,7 @@ async def test_a_manifest_with_a_dangerous_path_is_rejected(
         ).exit_code is Exit.INTEGRITY
     assert not (tmp_path / "there").exists()
     outside = [path for path in before if "ben" not in path.parts]
-    assert [path for path in sorted(tmp_path.rglob("*"), key=str) if "ben" not in path.parts] == outside
+    assert [path for path in paths_below(tmp_path) if "ben" not in path.parts] == outside
 
 
 async def test_a_manifest_that_contradicts_the_entry_of_the_group_is_rejected(

@@ -19,7 +19,7 @@ from peer.storage import update
 from peer.storage.atomic import DirEntryRef, rename_new
 from peer.storage.index import Index
 from peer.strategy import file_order
-from testkit.files import arrives, write
+from testkit.files import arrives, paths_below, write
 from testkit.peers.devices import Device, Devices, fails, fast
 from testkit.trackers.in_memory import reachable, unreachable
 from testkit.waiting import until
@@ -301,7 +301,7 @@ async def test_the_publisher_does_not_copy_a_renamed_file(team: Team) -> None:
     await arrives(team.bens / "2026/a", photo)
     await team.exchange_small_changes()  # Snapshots are also taken in the background, after a publish.
     await team.ana.stop()
-    assert len(photo) not in [path.lstat().st_size for path in team.ana.settings.home.rglob("*")]
+    assert len(photo) not in [path.lstat().st_size for path in paths_below(team.ana.settings.home)]
 
 
 async def test_a_file_stays_until_it_can_move_into_a_read_only_directory(

@@ -14,7 +14,7 @@ from peer.patterns import SECRETS, Patterns
 from peer.sync.receive.fetch import FileFetcher
 from peer.sync.receive.merge import Merger
 from testkit.case_insensitive import ignore_case
-from testkit.files import arrives, names, read, write
+from testkit.files import arrives, names, paths_below, read, write
 from testkit.peers.devices import Device, Devices, fast
 from testkit.peers.fake_seeder import fake_seeder
 from testkit.waiting import eventually, until
@@ -106,7 +106,7 @@ async def test_a_directory_is_set_aside_if_its_entries_are_private_under_any_nam
 
 
 def links_in(directory: Path) -> set[str]:
-    return {str(path.relative_to(directory)) for path in directory.rglob("*") if path.is_symlink()}
+    return {str(path.relative_to(directory)) for path in paths_below(directory) if path.is_symlink()}
 
 
 def link_entries(targets: Mapping[str, str]) -> list[LinkEntry]:

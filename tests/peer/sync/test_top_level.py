@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from peer.sync.receive import moved_files
-from testkit.files import arrives, write
+from testkit.files import arrives, paths_below, write
 from testkit.peers.devices import Device, Devices, fails
 from testkit.waiting import eventually, until
 from trimaran.reports import SyncState
@@ -52,7 +52,7 @@ def shell(folder: Path, command: str) -> None:
 def visible(folder: Path) -> dict[str, str] | None:
     """Return the files that are not hidden, or None if one moved while they were read. Conflict labels are shortened."""
     try:
-        paths = (str(path.relative_to(folder)) for path in folder.rglob("*") if path.is_file())
+        paths = (str(path.relative_to(folder)) for path in paths_below(folder) if path.is_file())
         return {without_label(path): (folder / path).read_text() for path in paths if "/." not in f"/{path}"}
     except FileNotFoundError:
         return None

@@ -14,6 +14,7 @@ import pytest
 
 from peer.paths import staging_name
 from testkit.cli_users import Person
+from testkit.files import paths_below
 from testkit.forked_cli import fork_or_spawn
 from testkit.peers.devices import Devices
 from testkit.torrents import Aria2, missing
@@ -44,7 +45,9 @@ def seeder(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Aria2]:
 
 
 def contents(folder: Path) -> dict[str, bytes]:
-    return {str(path.relative_to(folder)): path.read_bytes() for path in folder.rglob("*") if path.is_file()}
+    return {
+        str(path.relative_to(folder)): path.read_bytes() for path in paths_below(folder) if path.is_file()
+    }
 
 
 @needs_libtorrent

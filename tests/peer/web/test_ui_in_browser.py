@@ -20,7 +20,7 @@ from peer.sharing.publish import publish_manifest
 from peer.storage.trash import TRASH
 from peer.web import browsing
 from testkit.browser import WANTS_SCREENSHOTS, Browser, assert_accessible, take_screenshot
-from testkit.files import read
+from testkit.files import paths_below, read
 from testkit.peers.devices import Device, Devices, fails
 from testkit.trackers.in_memory import stop_node
 from testkit.waiting import eventually, until
@@ -87,7 +87,7 @@ def make_file(folder: Path, name: str, size_bytes: int) -> Path:
 
 
 def files_in(folder: Path) -> set[str]:
-    return {str(file.relative_to(folder)) for file in folder.rglob("*") if file.is_file()}
+    return {str(file.relative_to(folder)) for file in paths_below(folder) if file.is_file()}
 
 
 def button(within: Any, name: str) -> Any:

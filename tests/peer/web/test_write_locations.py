@@ -10,6 +10,7 @@ from typing import Any
 import aiohttp
 import pytest
 
+from testkit.files import paths_below
 from testkit.peers.devices import Device, Devices
 from testkit.peers.web_ui import WebUiClient
 
@@ -48,7 +49,7 @@ async def test_unsafe_directories_cannot_be_chosen(
     (home_folder / "Campaign/keys").symlink_to("../.ssh")
     (home_folder / ".config").symlink_to("dotfiles/config")
     monkeypatch.setenv("PATH", f"{tmp_path}/tools/scripts:{os.environ['PATH']}")
-    before = set(home_folder.rglob("*"))
+    before = set(paths_below(home_folder))
     group = {"shared" if action == "sync.add" else "group": "boats"}
     for path in (
         "~/.ssh",
@@ -68,7 +69,7 @@ async def test_unsafe_directories_cannot_be_chosen(
         "/proc/trimaran-test",
     ):
         assert await error_code(web_ui, action, **group, **{parameter: path}) == REJECTED, path
-    assert set(home_folder.rglob("*")) == before
+    assert set(paths_below(home_folder)) == before
     for path in ("~/a\0b", "~no-such-user/x", 7):
         assert await error_code(web_ui, action, **group, **{parameter: path}) in (REJECTED, "usage")
     assert await error_code(web_ui, action, **group, **{parameter: "~/Projects/Campaign"}) is None
