@@ -388,8 +388,12 @@ def test_a_withdrawal_between_a_crash_and_the_recovery_is_not_undone(ben: Receiv
     assert ben.store.read_range(CREW, kept, 0, 4) == b"kept"
 
 
-def test_a_new_file_that_is_deleted_after_a_crash_stays_deleted(tmp_path: Path) -> None:
-    new = {"notes": b"old", "draft": b"new"}
+@pytest.mark.parametrize(
+    "new",
+    [{"notes": b"old", "draft": b"new"}, {"notes/todo": b"later", "draft": b"old"}],
+    ids=["new", "copy of a trashed file"],
+)
+def test_a_new_file_that_is_deleted_after_a_crash_stays_deleted(tmp_path: Path, new: Content) -> None:
     for number, ben in receivers(tmp_path, {"notes": b"old"}, {}):
         is_killed = is_killed_in_update(ben, new, Policy.MERGE, number)
         had_arrived = "draft" in ben.content()
