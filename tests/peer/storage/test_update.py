@@ -502,6 +502,16 @@ def test_new_files_get_the_manifest_mtime_and_respect_the_umask(ben: Receiver) -
     assert [status.st_mtime_ns for status in found[1:]] == [10**18, 10**18]
 
 
+def test_a_file_that_is_edited_before_its_interrupted_move_does_not_delete_the_target(tmp_path: Path) -> None:
+    for number, ben in receivers(tmp_path, {"draft": b"text"}, {}):
+        is_killed = is_killed_in_update(ben, {"final": b"text"}, Policy.MERGE, number)
+        (ben.target / "draft").write_bytes(b"my edit")
+        ben.get({"final": b"text"})
+        assert ben.content() == {"draft": b"my edit", "final": b"text"}, number
+        if not is_killed:
+            break
+
+
 def test_moves_survive_a_crash_without_a_download(tmp_path: Path, renames: str) -> None:
     before: Content = {"file": b"one", "folder/inner": b"two"}
     after: Content = {"file/inner": b"one", "folder": b"two"}
