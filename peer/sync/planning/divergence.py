@@ -43,6 +43,10 @@ class Side(NamedTuple):
         """Whether this side includes the stamp of an entry of `other`. Stamp 0 stands for the first version."""
         return (stamp or other.lineage.ranges[0][0]) in self.lineage
 
+    def has_reverted_since(self, other: Side) -> bool:
+        """Whether this side has a revert that `other` does not include."""
+        return bool(self.lineage.revert_stamp) and self.lineage.revert_stamp not in other.lineage
+
     def as_folder(self, share_name: str) -> Side:
         """Return this version as a folder. If the share is a single file, the folder has a conflict copy of it."""
         if self.manifest.kind == "folder":
@@ -63,7 +67,7 @@ def surviving_entries(path: str, ours: Side, theirs: Side) -> list[tuple[Entry, 
             continue
         if not other.has_seen(entry.stamp, side):
             new.append((entry, side))
-        elif side.lineage.revert_stamp and side.lineage.revert_stamp not in other.lineage:
+        elif side.has_reverted_since(other):
             restored.append((entry, side))
         else:
             replaced.append((entry, side))
@@ -110,13 +114,20 @@ def _relocated(entry: Entry, path: str, stamp: int) -> Entry:
 
 
 def _drop_superseded(survivors: Survivors, side: Side, other: Side) -> None:
-    """Drop the files that a merge has relocated on `side`, and that `other` has replaced or deleted at their old paths."""
+    """Drop the files of `side` that a user has replaced or deleted in `other`, because their content may be gone.
+
+    Such a file survives at its path if a merge has relocated it, or if two merges have picked different winners.
+    """
     surviving_hashes = {file.file_hash for file in map(other.manifest.find, survivors) if file}
     for path, entries in survivors.items():
         file = side.manifest.find(path)
-        if file is None or file.source_stamp is None or file.file_hash in surviving_hashes:
+        if file is None or file.file_hash in surviving_hashes:
             continue
-        if other.has_seen(file.source_stamp, side) and not other.has_seen(file.stamp, side):
+        is_restored = side.has_reverted_since(other) and other.has_seen(file.stamp, side)
+        if (
+            other.has_seen(file.stamp if file.source_stamp is None else file.source_stamp, side)
+            and not is_restored
+        ):
             entries[:] = [survivor for survivor in entries if survivor[1] is other]
 
 

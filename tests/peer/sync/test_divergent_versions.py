@@ -99,3 +99,14 @@ def test_two_devices_that_merge_the_same_conflict_leave_one_conflict_copy() -> N
     relabeled = two._replace(label="ben-2026-01-02")
     second = Side(merge_folders(one, relabeled, 4), Lineage(((0, 2), (4, 4))), root.label)
     assert merge_folders(first, second, 5).id == merge_folders(second, first, 5).id == first.manifest.id
+
+
+def test_merges_with_different_winners_do_not_bring_back_replaced_content() -> None:
+    root = version({"plan": "0"})
+    draft, rival = version({"plan": "draft"}, root, 1), version({"plan": "rival"}, root, 2)
+    first = Side(merge_folders(draft, rival, 3), Lineage(((0, 3),)), root.label)
+    final = version({"plan": "final"}, draft, 4)
+    second = Side(merge_folders(final, rival, 5), Lineage(((0, 2), (4, 5))), "ben-2026-01-02")
+    for merged in (merge_folders(first, second, 6), merge_folders(second, first, 6)):
+        assert {file.file_hash for file in merged.files} == {blake3_digest(b"rival"), blake3_digest(b"final")}
+        assert merged.find("plan") == second.manifest.find("plan")
