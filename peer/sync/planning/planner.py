@@ -201,8 +201,11 @@ def _due_merge(situation: Situation, head: t.FileView, ours: t.FileView) -> Merg
     for theirs in _held_versions(situation, head):
         if not ours.includes(theirs):
             return Merge(head.version_id, position_of(ours), position_of(theirs))
-    if any(version.includes(ours) for version in reversed(situation.history or [head])):
-        return None
+    # A version that the trackers have lost has no swarm, so it cannot wait for a successor that is unavailable.
+    absent = situation.unavailable if ours.era != situation.view.era else ()
+    for version in reversed(situation.history or [head]):
+        if version.includes(ours) and position_of(version) not in absent:
+            return None
     return Merge(head.version_id, position_of(ours), position_of(ours))
 
 
