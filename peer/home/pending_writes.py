@@ -41,13 +41,12 @@ class PendingWrites:
     def __init__(self, database: StateDatabase) -> None:
         self._database = database
 
-    async def run_once(self, intent: str, write: Callable[[str], Awaitable[A]], *, body: bytes = b"") -> A:
+    async def run_once(self, intent: str, write: Callable[[str], Awaitable[A]]) -> A:
         """Call `write` with an idempotency key, and return its result. Raises what `write` raises.
 
-        `intent` and `body` identify the write. `intent` must name the user. Both are saved on the disk, so they must
-        not contain secrets.
+        `intent` identifies the write, and must name the user. It is saved on the disk, so it must not contain secrets.
         """
-        saved_key = await asyncio.to_thread(self._saved_key, intent, body)
+        saved_key = await asyncio.to_thread(self._saved_key, intent)
         if saved_key is not None:
             try:
                 return await self._write(intent, saved_key, write)
@@ -56,16 +55,13 @@ class PendingWrites:
                     raise
         key = new_idempotency_key()
         try:
-            await asyncio.to_thread(self._database.put_pending, intent, key, body)
+            await asyncio.to_thread(self._database.put_pending, intent, key)
         except (sqlite3.Error, OSError) as error:  # A full disk must not prevent the write.
             log.warning("cannot save the idempotency key of %s: %s", intent, error)
         return await self._write(intent, key, write)
 
-    def _saved_key(self, intent: str, body: bytes) -> str | None:
-        if (pending := self._database.pending(intent)) is None:
-            return None
-        key, saved_body = pending
-        if saved_body != body:
+    def _saved_key(self, intent: str) -> str | None:
+        if (key := self._database.pending(intent)) is None:
             return None
         # A UUIDv7 starts with a 48-bit Unix time in milliseconds (RFC 9562).
         created_ms = uuid.UUID(key).int >> 80

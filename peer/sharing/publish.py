@@ -4,11 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
-import msgspec
-
 from cluster.api import types as t
 from peer.errors import translated_errors
-from peer.home.pending_writes import PendingWrites
 from peer.home.records import GroupKey
 from peer.manifest import Manifest
 from peer.sharing.offers import Offers
@@ -34,6 +31,7 @@ async def publish_manifest(
     lineage: Lineage | None = None,
     withdrawn_revision: int | None = None,
     redundant_stamps: tuple[int, ...] = (),
+    idempotency_key: str | None = None,
 ) -> t.FileView:
     """Save a manifest, publish it as the successor of the version `parent_id`, and return the new version.
 
@@ -70,10 +68,6 @@ async def publish_manifest(
         machine=agent.announcer.machine,
     )
     with translated_errors():
-        response = await PendingWrites(store.database).run_once(
-            f"{agent.records_owner}/publish/{group.name}/{name}",
-            lambda key: agent.client.publish_file(command, key=key),
-            body=msgspec.msgpack.encode(command),
-        )
+        response = await agent.client.publish_file(command, key=idempotency_key)
     agent.views.apply(group, response.file)
     return response.file

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from cluster.api import types as t
 from cluster.api.tasks import finish_even_if_cancelled
 from cluster.client.errors import TrackerError
+from cluster.client.idempotency import new_idempotency_key
 from peer.errors import is_transient
 from peer.home.records import PendingPublish, Selection
 from peer.manifest import Manifest
@@ -60,7 +61,7 @@ class VersionSender:
         if pending.is_automatic and len(history) > limits.AUTOMATIC_VERSIONS_RETAINED:
             redundant = await asyncio.to_thread(self._retention.redundant_stamps, history)
             pending = replace(pending, redundant_stamps=redundant)
-        copy.pending = pending
+        copy.pending = pending = replace(pending, idempotency_key=new_idempotency_key())
         try:
             await self._copies.save(live)
         except OSError:
@@ -217,6 +218,7 @@ class VersionSender:
             lineage=pending.lineage,
             withdrawn_revision=pending.withdrawn_revision,
             redundant_stamps=pending.redundant_stamps,
+            idempotency_key=pending.idempotency_key,
         )
 
     async def _has_head_moved(self, live: LiveCopy, pending: PendingPublish) -> bool:

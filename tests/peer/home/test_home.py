@@ -36,11 +36,11 @@ def test_the_database_keeps_its_content(tmp_path: Path) -> None:
     database.put_copy(copy)
     database.put_copy(other)
     database.put_folder("u", folder)
-    database.put_pending("publish/g/n", "key", b"body")
+    database.put_pending("ana/logout", "key")
     database.close()
     database = StateDatabase(tmp_path / "state.db")
     assert repr((database.copies(), database.folders("u"))) == repr(([copy, other], [folder]))
-    assert database.pending("publish/g/n") == ("key", b"body")
+    assert database.pending("ana/logout") == "key"
     database.delete_pending("publish/g/n")
     assert database.pending("publish/g/n") is None
     database.delete_copy(other)
@@ -58,7 +58,7 @@ def test_a_full_disk_is_reported_and_writes_succeed_when_there_is_space_again(tm
     full(database, True)
     for write in (
         lambda: database.put_setting("known", bytes(100_000)),
-        lambda: database.put_pending("publish/g/n", "key", bytes(100_000)),
+        lambda: database.put_pending("ana/logout", "key" * 30_000),
     ):
         with pytest.raises(OSError, match="No space left") as rejected:
             write()

@@ -142,26 +142,24 @@ async def test_a_key_is_used_until_the_outcome_is_known(tmp_path: Path) -> None:
             await writes.run_once("join/ana/crew", write)
     assert seen[0] == seen[1]
     with pytest.raises(UnknownOutcome):
-        await writes.run_once("join/ana/crew", unknown, body=b"other")
-    assert seen[2] != seen[1], "another body is another request"
+        await writes.run_once("join/ana/boats", unknown)
+    assert seen[2] != seen[1], "another intent is another request"
     database.close()
 
     database = StateDatabase(tmp_path / "state.db")
     writes = PendingWrites(database)
     with pytest.raises(ApiProblem):
-        await writes.run_once("join/ana/crew", rejected, body=b"other")
+        await writes.run_once("join/ana/boats", rejected)
     assert seen[3] == seen[2], "it survives a restart"
-    assert await writes.run_once("join/ana/crew", done, body=b"other") not in seen[:4], (
-        "a rejection is an end"
-    )
-    assert await writes.run_once("join/ana/crew", done, body=b"other") != seen[4], "and so is an answer"
+    assert await writes.run_once("join/ana/boats", done) not in seen[:4], "a rejection is an end"
+    assert await writes.run_once("join/ana/boats", done) != seen[4], "and so is an answer"
     database.close()
 
 
 @pytest.mark.parametrize("code", ["request-too-old", "request-mismatch"])
 async def test_a_saved_key_that_the_trackers_reject_is_replaced(tmp_path: Path, code: str) -> None:
     database = StateDatabase(tmp_path / "state.db")
-    database.put_pending("join/ana/crew", kept := new_idempotency_key(), b"")
+    database.put_pending("join/ana/crew", kept := new_idempotency_key())
     seen: list[str] = []
 
     async def write(key: str) -> str:
@@ -191,7 +189,7 @@ async def test_a_write_whose_key_the_trackers_have_forgotten_is_sent_with_a_new_
 ) -> None:
     monkeypatch.setattr(limits, "CACHED_REQUESTS_MAX", 2)
     database = StateDatabase(tmp_path / "state.db")
-    database.put_pending("ada/create/hulls", new_idempotency_key(), b"")
+    database.put_pending("ada/create/hulls", new_idempotency_key())
     login = await devices.trackers.user("ada")
     urls = [node.url for node in devices.trackers.nodes]
     async with TrackerClient(urls, ca=ca_file(), login=login, write_deadline_seconds=5) as client:
@@ -219,9 +217,7 @@ async def test_an_old_key_is_not_used_again(tmp_path: Path) -> None:
     """A user who joined, was removed and asks to join again must not get the response to the first request."""
     database = StateDatabase(tmp_path / "state.db")
     long_ago = time.time_ns() // 1_000_000 - round(KEY_SECONDS_MAX * 1000) - 1000
-    database.put_pending(
-        "join/ana/crew", kept := new_idempotency_key(wall_milliseconds=lambda: long_ago), b""
-    )
+    database.put_pending("join/ana/crew", kept := new_idempotency_key(wall_milliseconds=lambda: long_ago))
 
     async def write(key: str) -> str:
         return key

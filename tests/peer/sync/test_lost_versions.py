@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import errno
 import shutil
 import socket
@@ -12,6 +13,7 @@ from unittest.mock import Mock
 import pytest
 
 from cluster.client.client import TrackerClient
+from peer.sync.publish.sender import VersionSender
 from state_machine import limits
 from testkit.files import arrives, read, write
 from testkit.peers.devices import Device, Devices, fails, fast
@@ -173,6 +175,30 @@ async def test_a_withdrawn_version_is_not_merged(devices: Devices, ana: Device) 
     await server.start()
     await until_current(ana, ben, server)
     assert read(directory_of(ana)) == {"plan": b"monday", "budget": b"2000"}
+
+
+async def test_a_version_that_is_withdrawn_before_its_author_has_recorded_it_stays_withdrawn(
+    devices: Devices, ana: Device, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ben = await start_syncing(devices, "ben")
+    await devices.promote("ben")
+    await ben.stop()
+    has_response = asyncio.Event()
+
+    async def hang(*_arguments: Any, **_options: Any) -> None:
+        has_response.set()
+        await asyncio.Event().wait()
+
+    with monkeypatch.context() as patch:
+        patch.setattr(VersionSender, "record_version", hang)
+        write(directory_of(ana), leak="a mistake")
+        await until(has_response.is_set)
+        await ana.stop()
+    await skip_head(ben)
+    await ben.rm(f"{SHARE}@2")
+    await ana.start()
+    await until_current(ana, ben)
+    assert read(directory_of(ben)) == {"plan": b"monday", "budget": b"2000"}
 
 
 async def test_a_publish_does_not_revive_a_base_that_is_withdrawn_meanwhile(
@@ -406,6 +432,19 @@ async def test_a_device_that_was_behind_does_not_republish_older_work(devices: D
     await until_current(ana, ben)
     assert read(directory_of(ben)) == {"plan": b"wednesday", "budget": b"100"}
     await eventually(lambda: ben.log(SHARE), lambda versions: versions[-1].seeders == 2)
+
+
+async def test_lost_work_spreads_although_the_device_that_republished_it_is_away(
+    devices: Devices, ana: Device
+) -> None:
+    ben, cat = await start_syncing(devices, "ben"), await start_syncing(devices, "cat")
+    await lose_two_versions(devices, ana, ben, cat)
+    await ana.start()
+    await eventually(lambda: ana.log(SHARE), lambda versions: len(versions) == 2)
+    await ana.stop()
+    await ben.start()
+    await cat.start()
+    await arrives(directory_of(ben) / "plan", "wednesday")
 
 
 @pytest.mark.parametrize("how", ["pruned", "withdrawn"])
