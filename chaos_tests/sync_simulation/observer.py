@@ -72,6 +72,10 @@ class Observer:
     def published(self, version: t.FileView) -> None:
         """Check a new version, before it is added to the tracker's history."""
         tree, label = self._contents.in_version(version), f"@{version.version}"
+        if not self._tracker.history and not any(map(version.includes, self._versions.values())):
+            for lost in self._versions.values():
+                self._trace.event(version.shared_by, "starts a lost share anew", f"without @{lost.version}")
+                self._oracle.repeated({}, self._contents.in_version(lost))
         self._versions[version.version] = version
         kind = "publishes" if version.is_automatic else "publishes by hand"
         self._trace.event(
@@ -282,9 +286,10 @@ class Observer:
 
 
 def _is_edited(device: Device, path: str) -> bool:
-    """Whether the device's user has changed a path, or the path of which it is a conflict copy."""
-    names = {path, conflict_original_path(path) or path}
-    return any(overlap(name, edited) for name in names for edited in device.edited_paths)
+    """Whether the device's user has changed a path, or a path of which it may be a conflict copy."""
+    if (original := conflict_original_path(path)) is None:
+        return any(overlap(path, edited) for edited in device.edited_paths)
+    return any(overlap(original, conflict_original_path(edited) or edited) for edited in device.edited_paths)
 
 
 def _synced_differences(devices: list[Device], one: Tree, other: Tree) -> list[str]:

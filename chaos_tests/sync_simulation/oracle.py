@@ -101,16 +101,16 @@ class Oracle:
 
     def reverted(self, before: Tree, after: Tree) -> None:
         """Record that a user has deliberately replaced one version's tree with another."""
-        self._record_repetition(before, after)
+        self.repeated(before, after)
         for _, entry in before.items() - after.items():
             self._live.pop(entry.edit, None)
 
     def lost_unconfirmed(self, before: Tree, after: Tree) -> None:
         """Record that a version was lost before its author knew of it, so that the author publishes its changes again."""
-        self._record_repetition(before, after)
+        self.repeated(before, after)
         self._unconfirmed |= edits_in(after) - edits_in(before)
 
-    def _record_repetition(self, before: Tree, after: Tree) -> None:
+    def repeated(self, before: Tree, after: Tree) -> None:
         """Record a change as concurrent with everything that has followed its first occurrence."""
         self._record_writes(set(), before, after)
         self._reverted_paths.update(differing_paths(before, after))
