@@ -69,6 +69,12 @@ class UpdateJob:
         self.changed_before = set(self.live.local.disk.changes) if self.policy is Policy.MIRROR else set()
         base = copy.base
         self.was_whole = base is not None and base.manifest_id == self.version.manifest_id and copy.is_whole
+        # A version records the withdrawals until it is replaced, so its parent shows which ones preceded it.
+        history = self.live.view.history(copy.share_id) or ()
+        parent = next(
+            (other for other in history if other.version_id == self.version.parent_id), self.version
+        )
+        self._withdrawn_revision = parent.withdrawn_revision
         self.outdated_plans = 0
         self.followed: list[str] = []  # The new paths of the local changes that have followed a move.
         self.out_of_space: dict[str, PathIssue] = {}  # The files that exceed the free space or the quota.
@@ -89,7 +95,7 @@ class UpdateJob:
         if copy.outstanding is None or covering_path(path, copy.outstanding):
             return False
         precedes_withdrawal = (
-            version.parent_id == base.version_id or version.withdrawn_revision < base.version_id
+            version.parent_id == base.version_id or self._withdrawn_revision < base.version_id
         )
         author = version.shared_by if precedes_withdrawal else version.sole_author
         return base.shared_by == author or (self.is_two_way and precedes_withdrawal)
