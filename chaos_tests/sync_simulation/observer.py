@@ -194,8 +194,10 @@ class Observer:
         if not (problem := await self._wait(obstacle)):
             return
         if any(self._has_nothing_to_build_on(device, pair) for device in pair):
-            # Publishing now would bring the withdrawn content back, so this is the one exception to liveness.
+            # Publishing now would bring the withdrawn content back, so the device has to wait.
             self._trace.event("", "waits after a withdrawal", problem)
+        elif not self._tracker.history and not any(device.base() for device in pair):
+            self._trace.event("", "waits for a lost share", problem)
         else:
             self._trace.fail("no liveness", problem)
 
@@ -242,7 +244,10 @@ class Observer:
             for path, entry in tree.items()
             if entry.edit in absent and self._oracle.may_be_gone(entry.edit)
         ]
-        for device, disk in disks.items():
+        # A one-way folder is not rolled back to an unrelated share.
+        followers = [device for device in disks if device.publishes or not self._has_lost_share(device, head)]
+        for device in followers:
+            disk = disks[device]
             for path in self._differences(device, head):
                 is_stuck = any(overlap(path, lost) or device.mode == "mirror" for lost in gone)
                 if is_stuck or is_name_clash(device, disk, tree, path):
@@ -254,7 +259,7 @@ class Observer:
                 return f"no device has {gone[0]}"
             self._trace.event("", "lacks overwritten content", gone[0])
             return ""
-        for device in self._devices:
+        for device in followers:
             status, known = await device.status(), device.known_head()
             if status is None or known is None or known.version != head.version:
                 return f"{device.name} has not heard of the head"
@@ -269,6 +274,11 @@ class Observer:
         if head is not self._tracker.history[-1]:
             return "new versions keep appearing"
         return "the head has busy paths" if head.is_busy else ""
+
+    def _has_lost_share(self, device: Device, head: t.FileView) -> bool:
+        """Whether a device's base has no history in common with the head, because the share was started anew."""
+        base = device.base()
+        return base is not None and base.lineage.ranges[0][0] not in head.lineage
 
     async def _wait(self, find_obstacle: Callable[[], Awaitable[str]]) -> str:
         """Wait until there is no obstacle. Return the one that remains after `PATIENCE_SECONDS`, or ""."""

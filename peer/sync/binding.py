@@ -173,14 +173,17 @@ class Binder:
         if any(file.file_id == copy.share_id for file in removed.files):
             copy.is_removed = True
             await self._copies.save_or_forget(live)
-        elif base is not None and other is None:
+        elif other is None:
+            if base is None:  # A share without the lost one's history would leave its mirrors behind.
+                message = f"the trackers have lost {copy.label}; a device that has it must publish it again"
+                raise ConflictError(message, code="ahead")
             # The member who creates the share owns it, and servers may deploy it.
             copy.is_restricted = base.editors != "all"
             if copy.is_restricted and base.owner != self._agent.user:
                 message = f"the trackers have lost {copy.label}; its owner must publish it again"
                 raise ConflictError(message, code="ahead")
             await self._divergent.merge(live, situation, Merge(0, position_of(base), position_of(base)))
-        elif base is not None and other is not None and _continues(other, base):
+        elif base is not None and _continues(other, base):
             await self._copies.recover_rows(live)
             await self._set_base(live, other.file_id, base, {}, is_complete=copy.is_complete)
         else:

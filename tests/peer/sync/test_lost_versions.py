@@ -239,6 +239,23 @@ async def test_a_withdrawal_spares_the_files_that_the_next_version_has(devices: 
     await eventually(lambda: ana.log(SHARE), lambda versions: versions[-1].seeders == 1)
 
 
+async def test_a_withdrawal_spares_the_files_that_an_earlier_merge_has(devices: Devices, ana: Device) -> None:
+    ben = await start_syncing(devices, "ben", exclude=["results"])
+    await devices.promote("ben")
+    await ben.stop()
+    await edit(ana, results="only on this device")
+    await ana.sync.pause(SHARE)
+    await ana.stop()
+    await skip_head(ben)
+    await ana.start()
+    await eventually(lambda: ben.log(SHARE), lambda versions: len(versions) == 4)
+    await ana.stop()
+    await ben.rm(f"{SHARE}@2")
+    await ana.start()
+    await ana.sync.resume(SHARE)
+    await eventually(lambda: ana.log(SHARE), lambda versions: versions[-1].seeders == 1)
+
+
 async def test_a_withdrawn_base_stays_until_its_absent_successor_arrives(
     devices: Devices, ana: Device
 ) -> None:
@@ -539,6 +556,26 @@ async def test_a_lost_share_that_a_partial_copy_recreates_is_merged_with_later_w
     await arrives(directory_of(ben) / "plan", "tuesday")
     await until_current(ana)
     assert read(directory_of(ana)) == {"plan": b"tuesday", "film": b"film"}
+
+
+async def test_a_device_without_a_version_leaves_a_lost_share_to_one_that_has_it(devices: Devices) -> None:
+    ana, ben, server = [await devices.add(user) for user in ("ana", "ben", "server")]
+    await ben.restart(timings=fast(rescan_seconds=1))
+    snapshot = devices.trackers.snapshot()
+    await ana.sync.add(SHARE, write(directory_of(ana), plan="monday"))
+    await until_current(ana)
+    await server.sync.add(SHARE, directory_of(server), mode="mirror")
+    await until_current(ana, server)
+    await ana.stop()
+    await server.stop()
+    await ben.sync.add(SHARE, write(directory_of(ben), notes="ben's"))
+    await ben.until_sync(lambda report: report.reason_code == "no-peers")
+    devices.trackers.restore(snapshot)
+
+    await ben.until_sync(lambda report: report.reason_code == "ahead" or report.sync_state == "up-to-date")
+    await ana.start()
+    await server.start()
+    await arrives(directory_of(server) / "notes", "ben's")
 
 
 async def test_a_lost_share_stays_restricted_if_no_version_followed_the_restriction(devices: Devices) -> None:
