@@ -88,7 +88,8 @@ class Observer:
             self._unconfirmed[version.version] = previous, tree
         else:
             self._oracle.reverted(previous, tree)
-            self._oracle.restored(version, tree)
+            included = filter(version.includes, self._versions.values())
+            self._oracle.restored(version, tree, list(map(self._contents.in_version, included)))
         self._oracle.check_version(label, tree)
 
     def tracker_restored(self) -> None:

@@ -59,7 +59,7 @@ class Oracle:
         self._own: dict[str, Entry | None] = {}  # The files with a single writer, as that user left them.
         self._reverted_paths: set[str] = set()
         self._restores: list[tuple[t.FileView, Tree]] = []
-        # The edits at paths that a restore has made directories, if they preceded it or were concurrent with it.
+        # The edits that were concurrent with a restore, at the paths that it has written.
         self._rivals_of_restores: set[int] = set()
         self._unconfirmed: set[int] = set()  # The edits of the versions that `lost_unconfirmed` has recorded.
         self.withdrawn: set[int] = set()
@@ -115,16 +115,24 @@ class Oracle:
         self._record_writes(set(), before, after)
         self._reverted_paths.update(differing_paths(before, after))
 
-    def restored(self, version: t.FileView, tree: Tree) -> None:
-        """Record that a restore has written every file of `tree`. Like any write, it beats a concurrent deletion."""
+    def restored(self, version: t.FileView, tree: Tree, included: list[Tree]) -> None:
+        """Record that a restore has written every file of `tree`. Like any write, it beats a concurrent deletion.
+
+        `included` has the trees of the versions that the restore includes.
+        """
         self._restores.append((version, tree))
         # A user's own change of mode may be merged with the restored content.
         files = ((path, Entry(entry.edit, mode)) for path, entry in tree.items() for mode in (False, True))
         self._rewritten.update(placed for placed in files if self._removed[placed])
-        self._note_rivals_of_restore(tree, self._existed)
+        self._note_rivals_of_restore(tree, self._existed.difference(*(other.items() for other in included)))
 
     def _note_rivals_of_restore(self, tree: Tree, entries: Iterable[Placed]) -> None:
-        self._rivals_of_restores.update(entry.edit for path, entry in entries if tree.get(path) == DIRECTORY)
+        files = [path for path, entry in tree.items() if entry != DIRECTORY]
+        self._rivals_of_restores.update(
+            entry.edit
+            for path, entry in entries
+            if path in tree or any(is_within(path, file) for file in files)
+        )
 
     def withdrew(self, tree: Tree, listed: list[Tree]) -> None:
         """Record the withdrawal of a version. `listed` has the trees of the remaining versions."""
