@@ -46,7 +46,7 @@ from peer.storage.threads import OnRead
 from peer.storage.trash import Trash
 from peer.storage.unsafe_paths import first_unsafe_path, reject_homes
 from peer.storage.untracked import untracked
-from peer.storage.update import DiskInspector, recover
+from peer.storage.update import DiskInspector
 from peer.sync import errors
 from peer.sync.follow_moves import (
     awaiting_local_moves,
@@ -98,7 +98,7 @@ class Merger:
         reject_homes(self._store.home.folder, Path(copy.path), folders)
         if job.request is not None:
             copy.folder.mkdir(parents=True, exist_ok=True)
-        job.live.local.recovered |= recover(copy, self._store)
+        job.live.recover(self._store)
         rows = self._store.index.rows_around(copy, subtrees)
         if rows and job.policy is Policy.MERGE and not os.path.lexists(copy.path):
             raise errors.folder_missing(copy)  # A merge must not bring back what the user has deleted.

@@ -24,7 +24,6 @@ from peer.storage.index import Signature
 from peer.storage.plan import Policy
 from peer.storage.staging import file_system_id
 from peer.storage.store import Store
-from peer.storage.update import recover
 from peer.sync import errors
 from peer.sync.planning.situation import Discard, Get, Situation, Update
 from peer.sync.private_paths import require_safe_name
@@ -149,7 +148,7 @@ class Receiver:
         Its hook then runs, even if the check rejects the newer version.
         """
         copy = job.copy
-        recover(copy, self._store)
+        job.live.recover(self._store)
         with suppress(FileNotFoundError):
             if not copy.is_complete and Signature.from_stat(os.lstat(copy.path)).inode == switch.inode:
                 copy.base, copy.selection = switch.version, switch.selection

@@ -97,6 +97,10 @@ class LiveCopy:
     outcome: asyncio.Future[Any] | None = None
     listeners: list[OnProgress] = field(default_factory=list)  # One for each command that waits.
 
+    def recover(self, store: Store) -> None:
+        """Replay the journal of an interrupted update, and have the next scan check its paths. Blocks."""
+        self.local.recovered |= recover(self.copy, store)
+
     @property
     def view(self) -> GroupView:
         return self._views.get(self.copy.group)
@@ -486,7 +490,7 @@ class WorkingCopies:
 
         def delete() -> None:
             if copy.folder.is_dir():
-                recover(copy, self._store)
+                live.recover(self._store)
             remove_tree(path)
 
         await self._downloads.close_staging(path, syncs=False)
@@ -504,7 +508,7 @@ class WorkingCopies:
         Call this before saving any rows, because saving them discards the journal.
         """
         async with live.lock:
-            live.local.recovered |= await finish_in_thread(recover, live.copy, self._store)
+            await finish_in_thread(live.recover, self._store)
 
     async def forget_excluded_deletions(
         self, live: LiveCopy, folder: FolderConfig, *, new_top: str = ""
@@ -524,7 +528,7 @@ class WorkingCopies:
             return not any(os.path.lexists(copy.folder / top / path_in_share(path)) for top in tops)
 
         def forget() -> None:
-            recover(copy, self._store)  # Saving rows would discard the journal of an interrupted update.
+            live.recover(self._store)  # Saving rows would discard the journal of an interrupted update.
             deleted = [
                 path
                 for path, row in index.iter_rows(copy)

@@ -26,7 +26,7 @@ from peer.storage.index import ContentScope, TrashRow
 from peer.storage.plan import Policy, Selector, make_plan
 from peer.storage.store import Store
 from peer.storage.trash import Trash
-from peer.storage.update import DiskInspector, Updater, recover
+from peer.storage.update import DiskInspector, Updater
 from peer.sync import errors
 from peer.sync.planning.planner import REMOVED, has_version
 from peer.sync.planning.situation import ApplyDeletion, DeleteShare, Presence, Situation
@@ -111,7 +111,7 @@ class Deletions:
         def run() -> list[TrashRow]:
             if metadata.is_disk_unavailable(copy, folder):
                 raise errors.folder_missing(copy)
-            recover(copy, store)
+            live.recover(store)
             rows = store.index.rows(copy)
             copy.is_complete = False
             with Tree(copy.folder) as tree, self._trash.changing(copy.folder):

@@ -23,7 +23,7 @@ from peer.storage.index import TrashRow
 from peer.storage.store import Store
 from peer.storage.trash import Trash
 from peer.storage.unsafe_paths import reject_homes
-from peer.storage.update import recover, unchanged_entries
+from peer.storage.update import unchanged_entries
 from peer.sync import errors
 from peer.sync.planning.situation import Move, RenameShare, SetAside, Situation
 from peer.sync.private_paths import ignores_of, private_paths_of, require_safe_name
@@ -132,7 +132,7 @@ class Renames:
             is_deleted = not os.path.lexists(copy.path) and not os.path.lexists(copy.folder / name)
             if folder is not None and is_deleted and not (copy.deletion and copy.deletion.spreads):
                 return False
-            recover(copy, self._store)
+            live.recover(self._store)
             has_file = any(any(unchanged_entries(copy, self._store, top)) for top in (copy.top, name))
             return not has_file and (self._store.index.has_rows(copy) or os.path.lexists(copy.folder / name))
 

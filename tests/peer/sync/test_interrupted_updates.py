@@ -5,13 +5,14 @@ from __future__ import annotations
 import errno
 import os
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from peer.storage import update
 from peer.storage.atomic import DirEntryRef, rename_in_use
 from testkit.files import arrives, write
-from testkit.peers.devices import Devices
+from testkit.peers.devices import Devices, fast
 from testkit.waiting import eventually, until
 from trimaran.reports import SyncState
 
@@ -88,3 +89,24 @@ async def test_a_directory_of_an_interrupted_update_is_not_taken_for_the_users_o
     await ben.start()
     await arrives(bens / "note", "new")
     assert not (bens / "empty").exists()
+
+
+async def test_a_deletion_is_published_although_the_interrupted_download_is_discarded(
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ana, ben, anas, bens = await devices.add("ana"), await devices.add("ben"), tmp_path / "a", tmp_path / "b"
+    snapshot = devices.trackers.snapshot()
+    await ana.sync.add("boats/work", write(anas, note="old"))
+    await ben.sync.add("boats/work", bens)
+    await ben.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
+    with monkeypatch.context() as patches:
+        full = OSError(errno.ENOSPC, "No space left on device")
+        patches.setattr(ben.internals.engine.store.index, "apply_row_changes", Mock(side_effect=full))
+        write(anas, draft="new")
+        await arrives(bens / "draft", "new")
+        await ben.stop()
+    write(bens, draft=None)
+    devices.trackers.restore(snapshot)
+    await eventually(lambda: ana.ls("boats"), bool)
+    await ben.start(timings=fast(rescan_seconds=3600))
+    await until(lambda: not (anas / "draft").exists())
