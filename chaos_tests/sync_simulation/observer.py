@@ -197,6 +197,8 @@ class Observer:
         if any(self._has_nothing_to_build_on(device, pair) for device in pair):
             # Publishing now would bring the withdrawn content back, so the device has to wait.
             self._trace.event("", "waits after a withdrawal", problem)
+        elif any([await self._awaits_decision(device) for device in pair]):
+            self._trace.event("", "waits for a decision", problem)
         elif not self._tracker.history and not any(device.base() for device in pair):
             self._trace.event("", "waits for a lost share", problem)
         else:
@@ -231,6 +233,10 @@ class Observer:
             self._trace.fail("no convergence", problem)
         else:
             head = self._contents.in_version(self._tracker.history[-1])
+            for device in self._devices:
+                if await self._awaits_decision(device):
+                    self._trace.event(device.name, "keeps a lost version")
+                    self._oracle.held_back(self.read(device))
             self._oracle.check_final(head, {device: self.read(device) for device in self._devices})
 
     async def _obstacle_to_convergence(self) -> str:
@@ -245,8 +251,7 @@ class Observer:
             for path, entry in tree.items()
             if entry.edit in absent and self._oracle.may_be_gone(entry.edit)
         ]
-        # A one-way folder is not rolled back to an unrelated share.
-        followers = [device for device in disks if device.publishes or not self._has_lost_share(device, head)]
+        followers = [device for device in disks if not await self._awaits_decision(device)]
         for device in followers:
             disk = disks[device]
             for path in self._differences(device, head):
@@ -276,10 +281,20 @@ class Observer:
             return "new versions keep appearing"
         return "the head has busy paths" if head.is_busy else ""
 
-    def _has_lost_share(self, device: Device, head: t.FileView) -> bool:
-        """Whether a device's base has no history in common with the head, because the share was started anew."""
-        base = device.base()
-        return base is not None and base.lineage.ranges[0][0] not in head.lineage
+    async def _awaits_decision(self, device: Device) -> bool:
+        """Whether a device says that it keeps a lost version, in one of the two cases in which it must.
+
+        A two-way folder does not republish a version whose withdrawal it has seen. A one-way folder is not rolled back
+        to a share that has no history in common with its own.
+        """
+        base, history = device.base(), self._tracker.history
+        if base is None or not history:
+            return False
+        is_unrelated = base.lineage.ranges[0][0] not in history[-1].lineage
+        if not (base.version in self._withdrawn if device.publishes else is_unrelated):
+            return False
+        status = await device.status()
+        return status is not None and status.reason_code == "ahead"
 
     async def _wait(self, find_obstacle: Callable[[], Awaitable[str]]) -> str:
         """Wait until there is no obstacle. Return the one that remains after `PATIENCE_SECONDS`, or ""."""

@@ -134,6 +134,12 @@ class Oracle:
             if path in tree or any(is_within(path, file) for file in files)
         )
 
+    def held_back(self, disk: Tree) -> None:
+        """Record that a folder waits for its user's decision, so that the head need not have its files."""
+        for edit in edits_in(disk):
+            self._live.pop(edit, None)
+        self._reverted_paths.update(self._own)
+
     def withdrew(self, tree: Tree, listed: list[Tree]) -> None:
         """Record the withdrawal of a version. `listed` has the trees of the remaining versions."""
         for edit in edits_in(tree).difference(*map(edits_in, listed)):
