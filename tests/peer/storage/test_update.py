@@ -512,6 +512,18 @@ def test_a_file_that_is_edited_before_its_interrupted_move_does_not_delete_the_t
             break
 
 
+def test_a_moved_file_stays_deleted_after_a_crash_if_a_directory_has_its_old_name(tmp_path: Path) -> None:
+    for number, ben in receivers(tmp_path, {"draft": b"text"}, {}):
+        is_killed = is_killed_in_update(ben, {"final": b"text"}, Policy.MERGE, number)
+        if "final" in ben.content():
+            (ben.target / "final").unlink()
+            (ben.target / "draft").mkdir()
+            ben.get({"final": b"text"})
+            assert "final" not in ben.content(), number
+        if not is_killed:
+            break
+
+
 def test_moves_survive_a_crash_without_a_download(tmp_path: Path, renames: str) -> None:
     before: Content = {"file": b"one", "folder/inner": b"two"}
     after: Content = {"file/inner": b"one", "folder": b"two"}
