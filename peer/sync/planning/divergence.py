@@ -118,10 +118,15 @@ def _drop_superseded(survivors: Survivors, side: Side, other: Side) -> None:
 
     Such a file survives at its path if a merge has relocated it, or if two merges have picked different winners.
     """
-    surviving_hashes = {file.file_hash for file in map(other.manifest.find, survivors) if file}
+    # What a user has written again survives there, and needs no second copy.
+    untouched = {
+        file.file_hash
+        for file in map(other.manifest.find, survivors)
+        if file and (file.source_stamp is not None or side.has_seen(file.stamp, other))
+    }
     for path, entries in survivors.items():
         file = side.manifest.find(path)
-        if file is None or file.file_hash in surviving_hashes:
+        if file is None or file.file_hash in untouched:
             continue
         is_restored = side.has_reverted_since(other) and other.has_seen(file.stamp, side)
         if (

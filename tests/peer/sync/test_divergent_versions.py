@@ -110,3 +110,12 @@ def test_merges_with_different_winners_do_not_bring_back_replaced_content() -> N
     for merged in (merge_folders(first, second, 6), merge_folders(second, first, 6)):
         assert {file.file_hash for file in merged.files} == {blake3_digest(b"rival"), blake3_digest(b"final")}
         assert merged.find("plan") == second.manifest.find("plan")
+
+
+def test_a_conflict_copy_is_dropped_if_its_author_has_written_the_content_again() -> None:
+    root = version({"plan": "0"})
+    older, newer = version({"plan": "older"}, root, 1), version({"plan": "newer"}, root, 2)
+    conflict = Side(merge_folders(older, newer, 3), Lineage(((0, 3),)), root.label)
+    renamed = version({"other": "newer"}, newer, 4)
+    merged = merge_folders(conflict, renamed, 5)
+    assert sorted(file.file_hash for file in merged.files) == sorted(map(blake3_digest, (b"older", b"newer")))
