@@ -155,11 +155,14 @@ def _held_versions(situation: Situation, head: t.FileView) -> list[t.FileView]:
 
 
 def _may_be_withdrawn(situation: Situation, base: t.FileView) -> bool:
-    """Whether the base has left the history, and was neither lost in a restore nor provably just pruned."""
+    """Whether the base has left the history, and was neither provably just pruned, nor lost and not yet republished."""
     history = situation.history
-    if history is None or situation.is_listed(base) or position_of(base) in situation.held:
+    if history is None or situation.is_listed(base):
         return False
-    return history[-1].file_id == base.file_id and history[-1].withdrawn_revision > base.version_id
+    is_lost = position_of(base) in situation.held or history[-1].file_id != base.file_id
+    if is_lost and not any(version.includes(base) for version in history):
+        return False
+    return history[-1].withdrawn_revision > base.version_id
 
 
 def _replacement(situation: Situation) -> t.FileView | None:

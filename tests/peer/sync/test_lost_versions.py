@@ -464,6 +464,25 @@ async def test_lost_work_spreads_although_the_device_that_republished_it_is_away
     await arrives(directory_of(ben) / "plan", "wednesday")
 
 
+async def test_a_lost_base_is_not_republished_after_its_successor_was_withdrawn(
+    devices: Devices, ana: Device
+) -> None:
+    ben = await start_syncing(devices, "ben")
+    await lose_two_versions(devices, ana, ben)
+    await ana.start()
+    await eventually(lambda: ana.log(SHARE), lambda versions: len(versions) == 2)
+    await edit(ana, budget=None)
+    for version in (await ana.log(SHARE))[:-1]:
+        await ana.rm(f"{SHARE}@{version.version}")
+    await ana.stop()
+    write(directory_of(ben), results="new")
+    await ben.start()
+    await ben.until_sync(lambda report: report.reason_code == "no-peers")
+    assert [version.shared_by for version in await ben.log(SHARE)] == ["ana"]
+    await ana.start()
+    await arrives(directory_of(ana) / "results", "new")
+
+
 @pytest.mark.parametrize("how", ["pruned", "withdrawn"])
 async def test_removing_a_version_after_a_restore_does_not_block_lost_work(
     devices: Devices, ana: Device, monkeypatch: pytest.MonkeyPatch, how: str
