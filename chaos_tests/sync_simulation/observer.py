@@ -218,9 +218,9 @@ class Observer:
         )
 
     def _has_nothing_to_build_on(self, device: Device, online: list[Device]) -> bool:
-        """Whether a device's base was withdrawn, and no online device has the manifest of a version that replaces it."""
-        base = device.base()
-        if base is None or base.version not in self._withdrawn:
+        """Whether a device's base may be withdrawn, and no online device has the manifest of its replacement."""
+        base, listed = device.base(), {version.version for version in self._tracker.history}
+        if base is None or base.version in listed or base.version > max(self._withdrawn, default=0):
             return False
         later = [version for version in self._tracker.history if version.version >= base.version]
         successors = [version for version in later if version.includes(base)] or later
@@ -282,16 +282,16 @@ class Observer:
         return "the head has busy paths" if head.is_busy else ""
 
     async def _awaits_decision(self, device: Device) -> bool:
-        """Whether a device says that it keeps a lost version, in one of the two cases in which it must.
+        """Whether a device says that it keeps a lost version, in a case in which it must.
 
         A two-way folder does not republish a version whose withdrawal it has seen. A one-way folder is not rolled back
-        to a share that has no history in common with its own.
+        to a share that has no history in common with its own, or from a version that no folder has published.
         """
         base, history = device.base(), self._tracker.history
         if base is None or not history:
             return False
-        is_unrelated = base.lineage.ranges[0][0] not in history[-1].lineage
-        if not (base.version in self._withdrawn if device.publishes else is_unrelated):
+        has_no_successor = base.lineage.ranges[0][0] not in history[-1].lineage or not base.is_automatic
+        if not (base.version in self._withdrawn if device.publishes else has_no_successor):
             return False
         status = await device.status()
         return status is not None and status.reason_code == "ahead"
