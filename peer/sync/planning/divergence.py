@@ -86,8 +86,11 @@ def merge_folders(ours: Side, theirs: Side, stamp: int) -> Manifest:
     """
     paths = sorted(ours.manifest.changed_paths(theirs.manifest))
     survivors = {path: surviving_entries(path, ours, theirs) for path in paths}
+    conflicts = {path: list(entries) for path, entries in survivors.items() if len(entries) == 2}
     _drop_superseded(survivors, ours, theirs)
     _drop_superseded(survivors, theirs, ours)
+    # If each side's user has discarded the other's file, neither has deleted the path.
+    survivors |= {path: entries for path, entries in conflicts.items() if not survivors[path]}
     _follow_moves(survivors, ours, theirs, stamp)
     _drop_repeated_conflicts(survivors)
     paths = sorted(survivors)
@@ -125,8 +128,8 @@ def _drop_superseded(survivors: Survivors, side: Side, other: Side) -> None:
         if file and (file.source_stamp is not None or side.has_seen(file.stamp, other))
     }
     for path, entries in survivors.items():
-        file = side.manifest.find(path)
-        if file is None or file.file_hash in untouched:
+        file, rival = side.manifest.find(path), other.manifest.find(path)
+        if file is None or file.file_hash in untouched or (rival and rival.file_hash == file.file_hash):
             continue
         is_restored = side.has_reverted_since(other) and other.has_seen(file.stamp, side)
         if (

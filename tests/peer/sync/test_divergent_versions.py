@@ -119,3 +119,20 @@ def test_a_conflict_copy_is_dropped_if_its_author_has_written_the_content_again(
     renamed = version({"other": "newer"}, newer, 4)
     merged = merge_folders(conflict, renamed, 5)
     assert sorted(file.file_hash for file in merged.files) == sorted(map(blake3_digest, (b"older", b"newer")))
+
+
+def test_a_relocated_file_survives_if_its_author_has_moved_it_to_the_same_path() -> None:
+    root = version({"old/plan": "1"})
+    added = version({"old/plan": "1", "old/notes": "2"}, root, 1)
+    moved = version({"new/plan": "1"}, root, 2)
+    followed = Side(merge_folders(added, moved, 3), Lineage(((0, 3),)), root.label)
+    moved_too = version({"new/plan": "1", "new/notes": "2"}, added, 4)
+    assert merge_folders(followed, moved_too, 5).has_content_of(moved_too.manifest)
+
+
+def test_opposite_resolutions_of_a_conflict_keep_both_files() -> None:
+    root = version({"plan": "0"})
+    draft, rival = version({"plan": "draft"}, root, 1), version({"plan": "rival"}, root, 2)
+    one = draft._replace(lineage=Lineage(((0, 3),)))
+    two = rival._replace(lineage=Lineage(((0, 2), (4, 4))))
+    assert len(merge_folders(one, two, 5).files) == 2
