@@ -141,13 +141,13 @@ class VersionSender:
         await self.record_version(live, version, manifest, updates, is_whole=False)
 
     async def resend(self, live: LiveCopy, situation: Situation, step: Resend) -> None:
-        """Send the pending version again. The planner finds the result in the group view, and confirms it."""
+        """Send the pending version again. If the trackers accept it, the planner confirms it next."""
         copy, pending = live.copy, live.copy.pending
         assert pending is not None
         manifest = await asyncio.to_thread(self._store.manifest, pending.manifest_id)
         try:
             if manifest is not None:
-                await self._send(live, manifest, pending)
+                copy.pending = replace(pending, accepted=await self._send(live, manifest, pending))
                 return
         except TrimaranError as error:
             # A rejection of this request says nothing about the first one, which may have moved the head.
@@ -232,8 +232,8 @@ class VersionSender:
 
 
 def _is_rejection(error: TrimaranError) -> bool:
-    """Return whether the trackers definitely did not apply a request, and would reject a retry too."""
-    return error.outcome == "definite" and not is_transient(error)
+    """Return whether the trackers did not apply this attempt, and would reject a retry too."""
+    return error.code == "request-too-old" or (error.outcome == "definite" and not is_transient(error))
 
 
 def _may_be_unsynced(row: Row) -> bool:

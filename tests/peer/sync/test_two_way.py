@@ -11,8 +11,9 @@ from typing import Any
 
 import pytest
 
+from cluster.api.types import Problem
 from cluster.client.client import TrackerClient
-from cluster.client.errors import UnknownOutcome
+from cluster.client.errors import ApiProblem, UnknownOutcome
 from peer.chunks import blake3_digest
 from peer.manifest import FileEntry, Manifest
 from peer.storage.store import Store
@@ -119,6 +120,40 @@ async def test_a_lost_response_causes_no_conflict_and_no_second_version(
     await arrives(pair.bens / "brief.txt", "third")
     assert len(await pair.converge()) == 3
     assert len(await pair.ana.log("boats/campaign")) == 3
+
+
+async def test_a_publish_continues_after_its_idempotency_key_has_expired(
+    pair: Pair, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    publish, keys = TrackerClient.publish_file, []
+    expired = Problem(type="", title="", status=409, detail="", outcome="indefinite", code="request-too-old")
+
+    async def reject_the_first_key(*arguments: Any, key: str) -> Any:
+        keys.append(key)
+        if key == keys[0]:
+            raise UnknownOutcome("No response.") if len(keys) == 1 else ApiProblem(expired)
+        return await publish(*arguments, key=key)
+
+    monkeypatch.setattr(TrackerClient, "publish_file", reject_the_first_key)
+    write(pair.anas, {"brief.txt": "second"})
+    await arrives(pair.bens / "brief.txt", "second")
+
+
+async def test_a_new_share_may_be_renamed_before_its_author_has_the_response(
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ana, publish = await devices.add("ana"), TrackerClient.publish_file
+
+    async def rename_and_lose_the_response(*arguments: Any, **options: Any) -> None:
+        monkeypatch.setattr(TrackerClient, "publish_file", publish)
+        await publish(*arguments, **options)
+        await ana.mv("boats/draft", "final")
+        raise UnknownOutcome("No response.")
+
+    monkeypatch.setattr(TrackerClient, "publish_file", rename_and_lose_the_response)
+    await ana.sync.add("boats/draft", write(tmp_path / "draft", plan="monday"))
+    await ana.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
+    assert [share.name for share in await ana.ls("boats")] == ["final"]
 
 
 @pytest.mark.slow
