@@ -154,13 +154,18 @@ def _held_versions(situation: Situation, head: t.FileView) -> list[t.FileView]:
     ]
 
 
+def _is_lost(situation: Situation, version: t.FileView) -> bool:
+    """Whether a version of this device was lost in a restore, as opposed to being listed, pruned or withdrawn."""
+    is_known = position_of(version) in situation.held or version.file_id != situation.copy.share_id
+    return is_known and not situation.is_listed(version)
+
+
 def _may_be_withdrawn(situation: Situation, base: t.FileView) -> bool:
     """Whether the base has left the history, and was neither provably just pruned, nor lost and not yet republished."""
     history = situation.history
     if history is None or situation.is_listed(base):
         return False
-    is_lost = position_of(base) in situation.held or history[-1].file_id != base.file_id
-    if is_lost and not any(version.includes(base) for version in history):
+    if _is_lost(situation, base) and not any(version.includes(base) for version in history):
         return False
     return history[-1].withdrawn_revision > base.version_id
 
@@ -205,7 +210,7 @@ def _due_merge(situation: Situation, head: t.FileView, ours: t.FileView) -> Merg
         if not ours.includes(theirs):
             return Merge(head.version_id, position_of(ours), position_of(theirs))
     # A version that the trackers have lost has no swarm, so it cannot wait for a successor that is unavailable.
-    absent = situation.unavailable if ours.era != situation.view.era else ()
+    absent = situation.unavailable if _is_lost(situation, ours) else ()
     for version in reversed(situation.history or [head]):
         if version.includes(ours) and position_of(version) not in absent:
             return None
@@ -218,12 +223,9 @@ def _is_rollback(situation: Situation, head: t.FileView) -> bool:
     A withdrawal is deliberate, and so is a version that a member has published by hand since the base.
     """
     copy, history = situation.copy, situation.view.history(head.file_id) or [head]
-    if (
-        copy.base is None
-        or copy.is_removed
-        or head.includes(copy.base)
-        or _may_be_withdrawn(situation, copy.base)
-    ):
+    if copy.base is None or copy.is_removed or head.includes(copy.base):
+        return False
+    if _may_be_withdrawn(situation, copy.base) and not _is_lost(situation, copy.base):
         return False
     return all(version.is_automatic or position_of(version) <= position_of(copy.base) for version in history)
 
