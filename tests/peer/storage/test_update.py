@@ -463,6 +463,14 @@ def test_a_replaced_file_keeps_its_mode_and_group(
     assert (stat.S_IMODE(status.st_mode), status.st_gid) == (after, group_id)
 
 
+def test_the_mode_of_a_conflicting_edit_stays_with_its_conflict_copy(ben: Receiver) -> None:
+    ben.get({"run.sh": b"old"})
+    (ben.target / "run.sh").unlink()
+    (ben.target / "run.sh").write_bytes(b"my edit")
+    ben.get({"run.sh": b"newer"})
+    assert (ben.target / "run.sh").stat().st_mode & stat.S_IXUSR
+
+
 def test_versions_with_one_size_and_one_time_get_different_times(ben: Receiver) -> None:
     seconds = set()
     for text in (b"LIMIT = 10", b"LIMIT = 99", b"LIMIT = 50"):
