@@ -236,7 +236,7 @@ class Observer:
             for device in self._devices:
                 if await self._awaits_decision(device):
                     self._trace.event(device.name, "keeps a lost version")
-                    self._oracle.held_back(self.read(device))
+                    self._oracle.held_back(device, self.read(device))
             self._oracle.check_final(head, {device: self.read(device) for device in self._devices})
 
     async def _obstacle_to_convergence(self) -> str:
@@ -288,7 +288,7 @@ class Observer:
         to a share that has no history in common with its own, or from a version that no folder has published.
         """
         base, history = device.base(), self._tracker.history
-        if base is None or not history:
+        if base is None or not history or history[-1].includes(base):
             return False
         has_no_successor = base.lineage.ranges[0][0] not in history[-1].lineage or not base.is_automatic
         if not (base.version in self._withdrawn if device.publishes else has_no_successor):

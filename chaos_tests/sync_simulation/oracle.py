@@ -62,7 +62,8 @@ class Oracle:
         # The edits that were concurrent with a restore, at the paths that it has written.
         self._rivals_of_restores: set[int] = set()
         self._unconfirmed: set[int] = set()  # The edits of the versions that `lost_unconfirmed` has recorded.
-        self.withdrawn: set[int] = set()
+        self._in_withdrawn_versions: set[int] = set()
+        self.withdrawn: set[int] = set()  # The edits that only withdrawn versions have.
 
     # --- Actions of users ---
 
@@ -134,14 +135,16 @@ class Oracle:
             if path in tree or any(is_within(path, file) for file in files)
         )
 
-    def held_back(self, disk: Tree) -> None:
+    def held_back(self, device: Device, disk: Tree) -> None:
         """Record that a folder waits for its user's decision, so that the head need not have its files."""
         for edit in edits_in(disk):
             self._live.pop(edit, None)
         self._reverted_paths.update(self._own)
+        self._rewritten.update(placed for placed, users in self._removed.items() if device.name in users)
 
     def withdrew(self, tree: Tree, listed: list[Tree]) -> None:
         """Record the withdrawal of a version. `listed` has the trees of the remaining versions."""
+        self._in_withdrawn_versions |= edits_in(tree)
         for edit in edits_in(tree).difference(*map(edits_in, listed)):
             self.withdrawn.add(edit)
             self._live.pop(edit, None)
@@ -159,7 +162,9 @@ class Oracle:
             seen.add(write)
 
     def may_be_gone(self, edit: int) -> bool:
-        """Whether users have overwritten content of which no snapshot was kept, and a version may list it again."""
+        """Whether a version may list content that users have withdrawn, or have overwritten without a snapshot."""
+        if edit in self._in_withdrawn_versions:
+            return True
         may_return = bool(self.withdrawn) or edit in self._unconfirmed
         return may_return and edit in self._without_snapshot and edit not in self._live
 
@@ -189,7 +194,7 @@ class Oracle:
 
     def check_deployment(self, device: Device, previous: Tree, tree: Tree) -> None:
         """Check that a mirror does not go back to a file that its previous deployment had superseded."""
-        for path in sorted(tree.keys() & previous.keys()):
+        for path in sorted(tree.keys() & previous.keys() - self._reverted_paths):
             new, old = self._writes[path, tree[path]], self._writes[path, previous[path]]
             if tree[path] != DIRECTORY and len(new) == len(old) == 1 and new[0] in old[0].past:
                 self._fail("bad deployment", f"{device.name} went back to {path}{tree[path]}")
@@ -219,12 +224,11 @@ class Oracle:
         for user, source, target in self._renames:
             # An edit that follows another user's rename is written to the target by that user.
             origin = source + path.removeprefix(target), entry
-            if (
-                user not in removers
-                and is_within(path, target)
-                and self._writes[origin]
-                and not self._removed[origin]
-            ):
+            is_new_there = user not in removers and self._writes[origin] and not self._removed[origin]
+            if is_within(path, target) and (is_new_there or origin in self._rewritten):
+                return set()
+            # A conflict copy that was renamed gets its name back from the next conflict.
+            if is_within(path, source) and conflict_original_path(source) == target:
                 return set()
         return removers if (path, entry) not in self._rewritten else set()
 
