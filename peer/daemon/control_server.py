@@ -54,9 +54,8 @@ class ControlServer:
     def __init__(self, host: Host, on_exit_request: Callable[[bool], bool]) -> None:
         self._host = host
         self._on_exit_request = on_exit_request
-        self._build = (
-            build_id()
-        )  # Read now, because an upgrade may replace the files while this process runs.
+        # The id is read now, because an upgrade may replace the files while this process runs.
+        self._build = build_id()
         self._listening: tuple[asyncio.Server, Path] | None = None
         self._is_stopped = False
         self.calls = TaskSet()  # The running calls.

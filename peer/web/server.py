@@ -98,9 +98,8 @@ class WebUiServer:
         app.router.add_post("/api/enter", self._log_in)
         app.router.add_get("/api/events", self._send_events)
         app.router.add_post("/api/do/{action}", self._run_action)
-        app.router.add_put(
-            "/api/files/{group:[^/]+}/{name:[^/]+}", self._save_upload
-        )  # The default pattern excludes braces.
+        # The default pattern excludes braces.
+        app.router.add_put("/api/files/{group:[^/]+}/{name:[^/]+}", self._save_upload)
         app.router.add_get(PREVIEWS + "{secret}", self._previews.serve)
         ports = range(PORT_FIRST, PORT_FIRST + PORTS)
         port = await self._serving.enter_async_context(serving(app, ports, shutdown_seconds=0.1))

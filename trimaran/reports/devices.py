@@ -120,9 +120,8 @@ class Status(FrozenStruct):
     groups: list[str] | None
     reachable: bool | None  # Whether other peers can connect, directly or by relay. None if unknown.
     reachability: str  # A human-readable form of `reachable`.
-    history_bytes: int = (
-        0  # The size of the history store. This and its budget are 0 while nothing is served.
-    )
+    # The size of the history store. This and its budget are 0 while nothing is served.
+    history_bytes: int = 0
     history_budget_bytes: int = 0
     trackers: TrackerCount | None
     trackers_health: str  # Describes the quorum, and the effect of another failure.
