@@ -42,11 +42,7 @@ async def rotate_ca(client: TrackerClient, on_note: OnNote, *, is_planned: bool)
         for node in nodes:
             await client.use_ca(node.address, key_pem, publish=True, planned=is_planned)
     except (Unavailable, UnknownOutcome) as error:
-        again = (
-            command_line("cluster rotate-ca")
-            if is_planned
-            else command_line("cluster rotate-ca", stolen=True)
-        )
+        again = command_line("cluster rotate-ca", stolen=not is_planned)
         raise UnfinishedError(
             f"The rotation is incomplete, and the cluster serves as before: {error.message.rstrip('.')}.",
             code="rotation-unfinished",
