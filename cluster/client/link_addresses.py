@@ -8,14 +8,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable
-from contextlib import suppress
 from typing import Final
 
 from cluster.api.invite_links import ADDRESSES_MAX, InviteLink, LinkType, ca_pin_from_pem, new_secret
 from cluster.api.network.addresses import is_loopback_url
 from cluster.api.types import StatusResponse
 from cluster.client.client import TrackerClient
-from cluster.client.errors import TrackerError
 
 RESPONSE_SECONDS_MAX: Final = 3.0
 
@@ -79,10 +77,12 @@ async def addresses_for_link(trackers: TrackerClient) -> list[str]:
         if url in urls_in_status:
             return url in reachable_url_by_node.values()
         # Any other URL is either another name for a member, or belongs to a node that has left the cluster.
-        with suppress(TrackerError):
-            remote = await trackers.with_timeout(RESPONSE_SECONDS_MAX).status(at=url)
-            return remote.cluster_id == status.cluster_id and remote.node in reachable_url_by_node
-        return False
+        remote = await trackers.probe(url, RESPONSE_SECONDS_MAX)
+        return (
+            remote is not None
+            and remote.cluster_id == status.cluster_id
+            and remote.node in reachable_url_by_node
+        )
 
     client_urls = trackers.trackers  # The configured URLs, followed by the discovered ones.
     results = await asyncio.gather(*map(is_running, client_urls))
