@@ -16,7 +16,7 @@ from typing import Annotated
 import orjson
 from cyclopts import App, Parameter
 
-from cluster.node.config import NodeConfig, load_config
+from cluster.node.config import load_config
 from cluster.node.data_folder import ClusterIdentity, DataFolder
 from cluster.node.init import init_first, init_join
 from cluster.node.local_cluster import LocalCluster, prepare
@@ -154,10 +154,16 @@ async def init(
     # Keep the remembered directory when joining, because it may hold the operator's certificate.
     if not join or recorded_data_folder(common.home_folder) is None:
         record_data_folder(common.home_folder, folder)
-    cluster_id = ClusterIdentity.load(config.folder).cluster_id
     out = common.output
     out.result(
-        _node_document(config) | {"cluster_id": cluster_id, "ca": str(config.folder.ca)},
+        {
+            "id": config.node_id,
+            "http": config.http,
+            "raft": str(config.raft),
+            "data_dir": str(config.data_dir),
+            "cluster_id": ClusterIdentity.load(config.folder).cluster_id,
+            "ca": str(config.folder.ca),
+        },
         f"The node {config.node_id} was created in {config.data_dir}.",
     )
     if not join:
@@ -224,15 +230,6 @@ def _print_cluster(out: Output, cluster: LocalCluster, all_nodes: list[RunningNo
     options = option_words(trackers=trackers, ca=cluster.ca)
     started = ", ".join(node.id for node in cluster.nodes)
     out.lines(f"Ready. Options for peers: {shell_line(*options)}", f"Ctrl-C stops {started}.")
-
-
-def _node_document(config: NodeConfig) -> dict[str, object]:
-    return {
-        "id": config.node_id,
-        "http": config.http,
-        "raft": str(config.raft),
-        "data_dir": str(config.data_dir),
-    }
 
 
 def _read_invite(file: str) -> str:
