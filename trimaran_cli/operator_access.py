@@ -55,7 +55,7 @@ async def operator_client(
     if is_of_home and has_tracker(common.home_folder) and not DataFolder(data_dir).operator.exists():
         await issue_operator_certificate(with_cluster_of(common, data_dir), data_dir, login_name(), None)
     common = with_cluster_of(common, data_dir)
-    certificate = _certificate(common, data_dir)
+    certificate = _certificate(data_dir)
     async with tracker_client(common, certificate=certificate) as client:
         node_certificate = DataFolder(data_dir).certificate
         if pins_own_node and node_certificate.exists():
@@ -140,7 +140,7 @@ def with_cluster_of(common: CommonOptions, data_dir: Path) -> CommonOptions:
     return common
 
 
-def _certificate(common: CommonOptions, data_dir: Path) -> tuple[Path, Path]:
+def _certificate(data_dir: Path) -> tuple[Path, Path]:
     """Return the paths of the operator's certificate and key. Raises DeniedError if there is none."""
     # The output of `cluster operator add` has the files at its top, and a data directory in a subdirectory.
     for folder in (data_dir, data_dir / "operator"):
