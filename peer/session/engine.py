@@ -14,7 +14,7 @@ from collections.abc import Coroutine, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from cluster.api import types as t
 from cluster.api.network.addresses import join_host_port
@@ -66,8 +66,6 @@ from trimaran.errors import UnavailableError
 from trimaran.hints import command_line
 from trimaran.home import chosen_address
 from trimaran.reports import Limits
-
-T = TypeVar("T")
 
 
 @dataclass(eq=False)
@@ -316,9 +314,9 @@ class Engine:
         self.file_threads.close()
         self.scan_threads.close()
 
-    def run_in_background(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+    def run_in_background(self, work: Coroutine[Any, Any, object]) -> None:
         """Start a task that is cancelled when the engine stops."""
-        return self._tasks.start(work)
+        self._tasks.start(work)
 
     # --- callbacks of the components ------------------------------------------------------------
 
