@@ -69,10 +69,8 @@ async def fetch_ca(link: InviteLink) -> bytes:
         ) from error
     if response.status == 429 or response.status >= 500:
         raise Unavailable(f"{link.tracker} is busy or not ready", hint="Try again in a minute.")
-    try:
+    with suppress(CertificateError):
         if response.status == 200 and ca_pin_from_pem(pem) == link.pin:
             # The pin covers only the first certificate, so any others are dropped.
             return certificate_to_pem(parse_certificate(pem)).encode()
-    except CertificateError:
-        pass
     raise WrongClusterError
