@@ -1,5 +1,3 @@
-"""Bounded in-memory caches."""
-
 from __future__ import annotations
 
 import threading

@@ -1,5 +1,3 @@
-"""Splits work into batches of a bounded size."""
-
 from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import TypeVar

@@ -1,5 +1,3 @@
-"""Finds out how much memory this process may use."""
-
 from __future__ import annotations
 
 import os

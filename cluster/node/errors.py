@@ -1,5 +1,3 @@
-"""Errors from configuring, starting or restoring a tracker node."""
-
 from __future__ import annotations
 
 

@@ -1,5 +1,3 @@
-"""Authorization of API requests."""
-
 from __future__ import annotations
 
 from cluster.api import problems as kinds

@@ -1,5 +1,3 @@
-"""The identity of a device: its private key, its certificate and its login."""
-
 from __future__ import annotations
 
 import asyncio

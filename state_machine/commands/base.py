@@ -1,5 +1,3 @@
-"""The base class of all commands."""
-
 from __future__ import annotations
 
 from typing import ClassVar, dataclass_transform

@@ -1,5 +1,3 @@
-"""Result types for public links, send links and torrents."""
-
 from __future__ import annotations
 
 from collections.abc import Sequence

@@ -1,5 +1,3 @@
-"""API operations that read files, their versions, and removed files."""
-
 from __future__ import annotations
 
 from typing import Annotated

@@ -1,5 +1,3 @@
-"""API operations that read groups, their members, settings and audit logs."""
-
 from __future__ import annotations
 
 from typing import Annotated

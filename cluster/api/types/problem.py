@@ -1,5 +1,3 @@
-"""The API's error response."""
-
 from __future__ import annotations
 
 from typing import Literal

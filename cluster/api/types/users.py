@@ -1,5 +1,3 @@
-"""API operations on user accounts and logins."""
-
 from __future__ import annotations
 
 from state_machine.schema.fields import AnyPassword, Password, UserName

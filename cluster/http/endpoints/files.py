@@ -1,5 +1,3 @@
-"""HTTP handlers that list and show the files of a group and their versions."""
-
 from __future__ import annotations
 
 from msgspec.structs import replace

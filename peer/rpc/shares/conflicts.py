@@ -1,5 +1,3 @@
-"""Resolves the conflicts of synced folders."""
-
 from __future__ import annotations
 
 import asyncio

@@ -1,5 +1,3 @@
-"""Runs a listing command on every cluster of the home."""
-
 from __future__ import annotations
 
 from collections.abc import Callable

@@ -1,5 +1,3 @@
-"""The `get` command, which downloads shares, send links and torrents."""
-
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
