@@ -110,6 +110,10 @@ class Observer:
             for other in self._tracker.history:
                 if other is head or not head.includes(other):
                     self._oracle.reverted(tree, self._contents.in_version(other))
+            # A device may also build on the version's own base, if it cannot get the head.
+            earlier = [other for other in self._versions.values() if other.version < version.version]
+            for base in list(filter(version.includes, earlier))[-1:]:
+                self._oracle.repeated(tree, self._contents.in_version(base))
 
     def _newest_tree(self, devices: list[Device]) -> Tree:
         """Return the tree of the newest listed version whose manifest one of these devices has."""
