@@ -65,7 +65,7 @@ def _ignore_our_side(surviving_entries: Any, path: str, _ours: Any, theirs: Any)
 
 BUGS: Final = {
     "conflict-overwrites": Bug("make_plan", _overwrite_conflicts, "lost edit", 2),
-    "deletion-beats-edit": Bug("make_plan", _delete_edits, "lost edit", 19),
+    "deletion-beats-edit": Bug("make_plan", _delete_edits, "lost edit", 27),
     "every-update-conflicts": Bug("make_plan", _always_conflict, "false conflict", 3),
     "deleted-files-stay": Bug("make_plan", _keep_deleted_files, "old content returned", 6),
     "secrets-are-published": Bug("secret_reason", lambda *_, **__: "", "private file published", 1),
