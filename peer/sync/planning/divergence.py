@@ -86,12 +86,13 @@ def merge_folders(ours: Side, theirs: Side, stamp: int) -> Manifest:
     """
     paths = sorted(ours.manifest.changed_paths(theirs.manifest))
     survivors = {path: surviving_entries(path, ours, theirs) for path in paths}
+    deleted = [path for path, entries in survivors.items() if not entries]
     conflicts = {path: list(entries) for path, entries in survivors.items() if len(entries) == 2}
     _drop_superseded(survivors, ours, theirs)
     _drop_superseded(survivors, theirs, ours)
     # If each side's user has discarded the other's file, neither has deleted the path.
     survivors |= {path: entries for path, entries in conflicts.items() if not survivors[path]}
-    _follow_moves(survivors, ours, theirs, stamp)
+    _follow_moves(survivors, deleted, ours, theirs, stamp)
     _drop_repeated_conflicts(survivors)
     paths = sorted(survivors)
     parents = set(with_ancestors(parent_of(path) for path in paths if survivors[path]))
@@ -151,13 +152,12 @@ def _drop_repeated_conflicts(survivors: Survivors) -> None:
             survivors[file.path] = [survivor for survivor in survivors[file.path] if survivor[0] is not file]
 
 
-def _follow_moves(survivors: Survivors, ours: Side, theirs: Side, stamp: int) -> None:
+def _follow_moves(survivors: Survivors, deleted: list[str], ours: Side, theirs: Side, stamp: int) -> None:
     """Move each side's surviving files into the directories that the other side has moved.
 
     Without an ancestor, it is unknown whether the mover has edited a file too. An edit therefore becomes a conflict
-    copy next to the moved file.
+    copy next to the moved file. Only the paths that a user has `deleted` can be the sources of moves.
     """
-    deleted = [path for path, entries in survivors.items() if not entries]
     winners = {path: entries[0] for path, entries in survivors.items() if entries}
     for mover, editor in ((ours, theirs), (theirs, ours)):
         moves = detect_moves(_only_in(editor, mover, deleted), _only_in(mover, editor, list(winners)))

@@ -136,3 +136,12 @@ def test_opposite_resolutions_of_a_conflict_keep_both_files() -> None:
     one = draft._replace(lineage=Lineage(((0, 3),)))
     two = rival._replace(lineage=Lineage(((0, 2), (4, 4))))
     assert len(merge_folders(one, two, 5).files) == 2
+
+
+def test_a_dropped_copy_does_not_make_a_move_look_undone() -> None:
+    root = version({"old/plan": "1"})
+    added = version({"old/plan": "1", "old/notes": "2"}, root, 1)
+    moved = version({"new/plan": "1"}, root, 2)
+    followed = Side(merge_folders(added, moved, 3), Lineage(((0, 3),)), root.label)
+    renamed = version({"old/plan": "1", "old/minutes": "2"}, added, 4)
+    assert [file.path for file in merge_folders(followed, renamed, 5).files] == ["new/minutes", "new/plan"]
