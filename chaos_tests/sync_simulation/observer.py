@@ -45,6 +45,7 @@ class Observer:
         self._last_read: dict[Device, Tree] = {}
         # By version number: the trees before and after each version that its author has not recorded yet.
         self._unconfirmed: dict[int, tuple[Tree, Tree]] = {}
+        self._lost_unconfirmed: set[int] = set()  # Version numbers.
         self._healed_at = 0.0  # When the faults ended for all devices.
 
     def install(self) -> None:
@@ -97,6 +98,7 @@ class Observer:
         listed = {version.version for version in self._tracker.history}
         for number in sorted(self._unconfirmed.keys() - listed):
             self._trace.event("tracker", "loses an unconfirmed version", f"@{number}")
+            self._lost_unconfirmed.add(number)
             self._oracle.lost_unconfirmed(*self._unconfirmed.pop(number))
 
     def withdrawn(self, version: t.FileView) -> None:
@@ -289,12 +291,13 @@ class Observer:
         """Whether a device says that it keeps a lost version, in a case in which it must.
 
         A two-way folder does not republish a version whose withdrawal it has seen. A one-way folder is not rolled back
-        to a share that has no history in common with its own, or from a version that no folder has published.
+        to a share that has no history in common with its own, or from a version that no two-way folder has recorded.
         """
         base, history = device.base(), self._tracker.history
         if base is None or not history or history[-1].includes(base):
             return False
-        has_no_successor = base.lineage.ranges[0][0] not in history[-1].lineage or not base.is_automatic
+        is_unrecorded = not base.is_automatic or base.version in self._lost_unconfirmed
+        has_no_successor = is_unrecorded or base.lineage.ranges[0][0] not in history[-1].lineage
         if not (base.version in self._withdrawn if device.publishes else has_no_successor):
             return False
         status = await device.status()

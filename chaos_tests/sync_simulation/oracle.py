@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Final, TypeAlias
 
 from cluster.api import types as t
-from peer.paths import conflict_original_path
+from peer.paths import conflict_original_path, parent_of
 
 from .device import Device
 from .files import CORRUPT, DIRECTORY, Entry, Tree, differing_paths, edits_in, is_within, overlap
@@ -50,6 +50,7 @@ class Oracle:
         self._renames: list[tuple[str, str, str]] = []  # The user, source and target of every rename or move.
         self._live: dict[int, Device] = {}  # The edits that no user has discarded, and where they were saved.
         self._removed: defaultdict[Placed, set[str]] = defaultdict(set)  # Who has replaced or deleted a file.
+        self._deleted_directories: set[tuple[str, str]] = set()  # The user and the path.
         self._existed: set[Placed] = set()  # In any version or two-way folder.
         self._rewritten: set[Placed] = set()  # A user has put these back, so they may return.
         self._private: set[int] = set()
@@ -94,6 +95,8 @@ class Oracle:
         for path in differing_paths(before, after):
             if before.get(path, DIRECTORY) != DIRECTORY:
                 self._removed[path, before[path]].add(device.name)
+            elif path not in after:
+                self._deleted_directories.add((device.name, path))
             if path.startswith(OWN_PREFIX):
                 self._own[path] = after.get(path)
 
@@ -250,6 +253,11 @@ class Oracle:
             for old, new in ((source, target), (target, source)):
                 names |= {new + name.removeprefix(old) for name in names if is_within(name, old)}
                 names |= {new for name in names if is_within(old, name)}
+        # A directory that was deleted after one of its files had left it has moved ambiguously.
+        for user, source, target in self._renames:
+            directory = parent_of(source)
+            if is_within(original, directory) and (user, directory) in self._deleted_directories:
+                names.add(target)
         rivals = [
             write
             for (other, _), writes in self._writes.items()
