@@ -67,7 +67,7 @@ class FileEntry(Struct, frozen=True, array_like=True, forbid_unknown_fields=True
     executable: bool = False
     mtime_ns: Annotated[int, Meta(ge=0, le=(1 << 63) - 1)] = 0
     stamp: Stamp = 0
-    # Set if a merge, not a user, has given the file this path: the stamp that it had at its previous path.
+    # Set if a merge, not a user, has given the file this path: the stamp under which a user wrote it.
     source_stamp: Stamp | None = None
 
 

@@ -23,6 +23,7 @@ from msgspec.structs import replace
 from cluster.api import types as t
 from peer.manifest import Entry, FileEntry, FolderEntry, Manifest, content_of
 from peer.paths import conflict_copy_paths, conflict_label, conflict_original_path, parent_of, with_ancestors
+from peer.storage.plan import TargetEntry
 from peer.sync.planning.moves import Identities, destination_of, detect_moves
 from state_machine.schema.lineage import Lineage
 
@@ -30,6 +31,11 @@ from state_machine.schema.lineage import Lineage
 def author_label(version: t.FileView) -> str:
     """Return the label for the conflict copies of a version's entries; see `conflict_label`."""
     return conflict_label(version.shared_by, datetime.fromisoformat(version.shared_at).timestamp())
+
+
+def origin_stamp(file: FileEntry | TargetEntry) -> int:
+    """Return the stamp of the version in which a user wrote a file, however often it was relocated since."""
+    return file.stamp if file.source_stamp is None else file.source_stamp
 
 
 class Side(NamedTuple):
@@ -113,7 +119,7 @@ def merge_folders(ours: Side, theirs: Side, stamp: int) -> Manifest:
 
 def _relocated(entry: Entry, path: str, stamp: int) -> Entry:
     if isinstance(entry, FileEntry):
-        entry = replace(entry, source_stamp=entry.stamp)
+        entry = replace(entry, source_stamp=origin_stamp(entry))
     return replace(entry, path=path, stamp=stamp)
 
 
@@ -133,10 +139,7 @@ def _drop_superseded(survivors: Survivors, side: Side, other: Side) -> None:
         if file is None or file.file_hash in untouched or (rival and rival.file_hash == file.file_hash):
             continue
         is_restored = side.has_reverted_since(other) and other.has_seen(file.stamp, side)
-        if (
-            other.has_seen(file.stamp if file.source_stamp is None else file.source_stamp, side)
-            and not is_restored
-        ):
+        if other.has_seen(origin_stamp(file), side) and not is_restored:
             entries[:] = [survivor for survivor in entries if survivor[1] is other]
 
 

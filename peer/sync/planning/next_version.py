@@ -36,6 +36,7 @@ from peer.paths import (
 )
 from peer.storage.index import FOLDER, ContentScope, FileStatus, Row, Signature, TreeEntry
 from peer.storage.plan import FOLDER_ROW, Selector, TargetEntry, has_same_content
+from peer.sync.planning.divergence import origin_stamp
 from peer.sync.planning.moves import Moves, destination_of
 
 # The entries of a version by path, including every directory, as `target_entries` returns them.
@@ -122,9 +123,8 @@ def displace_files(
         if not (file and file.is_file and parent_of(path)) or has_same_content(rows.get(path), file):
             continue
         if file.content in delays.unavailable_content or (path in rows and path in delays.overdue_paths):
-            label = label_of(file.stamp if file.source_stamp is None else file.source_stamp)
-            copy = _free_conflict_path(path, label, base, parent)
-            base[copy] = replace(base.pop(path), source_stamp=file.stamp)
+            copy = _free_conflict_path(path, label_of(origin_stamp(file)), base, parent)
+            base[copy] = replace(base.pop(path), source_stamp=origin_stamp(file))
             rows.pop(path, None)
             copies.add(copy)
     return copies
@@ -172,7 +172,7 @@ def carry_along(
                 destination = _free_conflict_path(destination, conflict_label, tree, parent)
             if parent_of(destination) not in tree or not _can_add(tree, destination, entry):
                 continue
-            tree[destination] = replace(entry, source_stamp=entry.stamp)
+            tree[destination] = replace(entry, source_stamp=origin_stamp(entry))
             carried.add(destination)
         vacated.append(path)
     updates |= _remove_entries(tree, rows, dict.fromkeys(vacated))

@@ -145,3 +145,12 @@ def test_a_dropped_copy_does_not_make_a_move_look_undone() -> None:
     followed = Side(merge_folders(added, moved, 3), Lineage(((0, 3),)), root.label)
     renamed = version({"old/plan": "1", "old/minutes": "2"}, added, 4)
     assert [file.path for file in merge_folders(followed, renamed, 5).files] == ["new/minutes", "new/plan"]
+
+
+def test_a_file_that_was_relocated_twice_is_dropped_once_its_author_replaces_it() -> None:
+    root = version({"old/plan": "0", "old/notes": "1"})
+    edited = version({"old/plan": "draft", "old/notes": "1"}, root, 1)
+    moved = version({"new/plan": "0", "new/notes": "1"}, root, 2)
+    followed = Side(merge_folders(edited, moved, 3), Lineage(((0, 3),)), root.label)
+    merged = merge_folders(followed, version({"old/plan": "final", "old/notes": "1"}, edited, 4), 5)
+    assert {file.file_hash for file in merged.files} == set(map(blake3_digest, (b"0", b"1", b"final")))
