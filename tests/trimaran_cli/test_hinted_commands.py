@@ -91,7 +91,8 @@ def test_the_parser_takes_every_hinted_command(tmp_path: Path, monkeypatch: pyte
         options = {keyword.arg: value(keyword.value) for keyword in call.keywords if keyword.arg}
         if len(options) < len(call.keywords):  # `**{type: True}` selects the type of an invite.
             options["device"] = True
-        for flag in options.keys() & {"tracker", "wait"}:  # These are flags, even if their value is computed.
+        # These are flags, even if their value is computed.
+        for flag in options.keys() & {"stolen", "tracker", "wait"}:
             options[flag] = True
         if "expect" in options:  # This is a number.
             options["expect"] = 2
