@@ -219,6 +219,8 @@ class Binder:
         Its files are served again only if their author republished them.
         """
         copy, base, previous_share_id = live.copy, live.copy.base, live.copy.share_id
+        # With the era of a restore that happens meanwhile, a lost share would look deleted.
+        era = live.view.era
         if copy.staging:
             await self._copies.discard_download(live, keeps_copy=True)
         manifest = None
@@ -229,7 +231,7 @@ class Binder:
         async with self._copies.changing_base(live):
             copy.share_id, copy.name, copy.is_removed = head.file_id, head.name, False
             copy.bound_to = head
-            copy.era = live.view.era
+            copy.era = era
             copy.is_pinned = copy.is_dismissed = live.has_tried_adoption = False
             copy.base, scope = head, ContentScope.GROUP
             if manifest is None:

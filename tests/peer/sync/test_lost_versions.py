@@ -6,6 +6,8 @@ import asyncio
 import errno
 import shutil
 import socket
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
@@ -14,6 +16,7 @@ import pytest
 
 from cluster.client.client import TrackerClient
 from peer.sync.publish.sender import VersionSender
+from peer.sync.state.copies import LiveCopy, WorkingCopies
 from state_machine import limits
 from testkit.files import arrives, read, write
 from testkit.peers.devices import Device, Devices, fails, fast
@@ -595,6 +598,34 @@ async def test_a_device_without_a_version_leaves_a_lost_share_to_one_that_has_it
     await ana.start()
     await server.start()
     await arrives(directory_of(server) / "notes", "ben's")
+
+
+async def test_a_share_that_is_lost_while_a_device_binds_to_it_does_not_count_as_deleted(
+    devices: Devices, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ana, ben = await devices.add("ana"), await devices.add("ben")
+    await ben.restart(timings=fast(rescan_seconds=1))
+    snapshot = devices.trackers.snapshot()
+    await ana.sync.add(SHARE, write(directory_of(ana), plan="monday"))
+    await until_current(ana)
+    await ana.stop()
+    changing_base, is_restored = WorkingCopies.changing_base, asyncio.Event()
+
+    @asynccontextmanager
+    async def restore_first(copies: WorkingCopies, live: LiveCopy) -> AsyncIterator[None]:
+        monkeypatch.setattr(WorkingCopies, "changing_base", changing_base)
+        era = live.view.era
+        devices.trackers.restore(snapshot)
+        await until(lambda: live.view.era != era and live.view.is_listed)
+        async with changing_base(copies, live):
+            yield
+        is_restored.set()
+
+    monkeypatch.setattr(WorkingCopies, "changing_base", restore_first)
+    await ben.sync.add(SHARE, directory_of(ben))
+    await until(is_restored.is_set)
+    await ana.start()
+    await arrives(directory_of(ben) / "plan", "monday")
 
 
 async def test_a_lost_share_stays_restricted_if_no_version_followed_the_restriction(devices: Devices) -> None:
