@@ -242,7 +242,7 @@ class Observer:
             for device in self._devices:
                 if await self._awaits_decision(device):
                     self._trace.event(device.name, "keeps a lost version")
-                    self._oracle.held_back(device, self.read(device))
+                    self._oracle.blocked(device, self.read(device))
             self._oracle.check_final(head, {device: self.read(device) for device in self._devices})
 
     async def _obstacle_to_convergence(self) -> str:
@@ -257,8 +257,8 @@ class Observer:
             for path, entry in tree.items()
             if entry.edit in absent and self._oracle.may_be_gone(entry.edit)
         ]
-        followers = [device for device in disks if not await self._awaits_decision(device)]
-        for device in followers:
+        unblocked = [device for device in disks if not await self._awaits_decision(device)]
+        for device in unblocked:
             disk = disks[device]
             for path in self._differences(device, head):
                 is_stuck = any(overlap(path, lost) or device.mode == "mirror" for lost in gone)
@@ -271,7 +271,7 @@ class Observer:
                 return f"no device has {gone[0]}"
             self._trace.event("", "lacks overwritten content", gone[0])
             return ""
-        for device in followers:
+        for device in unblocked:
             status, known = await device.status(), device.known_head()
             if status is None or known is None or known.version != head.version:
                 return f"{device.name} has not heard of the head"

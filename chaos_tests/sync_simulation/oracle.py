@@ -138,7 +138,7 @@ class Oracle:
             if path in tree or any(is_within(path, file) for file in files)
         )
 
-    def held_back(self, device: Device, disk: Tree) -> None:
+    def blocked(self, device: Device, disk: Tree) -> None:
         """Record that a folder waits for its user's decision, so that the head need not have its files."""
         for edit in edits_in(disk):
             self._live.pop(edit, None)
@@ -227,8 +227,8 @@ class Oracle:
         for user, source, target in self._renames:
             # An edit that follows another user's rename is written to the target by that user.
             origin = source + path.removeprefix(target), entry
-            is_new_there = user not in removers and self._writes[origin] and not self._removed[origin]
-            if is_within(path, target) and (is_new_there or origin in self._rewritten):
+            has_followed = user not in removers and self._writes[origin] and not self._removed[origin]
+            if is_within(path, target) and (has_followed or origin in self._rewritten):
                 return set()
             # A conflict copy that was renamed gets its name back from the next conflict.
             if is_within(path, source) and conflict_original_path(source) == target:

@@ -126,17 +126,18 @@ def _relocated(entry: Entry, path: str, stamp: int) -> Entry:
 def _drop_superseded(survivors: Survivors, side: Side, other: Side) -> None:
     """Drop the files of `side` that a user has replaced or deleted in `other`, because their content may be gone.
 
-    Such a file survives at its path if a merge has relocated it, or if two merges have picked different winners.
+    Such a file is among the survivors if a merge has relocated it, or if two merges have picked different winners.
     """
-    # What a user has written again survives there, and needs no second copy.
-    untouched = {
+    # `other` still has this content, but possibly at a path that the merge deletes. If a user has written the content
+    # again, that entry survives, so no second copy is needed.
+    retained_hashes = {
         file.file_hash
         for file in map(other.manifest.find, survivors)
         if file and (file.source_stamp is not None or side.has_seen(file.stamp, other))
     }
     for path, entries in survivors.items():
         file, rival = side.manifest.find(path), other.manifest.find(path)
-        if file is None or file.file_hash in untouched or (rival and rival.file_hash == file.file_hash):
+        if file is None or file.file_hash in retained_hashes or (rival and rival.file_hash == file.file_hash):
             continue
         is_restored = side.has_reverted_since(other) and other.has_seen(file.stamp, side)
         if other.has_seen(origin_stamp(file), side) and not is_restored:
