@@ -164,9 +164,9 @@ class Oracle:
             self._writes[path, entry].append(write)
             seen.add(write)
 
-    def may_be_gone(self, edit: int) -> bool:
+    def may_be_gone(self, edit: int, *, is_relocated: bool) -> bool:
         """Whether a version may list content that users have withdrawn, or have overwritten without a snapshot."""
-        if edit in self._in_withdrawn_versions:
+        if is_relocated and edit in self._in_withdrawn_versions:
             return True
         may_return = bool(self.withdrawn) or edit in self._unconfirmed
         return may_return and edit in self._without_snapshot and edit not in self._live
