@@ -1,6 +1,6 @@
 """`ProblemError`, the exception that rejects an API request, and its mapping from lower-level errors.
 
-A write can fail in three ways, which clients must be able to tell apart. A *rule* of the state machine
+A write can fail in three ways, which clients must be able to tell apart. A rule of the state machine
 rejected the committed command and rolled it back, or Raft rejected the proposal before it had any effect, or
 the outcome is unknown. A `ProblemType` defines the HTTP status, the outcome and whether clients retry.
 """
