@@ -4,8 +4,7 @@ A command that hits an internal error is rolled back as a whole, and would fail 
 `BatchWriter` and `Sweeper` narrow the failure down to one peer, partition or tombstone, and clean up
 everything else. A failed item is retried after a minute, so it is cleaned up once an upgrade fixes the bug.
 
-A *partition* is a hash range of the tables that `Prune` scans for expired rows. All these commands are safe to repeat
-and to split.
+All these commands are safe to repeat and to split.
 """
 
 from __future__ import annotations

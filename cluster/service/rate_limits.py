@@ -6,7 +6,7 @@ share.
 
 All state is in memory and local to one node. Use these classes only on the event loop.
 
-A *row* is the unit of cost for reads: about the work of listing one file.
+The cost of a read is measured in rows.
 """
 
 from __future__ import annotations

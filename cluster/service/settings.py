@@ -3,7 +3,7 @@
 The node's configuration loader fills them from flags, environment variables and the config file. The settings
 reference is generated from the trailing comments, so each must stay on the line of its field.
 
-A *row* is the unit of cost for large requests: about the work of listing one file.
+The cost of a large request is measured in rows.
 """
 
 from __future__ import annotations

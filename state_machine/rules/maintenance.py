@@ -2,7 +2,7 @@
 
 Pruning is irreversible and trusts the leader's wall clock. `is_clock_new` means that this clock has recently
 jumped or the node has recently started, so only what is urgent is pruned. The tables are split into hash
-*partitions*, which bounds the work of one command.
+partitions, which bounds the work of one command.
 """
 
 from __future__ import annotations
