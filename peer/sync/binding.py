@@ -25,7 +25,7 @@ from peer.sync.planning.planner import has_version
 from peer.sync.planning.situation import (
     Adopt,
     ApplyDeletion,
-    Merge,
+    MergeVersions,
     Publish,
     Rebind,
     Record,
@@ -182,7 +182,9 @@ class Binder:
             if copy.is_restricted and base.owner != self._agent.user:
                 message = f"the trackers have lost {copy.label}; its owner must publish it again"
                 raise ConflictError(message, code="ahead")
-            await self._divergent.merge(live, situation, Merge(0, position_of(base), position_of(base)))
+            await self._divergent.merge(
+                live, situation, MergeVersions(0, position_of(base), position_of(base))
+            )
         elif base is not None and _continues(other, base):
             await self._copies.recover_rows(live)
             await self._set_base(live, other.file_id, base, {}, is_complete=copy.is_complete)

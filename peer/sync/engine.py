@@ -120,7 +120,7 @@ class SyncEngine:
             s.Discard: receiver.discard,
             s.RunHook: HookRunner(copies, scanner, hooks).run_hook,
             s.Publish: publisher.publish,
-            s.Merge: divergent.merge,
+            s.MergeVersions: divergent.merge,
             s.Share: share_publisher.share,
             s.Resend: sender.resend,
             s.Confirm: sender.confirm,

@@ -39,7 +39,7 @@ from peer.sync.planning.situation import (
     DeleteShare,
     Discard,
     Get,
-    Merge,
+    MergeVersions,
     Move,
     Presence,
     Publish,
@@ -204,17 +204,17 @@ def _target(situation: Situation) -> t.FileView | None:
     return next((version for version in held if position_of(version) > position_of(base)), None)
 
 
-def _due_merge(situation: Situation, head: t.FileView, ours: t.FileView) -> Merge | None:
+def _due_merge(situation: Situation, head: t.FileView, ours: t.FileView) -> MergeVersions | None:
     """Return the step that merges a held version which `ours` lacks, or that lists the changes of `ours` again."""
     for theirs in _held_versions(situation, head):
         if not ours.includes(theirs):
-            return Merge(head.version_id, position_of(ours), position_of(theirs))
+            return MergeVersions(head.version_id, position_of(ours), position_of(theirs))
     # A version that the trackers have lost has no swarm, so it cannot wait for a successor that is unavailable.
     absent = situation.unavailable if _is_lost(situation, ours) else ()
     for version in reversed(situation.history or [head]):
         if version.includes(ours) and position_of(version) not in absent:
             return None
-    return Merge(head.version_id, position_of(ours), position_of(ours))
+    return MergeVersions(head.version_id, position_of(ours), position_of(ours))
 
 
 def _is_rollback(situation: Situation, head: t.FileView) -> bool:

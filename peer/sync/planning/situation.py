@@ -105,7 +105,7 @@ class Adopt(Step):
     version_id: int
 
 
-class Merge(Step):
+class MergeVersions(Step):
     """Publish the merge of two versions, unless the head has moved. A lost base is merged with itself."""
 
     parent_id: int

@@ -17,7 +17,7 @@ from peer.storage.store import Store
 from peer.sync import errors
 from peer.sync.planning.divergence import Side, author_label, merge_folders, surviving_entries
 from peer.sync.planning.planner import has_version
-from peer.sync.planning.situation import Merge, Situation
+from peer.sync.planning.situation import MergeVersions, Situation
 from peer.sync.publish.hashing import shareable
 from peer.sync.publish.sender import VersionSender
 from peer.sync.state.copies import LiveCopy, WorkingCopies
@@ -32,7 +32,7 @@ class DivergentVersions:
     _copies: WorkingCopies
     _sender: VersionSender
 
-    async def merge(self, live: LiveCopy, situation: Situation, step: Merge) -> None:
+    async def merge(self, live: LiveCopy, situation: Situation, step: MergeVersions) -> None:
         """Publish a version that includes two others, and make it the base."""
         copy, head = live.copy, situation.head
         versions = situation.version(step.ours), situation.version(step.theirs)
