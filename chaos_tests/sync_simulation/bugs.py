@@ -42,7 +42,7 @@ def _always_conflict(make_plan: Any, *arguments: Any, **options: Any) -> Any:
 
 def _delete_edits(make_plan: Any, wanted: Any, rows: Any, look: Any, *arguments: Any, **options: Any) -> Any:
     made = make_plan(wanted, rows, look, *arguments, **options)
-    edits = [plan.Step(path, None, found) for path in made.deleted_rows if (found := look(path, None))]
+    edits = [plan.PathStep(path, None, found) for path in made.deleted_rows if (found := look(path, None))]
     return replace(made, drops=[*edits, *made.drops])
 
 

@@ -32,7 +32,7 @@ from peer.paths import (
 )
 from peer.patterns import DEFAULT_IGNORES, SECRETS, TOP_LEVEL_IGNORES, Patterns
 from peer.storage.ignores import Ignores
-from peer.storage.plan import Plan, Selector, Step
+from peer.storage.plan import PathStep, Plan, Selector
 from peer.storage.scanner import ScanOptions
 from peer.storage.secret_files import has_key_suffix, secret_folder_markers, secret_reason
 from peer.storage.store import Store
@@ -195,7 +195,7 @@ class PrivatePaths:
             and not self._exact.excludes(path, is_folder=is_folder)
         )
 
-    def _exposes(self, step: Step, on_disk: str, label: str) -> bool:
+    def _exposes(self, step: PathStep, on_disk: str, label: str) -> bool:
         """Whether a step that keeps or sets aside the entry `on_disk` breaks the rule."""
         if not step.is_conflict:
             is_folder = step.old is not None and step.old.is_folder

@@ -19,7 +19,7 @@ from peer.home.records import PendingSwitch, Selection
 from peer.sharing.offers import Offers
 from peer.storage import sqlite_files
 from peer.storage.index import TrashReason, disk_bytes
-from peer.storage.plan import Plan, Policy, Step
+from peer.storage.plan import PathStep, Plan, Policy
 from peer.storage.staging import allocated_bytes
 from peer.storage.store import Store
 from peer.storage.threads import FileThreads, OnRead
@@ -100,7 +100,7 @@ class Placer:
         if work.checked_by is not None and not is_last:
             raise stalled("missing-pieces", "no online peer has the rest of this version")
 
-        def waits(step: Step) -> bool:
+        def waits(step: PathStep) -> bool:
             if step.new is None or step.source:
                 return job.request is not None  # A `get` removes nothing until it has every file.
             return step.new.number in work.needed and step.new.content not in staged
