@@ -224,7 +224,7 @@ class SimulatedPeer:
         return task
 
     def _view_changed(self, view: GroupView, share_ids: Collection[int] | None) -> None:
-        if not view.is_listed:
+        if not view.is_loaded:
             return
         self._revision = view.revision
         if self._reporter is not None:

@@ -277,7 +277,7 @@ class Readings:
 
         `share_ids` are the shares that have changed, or None if any share may have.
         """
-        if not view.is_listed:
+        if not view.is_loaded:
             return
         for key, cached in [(key, cached) for key, cached in self._cached.items() if key[0] == view.key]:
             for share_id, name in list(cached.names.items()):

@@ -169,7 +169,7 @@ class Offers:
         # A withdrawal that was seen earlier must not unlist what the caller lists after this call.
         await self._wait_for_writes(group)
         held = self._held.get(group, {}).get(share_id, {}).get(manifest.id)
-        era = view.era if view.is_listed else version.era
+        era = view.era if view.is_loaded else version.era
         if held is None:
             held = OfferedManifest(
                 group=group,
@@ -292,7 +292,7 @@ class Offers:
             for held in self._of_share(view.key, share_id):
                 self._rejections.pop(self._share_key(held), None)
             self._compare_with_history(view, share_id)
-        if share_ids is None and view.is_listed:
+        if share_ids is None and view.is_loaded:
             self._block_requests_until_compared(view.key)
 
     def _block_requests_until_compared(self, group: GroupKey) -> None:
@@ -311,7 +311,7 @@ class Offers:
         # An empty history means that the group has no such share. None means that the history is not loaded
         # yet.
         history = view.history(share_id) if share_id in view.shares else []
-        if view.is_listed and history is not None:
+        if view.is_loaded and history is not None:
             self._update_rows(view, share_id, rows, history)
         for held in rows:
             self._sync_swarm(held.swarm_key)
@@ -403,7 +403,7 @@ class Offers:
     def _share_key(self, held: OfferedManifest) -> ShareKey:
         """Return the key under which a row is announced, with the share's current name if that is known."""
         view = self._views.get(held.group)
-        head = view.shares.get(held.share_id) if view.is_listed else None
+        head = view.shares.get(held.share_id) if view.is_loaded else None
         return ShareKey(held.group.name, (head or held.newest).name, held.manifest_id)
 
     def _is_own(self, version: t.FileView) -> bool:

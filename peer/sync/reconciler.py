@@ -249,7 +249,7 @@ class Reconciler:
             self._manifests.update(live, ())
             return
         situation = self.situation(live)
-        if situation.view.is_listed:
+        if situation.view.is_loaded:
             self._manifests.update(live, missing_versions(situation))
         wanted, now = next_step(situation), situation.now
         # The timer also runs during a step, because a long download must not delay the retry of a publish.

@@ -61,10 +61,10 @@ class GroupView:
     def __init__(self, key: GroupKey) -> None:
         self.key = key
         self.era = 0
-        self.revision = 0  # Every change up to this revision is reflected. It is 0 unless `is_listed`.
+        self.revision = 0  # Every change up to this revision is reflected. It is 0 unless `is_loaded`.
         # Whether `shares` is complete and follows the event stream. Otherwise it may be partial or stale, as
         # after a start of the daemon.
-        self.is_listed = False
+        self.is_loaded = False
         self.lost_reason = ""  # Why the user has no access, or "" while the user is a member.
         self.shares: dict[int, t.FileView] = {}  # The heads, by share id.
         self.tracked: set[int] = set()  # The shares whose histories are kept current.
@@ -91,7 +91,7 @@ class GroupView:
 
     def apply(self, change: ShareChange) -> None:
         """Apply a change. If the view already has a later state of the share, the head stays."""
-        if self.is_listed and not change.is_event and change.revision > self.revision + REVISIONS_AHEAD // 2:
+        if self.is_loaded and not change.is_event and change.revision > self.revision + REVISIONS_AHEAD // 2:
             # The trackers were restored, and the watch is about to list the new era. In this one, what they have lost
             # would look deleted or withdrawn.
             return
@@ -100,9 +100,9 @@ class GroupView:
             self._ahead[share_id] = change.revision
             self._set_head(share_id, change.head)
         # Until the view is listed, events may have been missed.
-        if history is not None and self.is_listed and share_id in self.tracked and share_id in self.shares:
+        if history is not None and self.is_loaded and share_id in self.tracked and share_id in self.shares:
             self.histories[share_id] = _advance(history, change)
-        if change.is_event and self.is_listed:
+        if change.is_event and self.is_loaded:
             self.revision = max(self.revision, change.revision)
             if self._ahead.get(share_id, 0) <= self.revision:
                 self._ahead.pop(share_id, None)
@@ -121,7 +121,7 @@ class GroupView:
 
     def mark_stale(self) -> None:
         """Forget the stream position. After a restore of the trackers, revisions may even decrease."""
-        self.is_listed = False
+        self.is_loaded = False
         self.revision = 0
         self._ahead.clear()
 
@@ -327,7 +327,7 @@ class GroupViews:
         view.replace_all(listing.files, listing.revision)
         if listing.era != view.era:
             view.histories.clear()
-        view.era, view.is_listed = listing.era, True
+        view.era, view.is_loaded = listing.era, True
         view.revision = max(listing.revision, stream_revision)
         for share_id in view.tracked:
             self._load_if_stale(view, share_id)
@@ -336,9 +336,9 @@ class GroupViews:
     def mark_stale(self, group: str) -> None:
         """Record that events of a group were missed. Its view is not listed until the next listing."""
         if (view := self._named.get(group)) is not None:
-            was_listed = view.is_listed
+            was_loaded = view.is_loaded
             self._stop_following(view)
-            if was_listed:
+            if was_loaded:
                 self._notify(view, None)
 
     def _lost_reason(self, key: GroupKey) -> str:
@@ -447,7 +447,7 @@ class GroupViews:
 
 
 def _lacks_history(view: GroupView, share_id: int) -> bool:
-    is_wanted = view.is_listed and share_id in view.tracked and share_id in view.shares
+    is_wanted = view.is_loaded and share_id in view.tracked and share_id in view.shares
     return is_wanted and view.history(share_id) is None
 
 

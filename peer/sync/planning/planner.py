@@ -254,7 +254,7 @@ def _candidates(situation: Situation) -> Candidates:
     if copy.pending is not None and not view.lost_reason:
         yield _resolve_pending(situation, copy.pending)
         return
-    if view.is_listed and (record := _unrecorded_listing(situation)) is not None:
+    if view.is_loaded and (record := _unrecorded_listing(situation)) is not None:
         yield record
     if isinstance(copy.request, GetRequest):
         yield _get(situation, copy.request)
@@ -265,7 +265,7 @@ def _candidates(situation: Situation) -> Candidates:
     if situation.folder and situation.folder.is_paused:
         yield FOLDER_PAUSED
         return
-    if not view.is_listed:
+    if not view.is_loaded:
         yield STARTING
         return
     successor = _successor(situation)
@@ -299,7 +299,7 @@ def _offline_download(situation: Situation) -> Candidates:
         or folder.is_paused
         or copy.base is None
         or copy.request
-        or not situation.view.is_listed
+        or not situation.view.is_loaded
     ):
         return
     if pending is None or (pending.is_automatic and not pending.is_merge and not pending.carried):
@@ -314,7 +314,7 @@ def _resolve_pending(situation: Situation, pending: PendingPublish) -> Step | St
     If the head is still its parent, it is sent again. Otherwise the history shows whether it was accepted.
     """
     view = situation.view
-    if not view.is_listed:
+    if not view.is_loaded:
         return STARTING
     if pending.accepted is not None:
         return Confirm(pending.accepted)
@@ -354,7 +354,7 @@ def _unrecorded_listing(situation: Situation) -> Record | None:
 def _get(situation: Situation, request: GetRequest) -> Step | Status:
     """Return the step for a `get` request, or the status that blocks it."""
     head, history = situation.head, situation.history
-    if situation.view.is_listed and head is None:
+    if situation.view.is_loaded and head is None:
         return Status(SyncState.BLOCKED, "withdrawn", "it was deleted from the group")
     version_id = request.version.version_id
     if (

@@ -84,7 +84,7 @@ class FolderReports:
             )
             has_arrived = has_head and is_present and live.download is None
             yield FolderShare(live.name, head, live, status, has_arrived)
-        if view.is_listed and not folder.name:
+        if view.is_loaded and not folder.name:
             for share_id in view.shares.keys() - {live.copy.share_id for live in members}:
                 head = view.shares[share_id]
                 occupants = self._copies.at(f"{folder.path.rstrip('/')}/{head.name}")
@@ -189,7 +189,7 @@ class FolderReports:
         if self._agent.credentials.login_error is not None:
             return Status(SyncState.BLOCKED, "login-ended", "the login has ended; log in again")
         # During an outage, the saved view is good enough to list the local changes.
-        if not view.is_listed and not self._agent.is_outage_confirmed:
+        if not view.is_loaded and not self._agent.is_outage_confirmed:
             return FOLDER_PAUSED if folder.is_paused else STARTING
         if unavailable:
             return Status(SyncState.BLOCKED, "directory-missing", unavailable)

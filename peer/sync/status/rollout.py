@@ -108,7 +108,7 @@ class Rollout:
             folder for folder in self._copies.all_folders() if folder.receives and folder.group.name == group
         ]
         # Until the group's shares are known, the previous report stays in place.
-        if folders and (view is None or not (view.is_listed or view.lost_reason)):
+        if folders and (view is None or not (view.is_loaded or view.lost_reason)):
             return
         # Ignore the folders of a deleted group that had the same name.
         folders = [folder for folder in folders if view is not None and folder.group == view.key]

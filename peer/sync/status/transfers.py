@@ -113,7 +113,7 @@ class TransferReports:
             return "", view.lost_reason
         if copy.is_removed:
             return None
-        if view.is_listed and copy.share_id not in view.shares:
+        if view.is_loaded and copy.share_id not in view.shares:
             return "ahead", "not seeding: the trackers have lost this share; share it again"
         if rejection := self._offers.rejection_reason(ShareKey(copy.group.name, copy.name, row.manifest_id)):
             return "", f"not seeding: {rejection}"

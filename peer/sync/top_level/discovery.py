@@ -56,7 +56,7 @@ class TopLevel:
             if folder.group == view.key:
                 heads = view.shares.values() if share_ids is None else map(view.shares.get, share_ids)
                 self.populate(folder, view, filter(None, heads))
-                if share_ids is None and view.is_listed and folder.publishes and not folder.name:
+                if share_ids is None and view.is_loaded and folder.publishes and not folder.name:
                     self._tasks.start(self.scan(folder))
 
     def _fill_vacancy(self, group: GroupKey, path: str, share_id: int) -> None:
@@ -81,7 +81,7 @@ class TopLevel:
                 live = copies.create(folder.group, folder.name, Path(folder.path))
                 live.copy.synced_as, live.local = folder.name, LocalState()
                 self._scanner.schedule(live, [live.copy.top])
-        elif view.is_listed:
+        elif view.is_loaded:
             for head in heads:
                 path = f"{folder.path.rstrip('/')}/{head.name}"
                 if not has_member((*copies.for_share(folder.group, head.file_id), *copies.at(path))):
@@ -109,7 +109,7 @@ class TopLevel:
                     copies.mark_dirty(live)
                     if live.is_saved:
                         self._scanner.schedule(live, [live.copy.top])
-            if not folder.publishes or not self._agent.views.get(folder.group).is_listed:
+            if not folder.publishes or not self._agent.views.get(folder.group).is_loaded:
                 return
             members, excluded = copies.in_folder(folder), Patterns(folder.exclude)
             vanished = [live for live in members if live.copy.top not in names and not live.copy.is_removed]

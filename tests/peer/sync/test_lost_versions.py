@@ -616,7 +616,7 @@ async def test_a_share_that_is_lost_while_a_device_binds_to_it_does_not_count_as
         monkeypatch.setattr(WorkingCopies, "changing_base", changing_base)
         era = live.view.era
         devices.trackers.restore(snapshot)
-        await until(lambda: live.view.era != era and live.view.is_listed)
+        await until(lambda: live.view.era != era and live.view.is_loaded)
         async with changing_base(copies, live):
             yield
         is_restored.set()

@@ -37,7 +37,7 @@ def agrees(view: GroupView, state: State) -> bool:
     """Return whether the view has exactly the trackers' shares and histories."""
     histories = {name: queries.list_versions(state, "boats", name) for name in state.files.rows("boats")}
     return (
-        view.is_listed
+        view.is_loaded
         and len(view.shares) == len(histories)
         and all(
             (head := view.by_name(name)) is not None
@@ -86,7 +86,7 @@ async def test_a_response_from_restored_trackers_does_not_look_like_a_deletion(t
             head = (await client.send(version("a", 1))).file
     view = GroupView(GroupKey("boats", 1))
     view.replace_all([head], head.modified_revision)
-    view.is_listed = True
+    view.is_loaded = True
     view.apply(ShareChange(head.file_id, REVISIONS_AHEAD, None))
     assert view.by_name("a") == head
 
@@ -135,7 +135,7 @@ async def test_a_history_is_fetched_only_after_missed_changes(
         async with TrackerClient([trackers[0].url], ca=ca_file(), login=ada) as client:
             async with agent_of(trackers, ada, database=database) as agent:
                 view = await tracked_view(agent)
-                await until(lambda: view.is_listed)
+                await until(lambda: view.is_loaded)
                 for content in range(6):
                     await client.send(version("ab"[content % 2], content))
                 await client.remove_version("boats", "a", 1)
@@ -166,7 +166,7 @@ async def test_waiting_for_histories_ignores_an_outage_that_has_ended(
                 with monkeypatch.context() as outage:
                     outage.setattr(TrackerClient, "list_versions", unreachable)
                     view = await tracked_view(agent)
-                    await until(lambda: view.is_listed)
+                    await until(lambda: view.is_loaded)
                     await agent.views.wait_for_histories(view.key)
                     assert view.history(head.file_id) is None
                     agent.views.mark_stale("boats")
@@ -194,7 +194,7 @@ async def test_a_history_is_fetched_again_after_an_unexpected_error(
             monkeypatch.setattr(TrackerClient, "list_versions", fail_once)
             async with agent_of(trackers, ada) as agent:
                 view = await tracked_view(agent)
-                await until(lambda: view.is_listed)
+                await until(lambda: view.is_loaded)
                 await agent.views.wait_for_histories(view.key)
                 assert len(view.history(head.file_id) or ()) == 2
 
@@ -208,13 +208,13 @@ async def test_a_later_group_of_the_same_name_gets_its_own_view(tmp_path: Path) 
             await client.send(version("old", 1))
             async with agent_of(trackers, ada, database=database) as agent:
                 first = await tracked_view(agent)
-                await until(lambda: first.is_listed)
+                await until(lambda: first.is_loaded)
             await client.delete_group("boats")
             await client.create_group("boats")
             await client.send(version("new", 2))
         async with agent_of(trackers, ada, database=database) as agent:
             old = agent.views.get(first.key)
-            assert (old.is_listed, len(old.shares)) == (False, 1)
+            assert (old.is_loaded, len(old.shares)) == (False, 1)
             agent.join_group("boats")
             await until(lambda: agent.views.by_name("boats").by_name("new"))
             assert (old.lost_reason, old.shares) == (EARLIER_GROUP, {})
@@ -236,7 +236,7 @@ async def test_one_publisher_cannot_push_the_shares_of_others_out_of_the_saved_v
             ]
         async with agent_of(trackers, ada, database=database) as agent:
             agent.join_group("boats")
-            await until(lambda: agent.views.by_name("boats") and agent.views.by_name("boats").is_listed)
+            await until(lambda: agent.views.by_name("boats") and agent.views.by_name("boats").is_loaded)
             agent.views.track(agent.views.by_name("boats").key, flood[0].file.file_id)
     saved = load_views(database, "ada")["boats"]
     assert {head.name for head in saved.shares.values()} == {"plan", "junk0", "junk7", "junk8", "junk9"}
