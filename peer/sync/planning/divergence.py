@@ -81,7 +81,12 @@ def surviving_entries(path: str, ours: Side, theirs: Side) -> list[tuple[Entry, 
     survivors = new or restored or (replaced if len(replaced) == 2 else [])
     survivors.sort(key=lambda survivor: survivor[0].stamp)
     is_conflict = len({content_of(entry) for entry, _ in survivors}) == 2
-    return survivors if is_conflict else survivors[:1]
+    if is_conflict:
+        return survivors
+    # Of two identical files, the one written last stays. The other may be moved away in a third version, and two merges
+    # that each went back to such an entry would together delete the file.
+    survivors.sort(key=lambda each: -origin_stamp(each[0]) if isinstance(each[0], FileEntry) else 0)
+    return survivors[:1]
 
 
 def merge_folders(ours: Side, theirs: Side, stamp: int) -> Manifest:

@@ -115,6 +115,20 @@ class Replicas:
 @given(st.lists(st.sampled_from(STEPS), min_size=20, max_size=40))
 # A merge and the file's author move it to the same path.
 @example([Write("ana", "a/y"), Move("ben", "a/", "b/"), Merge("ben", "ana"), Move("ana", "a/", "b/")])
+# Two merges each find identical files at one path, and the other side has moved the older one away.
+@example(
+    [
+        Move("ana", "a/", "c/"),
+        Merge("ben", "ana"),
+        Move("cy", "a/", "b/"),
+        Merge("ana", "cy"),
+        Move("cy", "b/", "c/"),
+        Merge("cy", "ana"),
+        Move("ben", "c/", "b/"),
+        Merge("ben", "ana"),
+        Merge("cy", "ben"),
+    ]
+)
 def test_merges_are_symmetric_and_keep_the_content_that_no_user_has_discarded(steps: list[Step]) -> None:
     replicas = Replicas()
     # The final merges bring every change to every replica.
