@@ -85,7 +85,7 @@ def surviving_entries(path: str, ours: Side, theirs: Side) -> list[tuple[Entry, 
         return survivors
     # Of two identical files, the one written last stays. The other may be moved away in a third version, and two merges
     # that each went back to such an entry would together delete the file.
-    survivors.sort(key=lambda each: -origin_stamp(each[0]) if isinstance(each[0], FileEntry) else 0)
+    survivors.sort(key=lambda pair: -origin_stamp(pair[0]) if isinstance(pair[0], FileEntry) else 0)
     return survivors[:1]
 
 

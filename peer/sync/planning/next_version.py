@@ -10,7 +10,7 @@ All paths start with the name of the working copy, as in the index.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Container, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import Final, NamedTuple, TypeAlias
 
 from msgspec.structs import replace
@@ -90,8 +90,13 @@ def apply_changes(
 class Delays(NamedTuple):
     """What has kept local writes from being published."""
 
-    unavailable_content: Container[bytes]  # No online device is sending these files.
-    overdue_paths: Container[str]  # These writes have waited for `Timings.conflict_seconds`.
+    unavailable_content: Collection[bytes]  # No online device is sending these files.
+    overdue_paths: Collection[str]  # These writes have waited for `Timings.conflict_seconds`.
+
+    def justify_skip(self, change: Row | None, parent: Manifest) -> bool:
+        """Whether a single file has new content that should no longer wait for a conflicting version."""
+        is_written = change is not None and change.is_file and change.content != parent.files[0].file_hash
+        return is_written and bool(self.unavailable_content or self.overdue_paths)
 
 
 def displace_files(
@@ -106,7 +111,7 @@ def displace_files(
 
     The group's file normally keeps the name when it arrives. If it is unavailable or takes too long, it becomes the
     conflict copy instead. A local file that was never synced may be stale, so it waits however slow the transfer is.
-    A share that is a single file has no room for a conflict copy.
+    A share that is a single file has no room for a conflict copy, and skips the conflicting version instead.
 
     `base` and `rows` are changed in place, so that `apply_changes` takes the write for a new file. `label_of` returns
     the conflict label for a stamp. Return the paths of the conflict copies.

@@ -578,6 +578,8 @@ def _exchange(situation: Situation, folder: FolderConfig, target: t.FileView, he
     may_publish = folder.publishes and has_version(copy, target) and (folder.receives or copy.is_whole)
     if may_publish and (disk.changes or (target.is_busy and not disk.busy)):
         yield Publish(head_id, disk.serial)
+    elif _may_skip_download(situation, folder):
+        yield Publish(head_id, disk.serial, skips_download=True)
 
     is_current = has_version(copy, target) and copy.is_complete
     if copy.selection.has_patterns and copy.selection != folder.selection:
@@ -608,6 +610,16 @@ def _exchange(situation: Situation, folder: FolderConfig, target: t.FileView, he
     if hook is not None:
         yield hook
     yield _idle_status(situation)
+
+
+def _may_skip_download(situation: Situation, folder: FolderConfig) -> bool:
+    """Whether the edit of a single file may be published on its base, and so diverge from the newer versions."""
+    copy, base, head = situation.copy, situation.copy.base, situation.head
+    if folder.mode != "two-way" or not situation.disk.changes or base is None or head is None:
+        return False
+    # The author of the skipped version makes the conflict copy later, which takes a synced folder.
+    can_be_merged = base.kind == head.kind == "file" and head.is_automatic
+    return can_be_merged and copy.is_whole and not copy.is_pinned and situation.is_listed(base)
 
 
 def _due_hook(situation: Situation, folder: FolderConfig) -> RunHook | None:

@@ -79,6 +79,7 @@ class Publish(Step):
 
     parent_id: int
     serial: int
+    skips_download: bool = False  # The share is a single file, and a newer version of it has yet to arrive.
 
 
 class Resend(Step):

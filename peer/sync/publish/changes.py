@@ -78,6 +78,9 @@ class ChangePublisher:
             unavailable_content=live.unavailable_content,
             overdue_paths=live.local.left_out_before(time.monotonic() - self._timings.conflict_seconds),
         )
+        if step.skips_download and parent and not delays.justify_skip(changes.get(copy.top), parent):
+            live.local.note_left_out(changes, time.monotonic())
+            return
         manifest, updates, carried = await asyncio.to_thread(
             self._build, situation, delays, parent, changes, busy, lineage
         )

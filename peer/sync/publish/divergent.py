@@ -8,8 +8,10 @@ from __future__ import annotations
 import asyncio
 from dataclasses import dataclass
 
+from cluster.api import types as t
 from peer.download.downloads import Downloads
 from peer.home.records import PendingPublish, WorkingCopy
+from peer.manifest import Manifest
 from peer.paths import covering_path
 from peer.storage.index import ContentScope, Index
 from peer.storage.plan import Selector
@@ -60,10 +62,9 @@ class DivergentVersions:
             # The manifest of a single file has no room for a conflict copy, so this device makes one of its own file.
             (_, winner), *losers = surviving_entries("", ours, theirs)
             has_conflict = bool(losers)
-            if has_conflict and not (copy.is_whole and has_version(copy, versions[0])):
-                raise UnfinishedError(
-                    "two versions conflict, and neither has arrived yet", code="missing-pieces"
-                )
+            if has_conflict and not await self._can_give_way(situation, *versions, theirs.manifest):
+                message = f"the conflicting version {versions[1].version} has not arrived yet"
+                raise UnfinishedError(message, code="missing-pieces")
             manifest = theirs.manifest if has_conflict else winner.manifest
         pending = PendingPublish(
             parent_id=step.parent_id,
@@ -76,6 +77,19 @@ class DivergentVersions:
         )
         if version := await self._sender.try_send_version(live, manifest, pending):
             await self._sender.record_merge(live, version, manifest, pending)
+
+    async def _can_give_way(
+        self, situation: Situation, ours: t.FileView, theirs: t.FileView, their_manifest: Manifest
+    ) -> bool:
+        """Whether this device can turn its single file into a conflict copy, and leave the name to `theirs`."""
+        copy, head = situation.copy, situation.head
+        if not (copy.is_whole and has_version(copy, ours)):
+            return False
+        if head is None or not head.includes(ours) or not theirs.is_automatic:
+            return True
+        # The head has skipped `theirs`. Going back to it without its content would make every device wait again.
+        _, has_content = await asyncio.to_thread(self._store.available_pieces, copy.group, their_manifest)
+        return has_content
 
 
 def reject_withdrawn_files(index: Index, copy: WorkingCopy) -> None:

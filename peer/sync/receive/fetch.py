@@ -78,7 +78,7 @@ def files_to_leave_out(job: UpdateJob, work: Work, error: ShortageError) -> dict
         if lacking_bytes > 0:
             paths.append(path)
             lacking_bytes -= needed_bytes
-    is_nothing_left = len(paths) == len(needs) and job.copy.base is None
+    is_nothing_left = len(paths) == len(needs) and (job.copy.base is None or job.version.kind == "file")
     if not paths or is_nothing_left or work.checked_by is not None:
         raise error
     return dict.fromkeys(paths, PathIssue(error.code, error.message))

@@ -201,7 +201,7 @@ class Receiver:
 
     async def _execute(self, job: UpdateJob, download: Download, work: Work) -> None:
         if job.is_two_way:
-            if work.rows:
+            if work.rows and job.version.kind == "folder":
                 job.advance_base(work)  # From here on, local changes to other paths can be published.
             await self._moved_files.reuse(job, download, work)
         # Freeing space must not evict the content that is wanted, of which this device may have the last copy.

@@ -13,7 +13,7 @@ import os
 import secrets
 import time
 from bisect import bisect_left, insort
-from collections.abc import AsyncIterator, Callable, Container, Iterator, Mapping
+from collections.abc import AsyncIterator, Callable, Collection, Iterator, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -78,7 +78,7 @@ class LiveCopy:
     searches: dict[Position, asyncio.Task[None]] = field(default_factory=dict)  # For missing manifests.
     unavailable: dict[Position, Status] = field(default_factory=dict)  # Why some of them have not arrived.
     # The hashes of the files that the last download asked for, if no peer was sending any of them when it ended.
-    unavailable_content: Container[bytes] = ()
+    unavailable_content: Collection[bytes] = ()
 
     step: Step | None = None  # The step that `task` runs.
     task: asyncio.Task[None] | None = None

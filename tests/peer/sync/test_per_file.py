@@ -218,6 +218,40 @@ async def test_an_edit_does_not_wait_long_for_a_conflicting_file(team: Team, obs
     await until(lambda: [path.read_bytes() for path in team.anas.glob("doc1.conflict-ana-*")] == [video])
 
 
+@pytest.mark.parametrize("obstacle", ["absent author", "later edit", "slow link", "quota"])
+async def test_the_edit_of_a_single_file_does_not_wait_for_a_conflicting_version(
+    devices: Devices, tmp_path: Path, obstacle: str
+) -> None:
+    ana, cy = await devices.add("ana"), await devices.add("cy")
+    ben = await devices.add("ben", timings=fast(conflict_seconds=0.5))
+    folders = anas, bens, cys = [tmp_path / name for name in ("anas", "bens", "cys")]
+    await ana.sync.add("boats", write(anas, deck="first"))
+    await ben.sync.add("boats", bens, quota_bytes=4 * MIB if obstacle == "quota" else 0)
+    await cy.sync.add("boats", cys)
+    for folder in folders:
+        await arrives(folder / "deck", "first")
+    await cy.limit(upload=SLOW_BYTES_PER_SECOND)
+    write(cys, deck=(by_cy := os.urandom(VIDEO_BYTES)))
+    await until_downloading(ana)
+    if obstacle in ("absent author", "later edit"):
+        await cy.stop()
+    if obstacle == "later edit":
+        write(cys, deck=(by_cy := b"on the train"))
+
+    for text in ("first save", "second save"):
+        write(bens, deck=text)
+        await arrives(anas / "deck", text)
+
+    await ben.sync.add("boats", bens, quota_bytes=0)
+    await (cy.limit(upload=0) if cy.is_running else cy.start(up_bytes_per_second=0))
+    await until(lambda: all(any(folder.glob("deck.conflict-*")) for folder in folders))
+    for device, folder in zip((ana, ben, cy), folders, strict=True):
+        await arrives(folder / "deck", "second save")
+        await device.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
+        [conflict_copy] = folder.glob("deck.conflict-*")
+        assert conflict_copy.name.startswith("deck.conflict-cy-") and conflict_copy.read_bytes() == by_cy
+
+
 async def test_the_files_of_a_withdrawn_base_are_served_again_during_an_interrupted_update(
     team: Team, devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
