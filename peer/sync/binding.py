@@ -30,6 +30,7 @@ from peer.sync.planning.situation import (
     Rebind,
     Record,
     Recreate,
+    RenameShare,
     Situation,
     Update,
 )
@@ -68,8 +69,9 @@ class Binder:
         if step.name != copy.name:
             renamed = replace(copy, name=step.name)
             await asyncio.to_thread(folder_settings.carry_over, self._store.database, copy, renamed, folder)
-            # The trackers reject lookups under the old name, so start them again.
+            # The trackers reject requests under the old name, so start them again.
             live.failures.pop(Update, None)
+            live.failures.pop(RenameShare, None)
             live.unavailable.clear()
             while live.searches:
                 live.searches.popitem()[1].cancel()

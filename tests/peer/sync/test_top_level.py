@@ -7,12 +7,14 @@ import re
 import shutil
 import subprocess
 from pathlib import Path
+from typing import Any
 
 import pytest
 
+from cluster.client.client import TrackerClient
 from peer.sync.receive import moved_files
 from testkit.files import arrives, paths_below, write
-from testkit.peers.devices import Device, Devices, fails
+from testkit.peers.devices import Device, Devices, fails, fast
 from testkit.waiting import eventually, until
 from trimaran.reports import SyncState
 
@@ -142,6 +144,22 @@ async def test_concurrent_changes_need_no_repair(
     shell(team.bens, offline)
     await team.ben.start()
     await team.converge_on(ARCHIVE | expected)
+
+
+async def test_a_rename_that_another_one_overtakes_is_repeated_at_once(
+    team: Team, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await team.ben.restart(timings=fast(rescan_seconds=3600))
+    rename = TrackerClient.rename_file
+
+    async def let_ana_go_first(*arguments: Any) -> Any:
+        monkeypatch.setattr(TrackerClient, "rename_file", rename)
+        await team.ana.mv("boats/offer", "tender")
+        return await rename(*arguments)
+
+    monkeypatch.setattr(TrackerClient, "rename_file", let_ana_go_first)
+    shell(team.bens, "mv offer bid")
+    await team.converge_on({**ARCHIVE, **TRIP, "bid": "offer"})
 
 
 async def test_the_conflict_copy_of_a_directory_keeps_its_exclusions(team: Team) -> None:
