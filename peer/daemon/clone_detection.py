@@ -37,6 +37,7 @@ from peer.home.home import KEY_FILE, LOGIN_FILE, SIGN_IN_FILE
 from peer.home.identity import SignIn
 from peer.rpc.host import Host
 from peer.session.local import LocalSession
+from peer.session.send_link import LinkSession
 from state_machine.schema.names import is_key_user
 from trimaran.errors import TrimaranError
 
@@ -58,7 +59,7 @@ class CloneDetector:
     def announced(self, answer: t.AnnounceResponse) -> None:
         """Start a check of an announce response, unless one is running or the daemon has nothing to serve."""
         session = self._host.open_session
-        if session is None or session.is_closing:
+        if session is None or session.is_closing or isinstance(session, LinkSession):
             return
         keeps_running = session.is_serving or (self._host.is_on_demand and session.has_work())
         if not keeps_running:

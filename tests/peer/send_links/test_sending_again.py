@@ -4,9 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from pathlib import Path
+from unittest.mock import AsyncMock
+
+import pytest
 
 from cluster.api.tasks import cancel_and_wait
 from peer.send_links.link import parse_send_link
+from peer.session.send_link import LinkSession
 from testkit.files import write
 from testkit.peers.devices import Device, Devices
 from testkit.waiting import until
@@ -39,3 +43,20 @@ async def test_changed_content_gets_a_new_secret(devices: Devices, tmp_path: Pat
     received = {file.name: file.read_text() for file in (tmp_path / "in/out").iterdir()}
     assert received == {"offer": "for the second customer only"}, "the patterns are still inherited"
     assert await send(ana, folder) == second
+
+
+async def test_the_temporary_home_is_not_checked_for_clones(
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ana, sessions = await devices.add("ana"), []
+    serve = LinkSession.serve
+
+    async def serve_and_announce(session: LinkSession) -> None:
+        await serve(session)
+        await (await session.start_engine()).agent.announcer.flush()
+        sessions.append(session)
+
+    monkeypatch.setattr(LinkSession, "serve", serve_and_announce)
+    monkeypatch.setattr(LinkSession, "account", account := AsyncMock())
+    await send(ana, write(tmp_path / "out", offer="text"))
+    assert sessions and not account.called, "a send link has no account in which to claim its key"
