@@ -37,7 +37,7 @@ def describe_connection_failure(error: Exception) -> str:
     if isinstance(cause, ConnectionRefusedError):
         return "it does not answer there; perhaps it has stopped"
     if isinstance(cause, TimeoutError):
-        return "it does not answer there; a firewall or a router may block the port"
+        return "it does not answer there; it may be asleep, or a firewall or a router may block the port"
     if isinstance(cause, OSError) and cause.errno:
         return os.strerror(cause.errno)
     return str(cause) or "the connection ended"
