@@ -232,8 +232,8 @@ class Folders:
             if copy.group != folder.group:
                 continue
             is_wanted = not folder.name or live.name == folder.name
-            # A folder that only receives keeps its renamed share, whose owner decides which share may follow.
-            is_wanted |= not is_new and not folder.publishes and copy.synced_as == folder.name
+            # A folder keeps its renamed share. If it only receives, the owner decides which share may follow.
+            is_wanted |= not is_new and folder.receives and copy.synced_as == folder.name
             copy.synced_as = folder.name if is_wanted else ""
             # A record is obsolete in three cases: its share was deleted and this folder would publish it
             # anew, it is a download of another share, or none of its files is left and this folder can

@@ -139,6 +139,15 @@ async def test_a_publish_continues_after_its_idempotency_key_has_expired(
     await arrives(pair.bens / "brief.txt", "second")
 
 
+async def test_a_folder_that_is_added_again_keeps_its_renamed_share(pair: Pair) -> None:
+    await pair.ana.mv("boats/campaign", "launch")
+    await pair.ben.until_sync(lambda report: report.name == "launch")
+    await pair.ben.sync.add("boats/campaign", pair.bens, exclude=("*.log",))
+    write(pair.bens, {"brief.txt": "second"})
+    await arrives(pair.anas / "brief.txt", "second")
+    assert [share.name for share in await pair.ana.ls("boats")] == ["launch"]
+
+
 async def test_a_new_share_may_be_renamed_before_its_author_has_the_response(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
