@@ -197,6 +197,14 @@ def withdrawn_before_restore(copy: WorkingCopy) -> TrimaranError:
     return ConflictError(f"{message}; to publish it anyway: {_forced_share(copy)}", code="ahead")
 
 
+def maybe_withdrawn(folder: FolderConfig) -> TrimaranError:
+    return ConflictError(
+        "the last version from this device may have been withdrawn; remove the files that must not be "
+        f"published again, and then run: {command_line('sync add', folder.target)}",
+        code="maybe-withdrawn",
+    )
+
+
 def name_in_use(copy: WorkingCopy) -> TrimaranError:
     """Return the transient error for a rename whose target another working copy is about to vacate."""
     return UnfinishedError(

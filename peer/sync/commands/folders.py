@@ -28,7 +28,7 @@ from peer.storage.unsafe_paths import reject_group_folder, reject_homes
 from peer.sync import errors
 from peer.sync.exec_hooks.hook_process import check_command
 from peer.sync.exec_hooks.hooks import Hooks
-from peer.sync.planning.situation import RunHook
+from peer.sync.planning.situation import Confirm, RunHook
 from peer.sync.scan.scanner import Scanner
 from peer.sync.state import folder_settings, metadata, relocation
 from peer.sync.state.copies import LiveCopy, WorkingCopies
@@ -255,6 +255,9 @@ class Folders:
         if previous is not None and previous.command == folder.command and isinstance(live.step, RunHook):
             return
         async with self._copies.suspended(live):
+            failure = live.failures.get(Confirm)
+            if failure and failure.status and failure.status.code == "maybe-withdrawn":
+                live.copy.pending = None  # The status has told the user to review the files first.
             live.failures.clear()
             if folder.allow_mass_deletion or not folder.publishes:
                 live.copy.mass_deletion = {}

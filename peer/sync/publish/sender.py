@@ -27,6 +27,7 @@ from peer.storage.index import Row
 from peer.storage.plan import target_entries
 from peer.storage.staging import sync_new_files
 from peer.storage.store import Store
+from peer.sync import errors
 from peer.sync.planning import next_version
 from peer.sync.planning.next_version import RowUpdates
 from peer.sync.planning.situation import Confirm, Resend, Situation
@@ -171,6 +172,12 @@ class VersionSender:
             except TrimaranError as error:
                 if not _is_rejection(error):
                     raise
+                # After these errors, only another successor of the parent proves that the first attempt failed.
+                is_unknown = error.code in ("request-too-old", "request-mismatch") and all(
+                    version.parent_id != pending.parent_id for version in situation.history or ()
+                )
+                if is_unknown and situation.folder and copy.request is None:
+                    raise errors.maybe_withdrawn(situation.folder) from error
         parent = None
         if pending.parent_manifest_id:
             parent = await asyncio.to_thread(store.manifest, pending.parent_manifest_id)

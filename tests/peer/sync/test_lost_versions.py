@@ -6,6 +6,7 @@ import asyncio
 import errno
 import shutil
 import socket
+import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -18,6 +19,7 @@ from cluster.client.client import TrackerClient
 from peer.sync.publish.sender import VersionSender
 from peer.sync.state.copies import LiveCopy, WorkingCopies
 from state_machine import limits
+from state_machine.state.idempotency_cache import IdempotencyCache
 from testkit.files import arrives, read, write
 from testkit.peers.devices import Device, Devices, fails, fast
 from testkit.waiting import eventually, until
@@ -180,8 +182,9 @@ async def test_a_withdrawn_version_is_not_merged(devices: Devices, ana: Device) 
     assert read(directory_of(ana)) == {"plan": b"monday", "budget": b"2000"}
 
 
+@pytest.mark.parametrize("retry", ["is answered", "is too old", "has another name"])
 async def test_a_version_that_is_withdrawn_before_its_author_has_recorded_it_stays_withdrawn(
-    devices: Devices, ana: Device, monkeypatch: pytest.MonkeyPatch
+    devices: Devices, ana: Device, monkeypatch: pytest.MonkeyPatch, retry: str
 ) -> None:
     ben = await start_syncing(devices, "ben")
     await devices.promote("ben")
@@ -199,7 +202,17 @@ async def test_a_version_that_is_withdrawn_before_its_author_has_recorded_it_sta
         await ana.stop()
     await skip_head(ben)
     await ben.rm(f"{SHARE}@2")
+    if retry == "is too old":
+        evicted_at_ms = time.time() * 1000
+        monkeypatch.setattr(IdempotencyCache, "find", lambda *_: None)
+        monkeypatch.setattr(IdempotencyCache, "is_too_old", lambda _, __, at_ms: at_ms <= evicted_at_ms)
+    elif retry == "has another name":
+        await ben.mv(SHARE, "minutes")
     await ana.start()
+    if retry != "is answered":
+        report = await ana.until_sync(lambda report: report.reason_code == "maybe-withdrawn")
+        write(directory_of(ana), leak=None)
+        await ana.sync.add(report.reason.split()[-1])
     await until_current(ana, ben)
     assert read(directory_of(ben)) == {"plan": b"monday", "budget": b"2000"}
 
