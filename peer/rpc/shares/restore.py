@@ -8,7 +8,6 @@ entries (snapshots) in its home.
 from __future__ import annotations
 
 import asyncio
-import secrets
 from collections.abc import Container, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from itertools import chain, pairwise
@@ -22,7 +21,7 @@ from peer.download.download import Download
 from peer.download.errors import share_label
 from peer.errors import translated_errors
 from peer.manifest import Entry, FileEntry, FolderEntry, Manifest, ManifestError
-from peer.paths import parent_of, path_in_share, staging_name, with_ancestors
+from peer.paths import parent_of, path_in_share, temporary_name, with_ancestors
 from peer.rpc.host import Count, Host, handles
 from peer.rpc.shares.files import announce_all_versions, check_message, get_with_consent
 from peer.rpc.shares.history import history as path_history
@@ -368,7 +367,7 @@ async def _collect(engine: Engine, version: t.FileView, only: Container[bytes] |
     await engine.agent.ensure_token(version.group)
     key, folder = engine.agent.credentials.require_group(version.group), engine.home.restored
     origin = Origin(key, version.file_id, version.name, folder, version.version)
-    staging_path = folder / staging_name(secrets.token_hex(12))
+    staging_path = folder / temporary_name()
 
     def missing_files(manifest: Manifest) -> list[int]:
         wanted = {
