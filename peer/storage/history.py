@@ -41,7 +41,7 @@ from peer.storage.eviction import ENTRIES_MAX, most_valuable_first, unabsorbable
 from peer.storage.index import FileStatus, Row, TrashReason, TrashRow, disk_bytes
 from peer.storage.store import Store, open_in_copy, open_regular_file
 from peer.storage.threads import OnRead
-from peer.storage.trash import Origin, Trash, as_snapshot, is_idle, is_in_trash, open_entry
+from peer.storage.trash import Origin, Trash, as_snapshot, is_idle, is_in_trash, open_entry, total_used_bytes
 
 DEFAULT_BUDGET_BYTES_MAX: Final = 10 << 30
 BATCH_FILES: Final = 500
@@ -208,7 +208,7 @@ class History:
             if frees_home:
                 self._sweep(evicted, ())
         spared = self._trash.evict(row for row in whole if row in evicted)
-        return max(0, excess_bytes + sum(row.used_bytes for row in spared))
+        return max(0, excess_bytes + total_used_bytes(spared))
 
     def _select(self, rows: Sequence[TrashRow], limit_bytes: int) -> tuple[set[TrashRow], int]:
         """Return the entries to evict, and by how many bytes the others exceed a limit, which is normally negative.
