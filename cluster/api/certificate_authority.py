@@ -16,7 +16,7 @@ from typing import Self
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
-from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from cluster.api import certificates
 from cluster.api.certificates import PEER_URI, CertificateError
@@ -136,17 +136,13 @@ class PeerAuthority(CertificateAuthority):
 def root_certificate(
     common_name: str, key: ec.EllipticCurvePrivateKey, begin: datetime, end: datetime
 ) -> x509.Certificate:
-    builder = _builder(common_name, _name(common_name), key.public_key(), begin, end)
+    builder = _builder(common_name, certificates.x509_name(common_name), key.public_key(), begin, end)
     builder = builder.add_extension(x509.BasicConstraints(ca=True, path_length=1), critical=True)
     builder = builder.add_extension(_key_usage(is_authority=True), critical=True)
     builder = builder.add_extension(
         x509.AuthorityKeyIdentifier.from_issuer_public_key(key.public_key()), critical=False
     )
     return builder.sign(key, hashes.SHA256())
-
-
-def _name(common_name: str) -> x509.Name:
-    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, common_name[:64])])
 
 
 def _builder(
@@ -158,7 +154,7 @@ def _builder(
 ) -> x509.CertificateBuilder:
     return (
         x509.CertificateBuilder()
-        .subject_name(_name(common_name))
+        .subject_name(certificates.x509_name(common_name))
         .issuer_name(issuer)
         .public_key(public_key)
         .serial_number(x509.random_serial_number())

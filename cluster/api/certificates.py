@@ -104,11 +104,13 @@ def peer_id_from_key(public_key: PublicKeyTypes) -> str:
     return base64.b32encode(digest).decode().rstrip("=").lower()
 
 
+def x509_name(common_name: str) -> x509.Name:
+    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, common_name[:64])])
+
+
 def make_csr(key: ec.EllipticCurvePrivateKey, common_name: str) -> str:
     """Return a CSR in PEM. The CSR only proves possession of the key; CAs ignore its common name."""
-    builder = x509.CertificateSigningRequestBuilder().subject_name(
-        x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, common_name[:64])])
-    )
+    builder = x509.CertificateSigningRequestBuilder().subject_name(x509_name(common_name))
     return builder.sign(key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM).decode()
 
 
