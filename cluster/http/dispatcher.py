@@ -287,7 +287,7 @@ class Dispatcher:
 
         The results are stored in `request`.
         """
-        service, route, http_request = self._service, request.route, request.http_request
+        service, route = self._service, request.route
         if route.access is Access.LOGIN or route.needs_clock:
             service.require_correct_clock()
         if route.access is Access.LOGIN:
@@ -302,7 +302,7 @@ class Dispatcher:
                 self._registrations.take(request.network)
         if route.writes:
             request.request_id = check_request_id(
-                http_request.headers.get("Idempotency-Key", ""), service.wall_ms()
+                request.http_request.headers.get("Idempotency-Key", ""), service.wall_ms()
             )
 
     async def _check_device(self, request: Request) -> None:

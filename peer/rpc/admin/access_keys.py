@@ -74,8 +74,8 @@ async def use_key(host: Host, key: str) -> None:
 
 async def _sign_in_again(host: Host, link: InviteLink) -> None:
     """Log in on a home that already belongs to a cluster. The key is used only if it pins the home's CA."""
-    options, home = host.options, host.home.folder
-    if await asyncio.to_thread(_is_signed_in_with, home, link):
+    options = host.options
+    if await asyncio.to_thread(_is_signed_in_with, host.home.folder, link):
         return
     options = options.with_trackers(*options.tracker_urls, link.tracker, *link.other_trackers)
     if not await asyncio.to_thread(matches_ca_pin, options, link):

@@ -55,7 +55,7 @@ def plan_pruning(
     `manages` is whether the author may evict the versions of others. Raises `RuleError` if the history is
     full and no version can be evicted.
     """
-    listed, author = state.history(group, name), new.shared_by
+    listed = state.history(group, name)
     now_ms = min(new.shared_ms, listed[-1].shared_ms)  # Using the earlier time tolerates one fast clock.
     # A state that outlives the day on which it was written is also in that day's last version. Any other state was
     # replaced within a day.
@@ -64,7 +64,7 @@ def plan_pruning(
     pruned = [
         version
         for version in prunable
-        if version.shared_by == author
+        if version.shared_by == new.shared_by
         if version.kind == "file"
         or version.lineage.stamp in redundant_stamps
         or version.shared_ms < cutoff_ms
