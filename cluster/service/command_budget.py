@@ -10,7 +10,7 @@ never waits behind other kinds of request. This state is local to the node, and 
 command.
 
 An empty user name is neither queued nor charged. Costs are measured in accesses to the state's tables, and charged in
-*rows*, the unit of the rate limits.
+rows.
 """
 
 from __future__ import annotations

@@ -4,8 +4,7 @@
 it to an existing cluster. The daemon runs the node in a child process, and restarts it if it exits.
 
 The daemon and the node communicate through files in the node's data folder (`DataFolder`): the daemon writes `owner`,
-`external_url_file` and `device`, and the node touches `last_contact_file` when a member contacts it. The *owner* is
-the user on whose device the node runs, and the *founder* is the node that created the cluster.
+`external_url_file` and `device`, and the node touches `last_contact_file` when a member contacts it.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
 A share's data is deleted automatically only on positive evidence: the trackers have granted a release, an
 admin has purged the share, or a deleted share's 30-day retention period is over by both the trackers' clock
 and this device's. It is not enough that the trackers do not know a share or version, because they may have
-been restored from an old snapshot. Such data is *orphaned*: it is kept and reported to the user, until it has
+been restored from an old snapshot. Such data is kept and reported to the user, until it has
 been published and replicated again or the user purges it.
 """
 

@@ -4,8 +4,6 @@ A tracker that `trimaran start` or `trimaran join` created belongs to the user o
 such owners is *closed* unless an operator opens registration: only invites from the tracker owners and the
 admins that they appointed create accounts. In a cluster that `trimaran tracker init` created, the first user
 counts as the founder. In a cluster without owners, every group invite can create accounts.
-
-The *founder* is the tracker owner who created the cluster.
 """
 
 from __future__ import annotations

@@ -3,8 +3,6 @@
 See docs/decisions/invites-and-devices.md. An access key is a reusable invite, whose hash is that of the public key
 derived from its secret. Log entries and snapshots contain these types, so new fields must be appended with a
 default.
-
-A CA's *pin* is a hash that identifies it.
 """
 
 from __future__ import annotations

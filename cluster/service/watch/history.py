@@ -2,8 +2,7 @@
 
 As after a compaction in etcd, a client whose revision is no longer in the buffer must list the resources again.
 
-A *revocation* is an event that takes access away, and tells peers to stop uploading. Revocations are indexed separately,
-so that the hub can send them to a lagging watcher ahead of its backlog.
+Revocations are indexed separately, so that the hub can send them to a lagging watcher ahead of its backlog.
 """
 
 from __future__ import annotations

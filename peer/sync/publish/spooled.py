@@ -1,7 +1,6 @@
 """Gives a spooled file its share's name after it has been published.
 
-A *spooled* file holds the input of `share -`, or a file that was dropped on the web UI. It is saved under a
-free name (see `trimaran.spool`), so a share that is rejected or queued has not touched any other file.
+Until then it has a free name (see `trimaran.spool`), so a rejected or queued share touches no other file.
 """
 
 from __future__ import annotations

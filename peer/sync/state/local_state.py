@@ -1,8 +1,4 @@
-"""The results of scanning a working copy, and which of its changes have settled.
-
-A change has *settled* when the file has looked the same for `Timings.settle_seconds`, and is *busy* until then. Only
-settled changes are published.
-"""
+"""The results of scanning a working copy, and which of its changes have settled."""
 
 from __future__ import annotations
 
