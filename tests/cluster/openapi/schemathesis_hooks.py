@@ -42,6 +42,10 @@ def before_call(context: object, case: schemathesis.Case, kwargs: dict[str, Any]
     # For a future revision, the tracker correctly waits and then returns 503.
     if re.fullmatch("[0-9]{1,18}", str(case.query.get("min_revision"))):
         case.query["min_revision"] = 1
+    # A sync report must not name a future revision, which a schema cannot express.
+    is_positive = case.meta.generation.mode.is_positive
+    if is_positive and isinstance(case.body, dict) and isinstance(case.body.get("report"), dict):
+        case.body = case.body | {"report": case.body["report"] | {"seen_revision": 1}}
     # An Idempotency-Key must be unique and have a current timestamp, which a schema cannot express.
     if uuid7_ms(str(case.headers.get("Idempotency-Key"))) is not None:
         case.headers["Idempotency-Key"] = new_idempotency_key()
