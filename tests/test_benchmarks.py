@@ -41,7 +41,7 @@ def test_a_download_is_timed_beside_the_other_programs(tmp_path: Path) -> None:
 @pytest.mark.long
 def test_every_goal_gets_a_verdict(tmp_path: Path) -> None:
     output = output_of(tmp_path, "benchmarks.goals --scale 0.001 --rounds 1 --keep=")
-    assert output.count("'verdict'") == 8
+    assert output.count("'verdict'") == 11
 
 
 def test_the_report_shows_the_latest_results(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
