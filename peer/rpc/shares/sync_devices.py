@@ -48,11 +48,13 @@ async def _awaited_devices(
 ) -> Sequence[Device]:
     """Return the sources of a stalled share, or the devices that need an only copy, which is added to `report`."""
     response = await host.read(t.ListCopies(report.group, name))
-    if response.copies.uncounted or any(holder.peer_id != peer_id for holder in response.holders):
+    holder_ids = {holder.peer_id for holder in response.holders}
+    awaits_skipped_version = is_stalled and peer_id in holder_ids
+    if (response.copies.uncounted or holder_ids - {peer_id}) and not awaits_skipped_version:
         return response.holders if is_stalled else []
     devices = (await host.read(t.ShowRollout(report.group, name))).rollout.devices
     if is_stalled:
-        # No device has the whole version, because it builds on content that an absent device never sent.
+        # The head has skipped, or builds on, content that an absent device never sent.
         return [device for device in devices if device.offline_since]
     if not response.holders and report.sync_state is not SyncState.UP_TO_DATE:
         return []  # This device lacks a part of the version too.
