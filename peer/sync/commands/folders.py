@@ -256,7 +256,7 @@ class Folders:
             return
         async with self._copies.suspended(live):
             failure = live.failures.get(Confirm)
-            if failure and failure.status and failure.status.code == "maybe-withdrawn":
+            if folder == previous and failure and failure.status and failure.status.code == "maybe-withdrawn":
                 live.copy.pending = None  # The status has told the user to review the files first.
             live.failures.clear()
             if folder.allow_mass_deletion or not folder.publishes:

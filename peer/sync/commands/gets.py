@@ -32,7 +32,7 @@ from peer.storage.trash import location
 from peer.storage.unsafe_paths import first_unsafe_path
 from peer.sync import errors
 from peer.sync.binding import Binder
-from peer.sync.planning.situation import Failure, Get, Status, Step, Update
+from peer.sync.planning.situation import Confirm, Failure, Get, Status, Step, Update
 from peer.sync.receive.job import UpdateResult
 from peer.sync.state.copies import LiveCopy, WorkingCopies, result_of_request
 from peer.sync.top_level.renames import Renames
@@ -123,6 +123,7 @@ class Gets:
             # A download that was started with --replace is not resumed with that permission by a plain `get`.
             live.copy.request = request
         self._set_paused(live, is_paused=False)
+        self._copies.retry_soon(live, Confirm)
         outcome = live.expect_outcome()
         live.listeners.append(on_progress)
         try:

@@ -23,7 +23,7 @@ from peer.home.records import GetRequest, GroupKey, ShareRequest
 from peer.sharing.offers import Offers
 from peer.storage.trash import location
 from peer.sync.commands.folders import Folders
-from peer.sync.planning.situation import Publish, Resend, Share
+from peer.sync.planning.situation import Confirm, Publish, Resend, Share
 from peer.sync.publish.share import SharePublisher
 from peer.sync.state.copies import LiveCopy, WorkingCopies, result_of_request
 from peer.sync.top_level.renames import Renames
@@ -214,7 +214,7 @@ class Shares:
         if live.outcome is not None:
             live.outcome.cancel()
         live.failures.pop(Share, None)
-        self._copies.retry_soon(live, Resend)
+        self._copies.retry_soon(live, Resend, Confirm)
 
     async def _drop_queued(self, group: str, name: str, keep: LiveCopy | None) -> list[str]:
         """Drop the queued requests for a name, except that of `keep`. Return what to tell the user."""

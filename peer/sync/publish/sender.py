@@ -176,8 +176,11 @@ class VersionSender:
                 is_unknown = error.code in ("request-too-old", "request-mismatch") and all(
                     version.parent_id != pending.parent_id for version in situation.history or ()
                 )
-                if is_unknown and situation.folder and copy.request is None:
-                    raise errors.maybe_withdrawn(situation.folder) from error
+                if is_unknown and situation.folder:
+                    # A command would wait for the pending version forever, so it fails too.
+                    copy.request, failure = None, errors.maybe_withdrawn(situation.folder)
+                    live.finish_request(failure)
+                    raise failure from error
         parent = None
         if pending.parent_manifest_id:
             parent = await asyncio.to_thread(store.manifest, pending.parent_manifest_id)
