@@ -62,12 +62,13 @@ def removed_view(
 ) -> RemovedView:
     """Return the view of a removed file. `key` is the row's key: the revision of the removal."""
     retained_until_ms = row.removed_ms + limits.REMOVED_RETENTION_MS
+    head, stamps = row.versions[-1], (version.lineage.stamp for version in row.versions)
     return RemovedView(
         name=row.name,
         file_id=row.file_id,
-        size_bytes=row.versions[-1].size_bytes,
+        size_bytes=head.size_bytes,
         versions=len(row.versions),
-        version=row.versions[-1].number,
+        version=head.number,
         removed_by=row.removed_by,
         removed_at=rfc3339(row.removed_ms),
         retained_until=rfc3339(retained_until_ms),
@@ -75,7 +76,8 @@ def removed_view(
         purged=row.is_purged,
         removal=int(key),
         is_automatic=row.is_automatic,
-        has_withdrawals=bool(row.versions[-1].withdrawn_revision),
+        has_withdrawals=bool(head.withdrawn_revision),
+        skipped_stamps=[stamp for stamp in stamps if stamp not in head.lineage],
         replicas=[
             Device(**copy_counter.device_fields(peer_id))
             for peer_id in state.replicas_storing_removed(group, row)

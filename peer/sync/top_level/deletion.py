@@ -72,7 +72,9 @@ class Deletions:
         copy = live.copy
         await self._agent.views.wait_for_histories(copy.group, [copy.share_id])
         has_seen_all = situation.history is not None and all(map(head.includes, situation.history))
-        if not (has_seen_all and _has_seen_name(copy, head) and has_version(copy, head) and copy.is_whole):
+        # A skipped version of a single file survives anyway, because its author publishes it again.
+        loses_nothing = has_seen_all or head.kind == "file"
+        if not (loses_nothing and _has_seen_name(copy, head) and has_version(copy, head) and copy.is_whole):
             return False
         with translated_errors():
             await self._agent.client.remove_file(copy.group.name, head.name, parent_id=head.version_id)
@@ -80,7 +82,7 @@ class Deletions:
         return True
 
     async def apply_deletion(self, live: LiveCopy, situation: Situation, step: ApplyDeletion) -> None:
-        """Move the unchanged files of a deleted share to the trash. Edited and new files become a new share.
+        """Move the unchanged files of a deleted share to the trash. Edits, even skipped ones, become a new share.
 
         Raises `TrimaranError` with the code "removed" if the working copy stays, because the removal was not automatic or
         only private files are left.
@@ -91,9 +93,15 @@ class Deletions:
         if removed and not self._copies.others_within(live):
             # Trash entries inherit the scope of their rows.
             await self._offers.wait_for_withdrawals(copy.group)
-            await self.trash_unchanged(live, folder, Selector(folder.selection))
-            log.info("%s was deleted from the group; its unchanged files are in the trash", copy.label)
-            if live.local.changed_files or not await asyncio.to_thread(os.path.lexists, copy.path):
+            is_skipped = copy.base and copy.base.lineage.stamp in removed[0].skipped_stamps
+            if not is_skipped:
+                await self.trash_unchanged(live, folder, Selector(folder.selection))
+                log.info("%s was deleted from the group; its unchanged files are in the trash", copy.label)
+            if (
+                is_skipped
+                or live.local.changed_files
+                or not await asyncio.to_thread(os.path.lexists, copy.path)
+            ):
                 await self._copies.forget(live, keeps_offers=True)
                 return
         raise NotFoundError(REMOVED.message, code=REMOVED.code)

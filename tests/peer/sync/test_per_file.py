@@ -252,6 +252,32 @@ async def test_the_edit_of_a_single_file_does_not_wait_for_a_conflicting_version
         assert conflict_copy.name.startswith("deck.conflict-cy-") and conflict_copy.read_bytes() == by_cy
 
 
+async def test_the_deletion_of_a_single_file_neither_waits_for_a_skipped_version_nor_loses_it(
+    devices: Devices, tmp_path: Path
+) -> None:
+    team = ana, ben, cy = [await devices.add(name) for name in ("ana", "ben", "cy")]
+    folders = anas, bens, cys = [tmp_path / name for name in ("anas", "bens", "cys")]
+    write(anas, deck="first")
+    for device, folder in zip(team, folders, strict=True):
+        await device.sync.add("boats", folder)
+        await arrives(folder / "deck", "first")
+    await cy.limit(upload=SLOW_BYTES_PER_SECOND)
+    write(cys, deck=(by_cy := os.urandom(VIDEO_BYTES)))
+    await until_downloading(ana)
+    await cy.stop()
+    write(bens, deck="second")
+    await arrives(anas / "deck", "second")
+    await ben.until_sync(lambda report: [name.split("/")[0] for name in report.waiting_for] == ["cy"])
+
+    write(bens, deck=None)
+    await until(lambda: not (anas / "deck").exists())
+    assert not (bens / "deck").exists()
+
+    await cy.start(up_bytes_per_second=0)
+    for folder in folders:
+        await arrives(folder / "deck", by_cy)
+
+
 async def test_the_files_of_a_withdrawn_base_are_served_again_during_an_interrupted_update(
     team: Team, devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
