@@ -21,6 +21,7 @@ from cluster.api.network.addresses import host_and_port
 from cluster.client.client import TrackerClient
 from cluster.client.errors import ApiProblem
 from peer.swarm.messages import ListsBody, PagesBody
+from state_machine import commands as c
 from state_machine.commands import PublishVersion
 from state_machine.schema.invites import AccountGrant, GroupGrant, KeyGrant
 from testkit.logins import make_login
@@ -142,7 +143,7 @@ async def reorganizing(world: World) -> Probe:
         (works,) = {
             await is_accepted(ben.rename_file(GROUP, first.name, f"{first.name}-renamed")),
             await is_accepted(ben.remove_file(GROUP, second.name, parent_id=second.version_id)),
-            await is_accepted(ben.restore_file(GROUP, third.name)),
+            await is_accepted(ben.send(c.RestoreFile(GROUP, third.name))),
         }
         return works
 

@@ -9,10 +9,8 @@ from collections import Counter
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cluster.api.routes import ROUTES
 from cluster.client import candidates
 from cluster.client.candidates import Candidates
-from cluster.client.client import TrackerClient
 from cluster.client.idempotency import new_idempotency_key
 
 URLS = ["a", "b", "c"]
@@ -89,12 +87,6 @@ def test_idempotency_keys_are_uuid7_with_the_current_time(milliseconds: int) -> 
     assert key.version == 7
     assert key.variant == uuid.RFC_4122
     assert key.int >> 80 == milliseconds
-
-
-def test_each_route_has_its_method() -> None:
-    without_method = {route.name for route in ROUTES if not hasattr(TrackerClient, route.name)}
-    # Only monitoring tools call the first three, and the last is `publish_file`.
-    assert without_method == {"health", "ready", "openapi", "publish_version"}
 
 
 def test_timeout_grows_after_two_slow_attempts_and_resets_after_a_fast_one() -> None:

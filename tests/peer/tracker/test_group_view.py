@@ -138,11 +138,11 @@ async def test_a_history_is_fetched_only_after_missed_changes(
                 await until(lambda: view.is_loaded)
                 for content in range(6):
                     await client.send(version("ab"[content % 2], content))
-                await client.remove_version("boats", "a", 1)
+                await client.send(c.RemoveVersion("boats", "a", 1))
                 await client.rename_file("boats", "a", "c")
                 await client.rename_file("boats", "c", "a")
                 await until(lambda: agrees(view, state))
-            await client.remove_version("boats", "b", 2)
+            await client.send(c.RemoveVersion("boats", "b", 2))
             async with agent_of(trackers, ada, database=database) as agent:
                 view = await tracked_view(agent)
                 await until(lambda: agrees(view, state))
