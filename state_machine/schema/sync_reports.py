@@ -10,7 +10,7 @@ from typing import Literal
 
 from msgspec import Struct
 
-from .fields import Revision
+from .fields import FileName, Message, Revision
 
 # "unwanted" means that the device does not sync the file.
 SyncStatus = Literal["done", "fetching", "failed", "unwanted"]
@@ -19,9 +19,9 @@ SyncStatus = Literal["done", "fetching", "failed", "unwanted"]
 class SyncNote(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, gc=False):
     """The sync status of one file."""
 
-    name: str
+    name: FileName
     sync_status: SyncStatus
-    reason: str = ""  # A reason to show to users, such as an error message.
+    reason: Message = ""  # A reason to show to users, such as an error message.
 
 
 class SyncSpan(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, gc=False):
@@ -43,7 +43,7 @@ class SyncReport(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=
     seen_revision: Revision
     notes: tuple[SyncNote, ...] = ()
     others: SyncStatus = "done"
-    reason: str = ""
+    reason: Message = ""
     has_patterns: bool = False
     spans: tuple[SyncSpan, ...] = ()
 
