@@ -58,8 +58,8 @@ def apply_changes(
     has no row update. All other entries of the base pass through unchanged, including those that this device
     excludes.
 
-    A directory stays in the tree if it has entries that this device lacks, but then loses its row (see
-    `leaves_gaps`). The tree equals the base if the changes touch only modification times. An empty base
+    A directory stays in the tree if it has entries that this device lacks, but then loses its row, and
+    needs an update. The tree equals the base if the changes touch only modification times. An empty base
     builds a first version.
 
     `base` and `rows` may be limited to the entries at, below and above the changed paths, and the tree then is too.
@@ -93,7 +93,7 @@ class Delays(NamedTuple):
     unavailable_content: Collection[bytes]  # No online device is sending these files.
     overdue_paths: Collection[str]  # These writes have waited for `Timings.conflict_seconds`.
 
-    def justify_skip(self, change: Row | None, parent: Manifest) -> bool:
+    def should_skip_download(self, change: Row | None, parent: Manifest) -> bool:
         """Whether a single file has new content that should no longer wait for a conflicting version."""
         is_written = change is not None and change.is_file and change.content != parent.files[0].file_hash
         return is_written and bool(self.unavailable_content or self.overdue_paths)
@@ -182,11 +182,6 @@ def carry_along(
         vacated.append(path)
     updates |= _remove_entries(tree, rows, dict.fromkeys(vacated))
     return carried
-
-
-def leaves_gaps(tree: Tree, updates: RowUpdates) -> bool:
-    """Whether the result of `apply_changes` has a directory that is missing locally and needs an update."""
-    return any(row is None and path in tree for path, row in updates.items())
 
 
 def _remove_entries(

@@ -78,7 +78,7 @@ class ChangePublisher:
             unavailable_content=live.unavailable_content,
             overdue_paths=live.local.left_out_before(time.monotonic() - self._timings.conflict_seconds),
         )
-        if step.skips_download and parent and not delays.justify_skip(changes.get(copy.top), parent):
+        if step.skips_download and parent and not delays.should_skip_download(changes.get(copy.top), parent):
             live.local.note_left_out(changes, time.monotonic())
             return
         manifest, updates, carried = await asyncio.to_thread(
@@ -162,7 +162,8 @@ class ChangePublisher:
             carried |= next_version.carry_along(after, updates, rows, moves, selector, parent, label)
         # The files of a base that has left the history are served again only after an update has checked them.
         is_unlisted = folder.receives and base is not None and position_of(base) not in situation.held
-        if carried or is_unlisted or next_version.leaves_gaps(after, updates):
+        lacks_directory = any(row is None and path in after for path, row in updates.items())
+        if carried or is_unlisted or lacks_directory:
             copy.is_complete = False
         # A busy base needs a successor without busy paths, even if the content is the same, so that hooks can run.
         has_settled = base is not None and base.is_busy and not busy

@@ -62,7 +62,7 @@ class DivergentVersions:
             # The manifest of a single file has no room for a conflict copy, so this device makes one of its own file.
             (_, winner), *losers = surviving_entries("", ours, theirs)
             has_conflict = bool(losers)
-            if has_conflict and not await self._can_give_way(situation, *versions, theirs.manifest):
+            if has_conflict and not await self._can_make_conflict_copy(situation, *versions, theirs.manifest):
                 message = f"the conflicting version {versions[1].version} has not arrived yet"
                 raise UnfinishedError(message, code="missing-pieces")
             manifest = theirs.manifest if has_conflict else winner.manifest
@@ -78,7 +78,7 @@ class DivergentVersions:
         if version := await self._sender.try_send_version(live, manifest, pending):
             await self._sender.record_merge(live, version, manifest, pending)
 
-    async def _can_give_way(
+    async def _can_make_conflict_copy(
         self, situation: Situation, ours: t.FileView, theirs: t.FileView, their_manifest: Manifest
     ) -> bool:
         """Whether this device can turn its single file into a conflict copy, and leave the name to `theirs`."""
