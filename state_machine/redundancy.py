@@ -1,8 +1,6 @@
 """Read-only reports on a group's redundancy: its replicas, its files at risk, and its removed files.
 
-A *holder* is a trusted peer that has all of a version. A file is *at risk* if at most one device that counts
-has its current version (see `CopyCounter`). A version is *weak* if online replicas store it on fewer than two
-devices.
+A version is *weak* if online replicas store it on fewer than two devices.
 """
 
 from __future__ import annotations
