@@ -73,6 +73,12 @@ class Devices(NamedTuple):
     def written_bytes(self) -> int:
         return sum(pair.read_and_written(pid)[1] for daemon in self.daemons for pid in daemon.pids())
 
+    def has_stopped_writing(self) -> bool:
+        """Watch the daemons for ten seconds, and return whether they have written less than 1 MB."""
+        before = self.written_bytes()
+        time.sleep(2 * REST_SECONDS)
+        return self.written_bytes() - before < MB
+
     def wait_until(self, condition: Callable[[], bool], what: str) -> None:
         wait_until(condition, pair.WAIT_SECONDS_MAX, what, self.daemons)
 
@@ -200,7 +206,8 @@ def rename(trial: Trial) -> Iterator[Measurement]:
                 return [path.parent.name for path in second.glob("*/*.mov")] == [name] * RENAMED_FILES
 
             devices.wait_until(has_arrived, f"the directory {name}")
-            time.sleep(2 * REST_SECONDS)
+            # The history store takes its snapshots of new files slowly, after their transfer.
+            devices.wait_until(devices.has_stopped_writing, "the end of the writes")
 
         footage = first.parent / "footage"
         for number in range(RENAMED_FILES):
