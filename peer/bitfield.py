@@ -57,10 +57,9 @@ def to_wire(mask: PieceSet, pieces: int) -> bytes:
 
 def from_wire(bitmap: bytes, pieces: int) -> PieceSet:
     """Decode a bitmap (BEP 3). Raises BitfieldError for a wrong length, or a bit past the last piece."""
-    if len(bitmap) != (pieces + 7) // 8:
-        raise BitfieldError(
-            f"a bitmap of {pieces} pieces has {(pieces + 7) // 8} bytes, this one {len(bitmap)}"
-        )
+    size_bytes = (pieces + 7) // 8
+    if len(bitmap) != size_bytes:
+        raise BitfieldError(f"a bitmap of {pieces} pieces has {size_bytes} bytes, this one {len(bitmap)}")
     mask = int.from_bytes(bitmap.translate(_REVERSED_BYTES), "little")
     if mask >> pieces:
         raise BitfieldError(f"a bitmap names a piece past the last of {pieces}")

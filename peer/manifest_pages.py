@@ -27,6 +27,7 @@ from peer.paths import (
     is_git_marker,
     iter_with_ancestors,
 )
+from state_machine.schema.fields import NonNegativeInt64
 from state_machine.schema.lineage import Stamp
 
 T = TypeVar("T")
@@ -65,7 +66,7 @@ class FileEntry(Struct, frozen=True, array_like=True, forbid_unknown_fields=True
     size_bytes: int
     file_hash: Hash
     executable: bool = False
-    mtime_ns: Annotated[int, Meta(ge=0, le=(1 << 63) - 1)] = 0
+    mtime_ns: NonNegativeInt64 = 0
     stamp: Stamp = 0
     # Set if a merge, not a user, has given the file this path: the stamp under which a user wrote it.
     source_stamp: Stamp | None = None

@@ -12,6 +12,7 @@ from typing import Any, Final
 import msgspec
 
 from .errors import Description, Error, describe
+from .schema.fields import ParameterValue
 
 
 class Applied(msgspec.Struct, frozen=True, array_like=True, tag="applied"):
@@ -30,7 +31,7 @@ class RuleRejection(msgspec.Struct, frozen=True, array_like=True, tag="rejected"
     """The command was rejected and rolled back. `revision` is the revision of the unchanged state."""
 
     error: Error
-    parameters: dict[str, str | int | bool] = {}
+    parameters: dict[str, ParameterValue] = {}
     revision: int = 0
     replayed: bool = False  # The outcome comes from the idempotency cache.
 

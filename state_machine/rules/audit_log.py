@@ -9,6 +9,7 @@ from collections import Counter
 
 from state_machine import limits
 from state_machine.draft import Draft
+from state_machine.schema.fields import ParameterValue
 from state_machine.state.rows import GroupLog, LogEntry
 from state_machine.state.state import State
 
@@ -21,7 +22,7 @@ def log_action(
     actor: str,
     action: str,
     /,
-    **parameters: str | int | bool,
+    **parameters: ParameterValue,
 ) -> None:
     """Append an entry to the group's audit log. Call this before a change that lowers the actor's role.
 

@@ -58,7 +58,9 @@ ValidSeconds = Annotated[int, Meta(ge=1, le=365 * 86_400)]
 VERSION_MAX = 10**18 - 1
 Version = Annotated[int, Meta(ge=1, le=VERSION_MAX)]
 Message = Annotated[str, Meta(max_length=limits.MESSAGE_CHARS_MAX, extra_json_schema=MESSAGE_SCHEMA)]
-Revision = Annotated[int, Meta(ge=0, le=2**63 - 1)]
+NonNegativeInt64 = Annotated[int, Meta(ge=0, le=2**63 - 1)]
+Revision = NonNegativeInt64
+ParameterValue = str | int | bool  # In an error or an audit log entry.
 InviteGroup = Annotated[str, Meta(description="The group, for the invite types `group` and `key`")]
 InviteSecret = Annotated[str, Meta(min_length=1, max_length=128)]
 # Who may replace a file: all members who can write, or the member who first shared it and the admins.

@@ -10,7 +10,9 @@ from typing import Annotated, Final
 
 from msgspec import Meta, Struct
 
-Stamp = Annotated[int, Meta(ge=0, le=(1 << 63) - 1)]
+from state_machine.schema.fields import NonNegativeInt64
+
+Stamp = NonNegativeInt64
 
 # The stamps of an era start at the era times this factor. Successive eras differ by at least a million, and two
 # restores of the same snapshot by the seconds between them, so the stamps of lost versions are not used again.
