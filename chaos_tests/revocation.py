@@ -39,6 +39,7 @@ from chaos_tests.trackers.tracker_cluster import TrackerCluster
 from cluster.api.logins import Login
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
+from state_machine import commands as c
 from testkit.logins import log_in, make_login
 from testkit.peers.piece_requester import Member, PieceRequester
 from testkit.peers.processes import PASSWORD, Peer
@@ -247,7 +248,7 @@ async def trial(setup: Setup, number: int, method: str, fault: str) -> Trial:
             await asyncio.sleep(setup.rng.uniform(0.0, 0.15))
         before, requested_at = requester.bytes, time.monotonic()
         if method == "kick":
-            await owner.remove_member(group, target.user)
+            await owner.send(c.RemoveMember(group, target.user))
         elif method == "leave":
             await leaving_client.leave_group(group)
         elif method == "remove file":
@@ -256,7 +257,7 @@ async def trial(setup: Setup, number: int, method: str, fault: str) -> Trial:
             async with operator.client(setup.cluster, faulty_node) as client:
                 await client.disable_user(setup.seeder.name)
         else:
-            await owner.delete_group(group)
+            await owner.send(c.DeleteGroup(group))
         acknowledged = time.monotonic()
         rejected_before = requester.rejected
         bystander_bytes_before = bystander.bytes if bystander else 0

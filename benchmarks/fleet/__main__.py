@@ -28,10 +28,12 @@ from typing import Any, NamedTuple
 from benchmarks import results
 from benchmarks.fleet.peer_pool import PeerPool, PeerWorker
 from benchmarks.fleet.simulated_peer import GROUP, retry_until_available
+from cluster.api import types as t
 from cluster.api.invite_links import InviteLink, ca_pin_from_pem, new_secret
 from cluster.api.logins import hash_access_key
 from cluster.client.client import TrackerClient
 from peer.home.records import ShareKey
+from state_machine import commands as c
 from state_machine.commands import PublishVersion
 from state_machine.schema.invites import KeyGrant
 from testkit.logins import log_in
@@ -106,8 +108,8 @@ class Fleet:
 
     async def add_member(self, user: str) -> None:
         await self.owner.register(user, PASSWORD)
-        await (await log_in(self.owner, user, PASSWORD)).request_join(GROUP)
-        await self.owner.accept_request(GROUP, user)
+        await (await log_in(self.owner, user, PASSWORD)).send(c.RequestJoin(GROUP))
+        await self.owner.send(c.AcceptRequest(GROUP, user))
 
     async def publish(self, key: ShareKey) -> None:
         version = PublishVersion(
@@ -126,7 +128,9 @@ class Fleet:
 
     async def done(self, key: ShareKey) -> int:
         """Return how many peers have the version, according to `trimaran rollout`."""
-        return (await retry_until_available(lambda: self.owner.show_rollout(GROUP, key.name))).rollout.done
+        return (
+            await retry_until_available(lambda: self.owner.send(t.ShowRollout(GROUP, key.name)))
+        ).rollout.done
 
     async def count_seeders(self, key: ShareKey) -> int:
         """Return how many peers the trackers list as seeders of the version, not counting the publisher."""
@@ -251,7 +255,7 @@ async def measure_faults(fleet: Fleet) -> Row:
         return int(max(await fleet.crowd.call(PeerWorker.revoked_at)) < math.inf)
 
     kicked_at = time.monotonic()
-    await fleet.owner.remove_member(GROUP, "leaver")
+    await fleet.owner.send(c.RemoveMember(GROUP, "leaver"))
     await until_all("the kick has reached all peers", 1, count_aware)
     kick_seconds = max(await fleet.crowd.call(PeerWorker.revoked_at)) - kicked_at
 

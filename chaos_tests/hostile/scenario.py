@@ -37,6 +37,7 @@ from chaos_tests.hostile.attacks import (
 from chaos_tests.hostile.device import Credentials, Device
 from chaos_tests.hostile.honest import GROUP, SERVER_QUOTA_BYTES, HonestUsers, Sample
 from cluster.api.snapshot_file import SnapshotFile
+from state_machine import commands as c
 from state_machine.limits import AUDIT_LOG_ENTRIES_MAX
 from state_machine.machine import StateMachine
 from state_machine.state.state import TABLES
@@ -99,7 +100,7 @@ class Scenario:
         client = self._trackers.client()
         await client.register("mal", PASSWORD)
         device = await Device().register(client, "mal")
-        await device.client.request_join(GROUP)
+        await device.client.send(c.RequestJoin(GROUP))
         self._users.ana.members.accept(GROUP, "mal", "member")
         secret, key_credentials = await self._users.create_key("leaked", write=True)
         member_credentials = await self._users.authorize(device)

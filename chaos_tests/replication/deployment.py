@@ -21,6 +21,7 @@ from cluster.node.config import NodeConfig, parse_config
 from cluster.node.init import create_cluster, init_join
 from cluster.node.recovery.new_cluster import restore
 from cluster.node.recovery.saved_snapshots import save_snapshot
+from state_machine import commands as c
 from testkit.invites import new_tracker_invite
 from testkit.logins import log_in
 from testkit.network.ports import free_ports
@@ -126,8 +127,8 @@ class Deployment:
         self.admin = await log_in(client, ADMIN, PASSWORD)
         await self.admin.create_group(GROUP)
         for user in (SHARER, READER):
-            await (await log_in(client, user, PASSWORD)).request_join(GROUP)
-            await self.admin.accept_request(GROUP, user)
+            await (await log_in(client, user, PASSWORD)).send(c.RequestJoin(GROUP))
+            await self.admin.send(c.AcceptRequest(GROUP, user))
         self.sharer, self.reader = self.device(SHARER), self.device(READER)
         async with asyncio.TaskGroup() as tasks:
             for work in (self.sharer.set_up(), self.reader.set_up(), *map(self._add_replica, range(3))):

@@ -33,6 +33,7 @@ from typing import Any, Final
 from chaos_tests import shutdown
 from chaos_tests.replication.deployment import GROUP, SECONDS_MAX, SHARER, Deployment, Device
 from chaos_tests.replication.faulty_replica import FAULTS
+from cluster.api import types as t
 from cluster.client.errors import TrackerError
 from testkit.files import paths_below
 from testkit.peers.processes import PROGRAM
@@ -171,8 +172,8 @@ class Run:
 
     async def _counted_replicas(self, version: DurableVersion) -> list[Device]:
         """Return the running replicas that, according to the trackers, store a version."""
-        response = await self._site.admin.list_copies(
-            GROUP, version.name, version=await self._version_number(version)
+        response = await self._site.admin.send(
+            t.ListCopies(GROUP, version.name, version=await self._version_number(version))
         )
         ids = {holder.peer_id for holder in response.holders if holder.is_in_replica}
         return [

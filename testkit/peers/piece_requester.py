@@ -18,6 +18,7 @@ from pathlib import Path
 from cluster.api import certificates
 from cluster.api.durable_files import write_durably
 from cluster.client.client import TrackerClient
+from state_machine import commands as c
 from testkit.logins import log_in, make_login
 from testkit.peers.processes import PASSWORD
 
@@ -53,8 +54,8 @@ class Member:
 
     async def join(self, group: str, owner: TrackerClient) -> None:
         """Join a group with the owner's approval, and fetch a token for the group."""
-        await self.trackers.request_join(group)
-        await owner.accept_request(group, self.user)
+        await self.trackers.send(c.RequestJoin(group))
+        await owner.send(c.AcceptRequest(group, self.user))
         await self.renew(group)
 
     async def renew(self, group: str) -> None:

@@ -14,6 +14,7 @@ from cluster.api import certificates
 from cluster.client.client import TrackerClient
 from peer.home.saved_login import load_login
 from peer.settings import PeerSettings
+from state_machine import commands as c
 from testkit.logins import log_in
 from testkit.peers.devices import FAST, GROUP, Device
 from testkit.trackers.in_memory import PASSWORD
@@ -53,8 +54,8 @@ class TlsDevices:
         await client.register(user, PASSWORD)
         client = await log_in(client, user, PASSWORD)
         if owner := next(iter(self.clients.values()), None):
-            await client.request_join(GROUP)
-            await owner.accept_request(GROUP, user)
+            await client.send(c.RequestJoin(GROUP))
+            await owner.send(c.AcceptRequest(GROUP, user))
         else:
             await client.create_group(GROUP)
         self.clients[user] = client

@@ -83,7 +83,7 @@ async def is_served(world: World, peer: ServingPeer, member: Member) -> bool:
 async def group_invite(world: World) -> Probe:
     secret, numbers = new_secret(), itertools.count()
     created = await world.laptop.trackers.create_invite(GroupGrant(GROUP, uses=100), hash_secret(secret))
-    world.revokers.append(lambda: world.owner.revoke_invite("group", created.invite.id, GROUP))
+    world.revokers.append(lambda: world.owner.send(c.RevokeInvite("group", created.invite.id, GROUP)))
     return lambda: is_accepted(
         world.anonymous.with_login(make_login()).register_with_invite(GROUP, secret, f"new{next(numbers)}")
     )
@@ -93,7 +93,7 @@ async def _device_with_key(world: World, name: str) -> tuple[Member, str]:
     """Sign in a device with a new access key of Ben's, and fetch a token. Return the device and the key's secret."""
     secret, pod = new_secret(), Member(name, world.folder / "members", world.laptop.ca, [world.url])
     await world.laptop.trackers.create_invite(KeyGrant(GROUP, name), hash_access_key(secret))
-    world.revokers.append(lambda: world.owner.revoke_invite("key", name, GROUP))
+    world.revokers.append(lambda: world.owner.send(c.RevokeInvite("key", name, GROUP)))
     world.stack.push_async_callback(pod.close)
     pod.trackers = pod.trackers.with_login(make_login(pod.key, access_key=(GROUP, secret)))
     response = await pod.trackers.put_peer(pod.peer_id, certificates.make_peer_csr(pod.key))
@@ -161,7 +161,7 @@ async def device_invite(world: World) -> Probe:
     secret = await _new_device_invite(world)
     device = world.anonymous.with_login(make_login(certificates.load_key(world.ana.home / "peer.key")))
     # This must run before the laptop signs out.
-    world.revokers.insert(0, lambda: world.laptop.trackers.revoke_invite("device", "all"))
+    world.revokers.insert(0, lambda: world.laptop.trackers.send(c.RevokeInvite("device", "all")))
 
     async def probe() -> bool:
         with pytest.raises(ApiProblem) as rejection:

@@ -18,12 +18,14 @@ import aiohttp
 import msgspec
 import pytest
 
+from cluster.api import types as t
 from cluster.client.client import TrackerClient
 from cluster.client.errors import ApiProblem
 from cluster.node.config import load_config
 from cluster.node.node import open_node
 from peer.home.saved_login import load_login
 from peer.settings import PeerSettings, PublicLinkAddress
+from state_machine import commands as c
 from state_machine.commands import PublishVersion
 from testkit.logins import log_in
 from testkit.network.ports import free_ports
@@ -115,15 +117,15 @@ class World:
 
     async def _create_group(self) -> None:
         await self.owner.create_group(GROUP)
-        await self.owner.update_group_settings(GROUP, public_links=True)
-        await self.owner.update_group_settings(GROUP, token_lifetime_seconds=3 * 86_400)
+        await self.owner.send(c.UpdateGroupSettings(GROUP, public_links=True))
+        await self.owner.send(c.UpdateGroupSettings(GROUP, token_lifetime_seconds=3 * 86_400))
         await self.cho.join(GROUP, self.owner)
         await self._admit_ben()
 
     async def _admit_ben(self) -> None:
-        await self.laptop.trackers.request_join(GROUP)
-        await self.owner.accept_request(GROUP, "ben")
-        await self.owner.set_role(GROUP, "ben", "admin")
+        await self.laptop.trackers.send(c.RequestJoin(GROUP))
+        await self.owner.send(c.AcceptRequest(GROUP, "ben"))
+        await self.owner.send(c.SetRole(GROUP, "ben", "admin"))
 
     async def _publish(self) -> None:
         await self.owner.publish_file(msgspec.convert(self.file, PublishVersion, from_attributes=True))
@@ -136,11 +138,11 @@ class World:
         bens_phone = await log_in(self.anonymous, "ben", PASSWORD)
         match act:
             case "kick":
-                await self.owner.remove_member(GROUP, "ben")
+                await self.owner.send(c.RemoveMember(GROUP, "ben"))
             case "leave":
                 await bens_phone.leave_group(GROUP)
             case "group deleted":
-                await self.owner.delete_group(GROUP)
+                await self.owner.send(c.DeleteGroup(GROUP))
             case "disable":
                 await self.operator.disable_user("ben")
             case "password change":
@@ -152,11 +154,11 @@ class World:
             case "device lost" | "device retired":
                 for peer in (await bens_phone.list_peers()).peers:
                     if not peer.current:
-                        await bens_phone.remove_peer(peer.peer_id, retire=act == "device retired")
+                        await bens_phone.send(t.RemovePeer(peer.peer_id, retire=act == "device retired"))
             case "account recovery":
                 await self.operator.recover_user("ben", "0" * 64, 60)
             case "links off":
-                await self.owner.update_group_settings(GROUP, public_links=False)
+                await self.owner.send(c.UpdateGroupSettings(GROUP, public_links=False))
             case "file removed":
                 await self.owner.remove_file(GROUP, FILE)
             case "rename":
@@ -171,8 +173,8 @@ class World:
                 for revoke in self.revokers:
                     await revoke()
             case "made reader":
-                await self.owner.set_role(GROUP, "ben", "member")
-                await self.owner.set_role(GROUP, "ben", "reader")
+                await self.owner.send(c.SetRole(GROUP, "ben", "member"))
+                await self.owner.send(c.SetRole(GROUP, "ben", "reader"))
             case _:
                 raise NotImplementedError(act)
 
@@ -185,14 +187,14 @@ class World:
                 await self._create_group()
                 await self._publish()
             case "made reader":
-                await self.owner.set_role(GROUP, "ben", "member")
-                await self.owner.set_role(GROUP, "ben", "admin")
+                await self.owner.send(c.SetRole(GROUP, "ben", "member"))
+                await self.owner.send(c.SetRole(GROUP, "ben", "admin"))
             case "disable":
                 await self.operator.enable_user("ben")
             case "account recovery":
                 await self.operator.reset_password("ben", self.ben.password)
             case "links off":
-                await self.owner.update_group_settings(GROUP, public_links=True)
+                await self.owner.send(c.UpdateGroupSettings(GROUP, public_links=True))
             case "file removed":
                 await self._publish()
             case "rename":

@@ -21,7 +21,9 @@ from access_kinds import KINDS, Probe, is_served
 from access_table import ACTIONS, STATES, TABLE, markdown
 from access_world import FILE, GROUP, WAIT_SECONDS, ServingPeer, World, is_accepted
 
+from cluster.api import types as t
 from peer.home.identity import load_sign_in
+from state_machine import commands as c
 from testkit.logins import log_in
 from testkit.peers.piece_requester import PieceRequester
 from testkit.peers.processes import PASSWORD
@@ -190,8 +192,8 @@ async def test_only_peers_listed_as_unconfirmed_of_a_kick_serve_the_member_witho
     assert [await probe() for probe in probes.values()] == [True, True]
     await world.ben.stop()
     # Cho's existing token is still valid for three days.
-    await world.owner.update_group_settings(GROUP, token_lifetime_seconds=60)
-    await world.owner.remove_member(GROUP, "cho")
+    await world.owner.send(c.UpdateGroupSettings(GROUP, token_lifetime_seconds=60))
+    await world.owner.send(c.RemoveMember(GROUP, "cho"))
 
     async def is_named(peer: ServingPeer) -> bool:
         response = await world.owner.list_unconfirmed_peers(GROUP, "cho")
@@ -213,7 +215,7 @@ async def test_only_peers_listed_as_unconfirmed_of_a_kick_serve_the_member_witho
 async def test_removing_a_device_lists_the_peers_that_are_unconfirmed_of_it(world: World) -> None:
     phone = await log_in(world.anonymous, "cho", PASSWORD)
     await world.ben.stop()
-    await phone.remove_peer(world.cho.peer_id)
+    await phone.send(t.RemovePeer(world.cho.peer_id))
 
     async def named() -> set[str]:
         return {peer.peer_id for peer in (await phone.list_unconfirmed_peers(GROUP, "cho")).peers}

@@ -10,6 +10,7 @@ from typing import Any
 import msgspec
 import pytest
 
+from cluster.api import types as t
 from cluster.api.routes import ROUTES
 from cluster.client.client import TrackerClient
 from state_machine import codec
@@ -91,7 +92,7 @@ async def test_pages_of_any_size_add_up_to_the_same_lists(
         login = await trackers.user(name)
         await trackers.group(f"{name}s", login)
         await trackers.call("POST", "/v1/groups/boats/join-requests", login=login)
-        await client.request_join(f"{name}s")
+        await client.send(c.RequestJoin(f"{name}s"))
     for name in ("laptop", "desktop"):
         login = await trackers.login("ana", device=name)
         peer = peer_of(login)
@@ -106,11 +107,11 @@ async def test_pages_of_any_size_add_up_to_the_same_lists(
             for file in ("mast", "gone", "lost")
         ]
         await trackers.announce(peer, login, updates=updates)
-        await client.with_login(login).put_replica("boats", peer)
+        await client.with_login(login).send(c.PutReplica("boats", peer))
         claims = (("gone", 1), ("lost", 1))
         await client.with_login(login).change_claims("boats", peer, claims)
     for user, file in (("ben", "gone"), ("cy", "lost")):
-        await client.accept_request("boats", user)
+        await client.send(c.AcceptRequest("boats", user))
         await client.remove_file("boats", file)
         await operator.enable_user(user)
     lists: dict[str, Callable[[], Awaitable[Any]]] = {
@@ -122,7 +123,7 @@ async def test_pages_of_any_size_add_up_to_the_same_lists(
         "log": lambda: client.group_log("boats"),
         "revocations": lambda: client.list_revocations("boats"),
         "removed": lambda: client.list_removed("boats"),
-        "copies": lambda: client.list_copies("boats", "mast"),
+        "copies": lambda: client.send(t.ListCopies("boats", "mast")),
         "peers": client.list_peers,
         "groups": client.list_groups,
         "own groups": client.list_own_groups,

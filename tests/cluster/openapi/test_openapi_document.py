@@ -18,6 +18,7 @@ import pytest
 
 from cluster.api.logins import Login
 from cluster.api.routes import ROUTES
+from state_machine import commands as c
 from state_machine.commands import PublishVersion
 from state_machine.schema.names import NAME_SCHEMA, name_error
 from state_machine.schema.operations import Access
@@ -65,7 +66,7 @@ async def populate(trackers: Trackers) -> dict[str, str]:
     await ana.create_group("crew")
     for name in ("film", "spare"):
         await ana.publish_file(PublishVersion("crew", name, **file_body()))
-    await ben.request_join("crew")
+    await ben.send(c.RequestJoin("crew"))
     return {
         "LOGIN_FILE": str(login.file),
         "PEER_ID": peer_of(login),

@@ -15,6 +15,7 @@ import pytest
 from cluster.api import certificates
 from cluster.api.certificate_authority import PEER_DAYS, PeerAuthority, utc_now
 from peer.home.saved_login import load_login
+from state_machine import commands as c
 from testkit.peers.piece_requester import WHOLE_PIECE, PieceRequester
 from testkit.peers.tls_devices import TlsDevices
 from testkit.waiting import until
@@ -123,7 +124,7 @@ async def test_a_revocation_reaches_a_seeder_whose_tracker_has_failed(
             process.pause()
         elif trouble == "killed":
             process.kill()
-        await kicker.remove_member("boats", user)
+        await kicker.send(c.RemoveMember("boats", user))
         await until(lambda asker=asker: asker.last_status == 403, what=f"a rejection, with trouble {trouble}")
         await asker.stop()
         if trouble == "paused":

@@ -209,7 +209,7 @@ async def test_a_later_group_of_the_same_name_gets_its_own_view(tmp_path: Path) 
             async with agent_of(trackers, ada, database=database) as agent:
                 first = await tracked_view(agent)
                 await until(lambda: first.is_loaded)
-            await client.delete_group("boats")
+            await client.send(c.DeleteGroup("boats"))
             await client.create_group("boats")
             await client.send(version("new", 2))
         async with agent_of(trackers, ada, database=database) as agent:
