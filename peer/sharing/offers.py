@@ -364,7 +364,9 @@ class Offers:
             held.manifest_id for held in self._of_share(group, share_id) if held.state is OfferState.LISTED
         ]
         # A version that is published here can prune another one before the publisher calls `offer`.
-        head = self._views.get(group).shares.get(share_id)
+        view = self._views.get(group)
+        head = view.shares.get(share_id)
+        own = {version.manifest_id for version in view.history(share_id) or () if self._is_own(version)}
         if head is not None and self._is_own(head):
             # A merge on another device of this user can pass on a withdrawn manifest that any editor has listed again.
             is_repeated = any(held.manifest_id == head.manifest_id for held in unlisted)
@@ -377,6 +379,9 @@ class Offers:
                 store.fetched.remove(held.swarm_key)
 
         def write() -> None:
+            # A listed version whose response was lost is not held yet, and may no longer be the head.
+            pending = {copy.pending.manifest_id for copy in list(store.copies.values()) if copy.pending}
+            remaining.extend(own & pending)
             lost = hashes_only_in(store, [held.manifest_id for held in unlisted], remaining)
             regained = hashes_only_in(store, [held.manifest_id for held in relisted], [])
             with self._store.database.transaction():
