@@ -42,7 +42,11 @@ class ManifestSearch:
         A newer version normally includes the older ones, so those are tried only once it has proved unavailable.
         """
         wanted = {position_of(version): version for version in missing[:SEARCHES_PER_COPY_MAX]}
-        for position in live.searches.keys() - wanted.keys():
+        ended, base, head = live.searches.keys() - wanted.keys(), live.copy.base, live.head
+        if ended and base and head and head.withdrawn_revision > base.version_id:
+            # The source of a newer manifest may have the base's successor too, so the older searches start over.
+            ended = {position for position in live.searches if position <= max(ended)}
+        for position in ended:
             live.searches.pop(position).cancel()
             live.unavailable.pop(position, None)
         for position, version in wanted.items():

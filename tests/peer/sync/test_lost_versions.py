@@ -16,6 +16,7 @@ from unittest.mock import Mock
 import pytest
 
 from cluster.client.client import TrackerClient
+from peer.download.downloads import Downloads
 from peer.sync.publish.sender import VersionSender
 from peer.sync.state.copies import LiveCopy, WorkingCopies
 from state_machine import limits
@@ -182,6 +183,37 @@ async def test_a_withdrawn_version_is_not_merged(devices: Devices, ana: Device) 
     assert read(directory_of(ana)) == {"plan": b"monday", "budget": b"2000"}
 
 
+async def publish_without_recording(device: Device, **files: str) -> None:
+    """Change files, and stop the device as soon as the trackers have accepted its version."""
+    has_response = asyncio.Event()
+
+    async def hang(*_arguments: Any, **_options: Any) -> None:
+        has_response.set()
+        await asyncio.Event().wait()
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(VersionSender, "record_version", hang)
+        write(directory_of(device), files)
+        await until(has_response.is_set)
+        await device.stop()
+
+
+async def test_an_unrecorded_version_keeps_the_files_of_its_withdrawn_parent(
+    devices: Devices, ana: Device
+) -> None:
+    ben = await start_syncing(devices, "ben")
+    await devices.promote("ben")
+    await ben.stop()
+    await publish_without_recording(ana, agenda="new")
+    await skip_head(ben)
+    await ben.rm(f"{SHARE}@1")
+    await ben.sync.pause(SHARE)  # This leaves the merge to Ana.
+    await ana.start()
+    await arrives(directory_of(ana) / "budget", "2000")
+    await ben.stop()
+    assert read(directory_of(await start_syncing(devices, "cy"))) == read(directory_of(ana))
+
+
 @pytest.mark.parametrize("retry", ["is answered", "is too old", "has another name"])
 async def test_a_version_that_is_withdrawn_before_its_author_has_recorded_it_stays_withdrawn(
     devices: Devices, ana: Device, monkeypatch: pytest.MonkeyPatch, retry: str
@@ -189,17 +221,7 @@ async def test_a_version_that_is_withdrawn_before_its_author_has_recorded_it_sta
     ben = await start_syncing(devices, "ben")
     await devices.promote("ben")
     await ben.stop()
-    has_response = asyncio.Event()
-
-    async def hang(*_arguments: Any, **_options: Any) -> None:
-        has_response.set()
-        await asyncio.Event().wait()
-
-    with monkeypatch.context() as patch:
-        patch.setattr(VersionSender, "record_version", hang)
-        write(directory_of(ana), leak="a mistake")
-        await until(has_response.is_set)
-        await ana.stop()
+    await publish_without_recording(ana, leak="a mistake")
     await skip_head(ben)
     await ben.rm(f"{SHARE}@2")
     if retry == "is too old":
@@ -301,6 +323,38 @@ async def test_a_withdrawn_base_stays_until_its_absent_successor_arrives(
     await arrives(directory_of(ben) / "budget", "2000")
     await ana.start(timings=fast(unavailable_seconds=30))
     await arrives(directory_of(cat) / "results", "only on this device")
+
+
+async def test_the_successor_of_a_withdrawn_base_is_requested_again_when_a_later_version_arrives(
+    devices: Devices, ana: Device, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ben = await start_syncing(devices, "ben", exclude=["results"])
+    await devices.promote("ben")
+    await edit(ana, results="only on this device", budget="200")
+    await arrives(directory_of(ben) / "budget", "200")
+    await ana.stop()
+    await edit(ben, budget="300")
+    await ben.rm(f"{SHARE}@2")
+    await edit(ben, budget="400")
+    hold_manifest, attempts, has_stalled = Downloads.hold_manifest, {3: 0, 4: 0}, asyncio.Event()
+
+    async def fail_once_and_then_stall_the_successor(
+        downloads: Downloads, request: Any, version: Any, quota: int
+    ) -> None:
+        attempts[version.version] += 1
+        if attempts[version.version] == 1:
+            raise OSError(errno.EIO, "I/O error")
+        if version.version == 3 and not has_stalled.is_set():
+            has_stalled.set()
+            await asyncio.Event().wait()
+        await has_stalled.wait()
+        await hold_manifest(downloads, request, version, quota)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Downloads, "hold_manifest", fail_once_and_then_stall_the_successor)
+        await ana.start(timings=fast(unavailable_seconds=30, rescan_seconds=0.5))
+        await arrives(directory_of(ana) / "budget", "400")
+    await arrives(directory_of(await start_syncing(devices, "cy")) / "results", "only on this device")
 
 
 async def test_deleting_a_top_level_folder_spares_a_skipped_edit(devices: Devices, ana: Device) -> None:
