@@ -7,8 +7,7 @@ This module dispatches events and handles failures:
   the data is not, and the piece is fetched elsewhere.
 - While the trackers are unreachable, the download continues with the known peers.
 
-Times are monotonic seconds. `picker.order` is set only for a *streaming read*, which wants specific pieces
-and never finishes.
+Times are monotonic seconds. `picker.order` is set only for a streaming read.
 """
 
 from __future__ import annotations

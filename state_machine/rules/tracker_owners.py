@@ -1,9 +1,8 @@
 """Rules for self-hosted clusters: which users own the trackers, and who may invite new users.
 
-A tracker that `trimaran start` or `trimaran join` created belongs to the user of that device. A cluster with
-such owners is *closed* unless an operator opens registration: only invites from the tracker owners and the
-admins that they appointed create accounts. In a cluster that `trimaran tracker init` created, the first user
-counts as the founder. In a cluster without owners, every group invite can create accounts.
+A tracker that `trimaran start` or `trimaran join` created belongs to the user of that device. In a cluster that
+`trimaran tracker init` created, the first user counts as the founder. In a cluster without owners, every group
+invite can create accounts.
 """
 
 from __future__ import annotations

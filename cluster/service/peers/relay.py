@@ -12,8 +12,7 @@ The relay routes by TLS server name (SNI), and shares the port of the node's HTT
 Traffic is charged to the target's user, and all access keys of one creator count as one user. A connection is
 closed when that user's quota is exhausted, or when the target loses permission to use the relay.
 
-Throughout this module, `user` is therefore a quota owner rather than an account name. A *circuit* is one relayed
-connection, from a *caller* to the *target* peer.
+Throughout this module, `user` is therefore a quota owner rather than an account name.
 """
 
 from __future__ import annotations

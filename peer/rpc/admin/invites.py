@@ -1,6 +1,6 @@
 """RPC handlers that create, list and revoke group invites and device invites.
 
-A *grant* says what an invite allows. A `valid_seconds` of None selects the trackers' default for the grant.
+A `valid_seconds` of None selects the trackers' default for the grant.
 """
 
 from __future__ import annotations

@@ -1,7 +1,6 @@
 """The registry of this device's synced folders and working copies, with the run-time state of each.
 
-A working copy belongs to a synced folder by its path alone (see `LiveCopy`). It is *dirty* if the reconciler must
-ask the planner about it again.
+A working copy belongs to a synced folder by its path alone (see `LiveCopy`).
 """
 
 from __future__ import annotations
