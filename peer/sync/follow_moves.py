@@ -131,13 +131,13 @@ def drop_superseded_files(
     A merge relocates files without having their content, which may no longer exist on any device. Each gets a
     row without a file, in the index and in `rows`. The caller must hold the working copy's lock.
 
-    `unmoved` has the scanned local changes that do not await a move. Any other missing file may only have moved, and
-    the group's change would then follow the move and replace the last copy of its content.
+    `unmoved` has the scanned local changes that do not await a move. A missing original loses its row, because a later
+    scan may still find that it has moved. The group's change would follow it, and replace the content's last copy.
     """
     originals = {
         row.content: path for path, row in rows.items() if not has_same_content(row, wanted.get(path))
     }
-    superseded = {}
+    superseded, vacated = {}, set()
     for path in wanted.keys() - rows.keys():
         entry = wanted[path]
         if entry.source_stamp is not None and (original := originals.get(entry.content)):
@@ -145,7 +145,11 @@ def drop_superseded_files(
             is_discarded = found.content != entry.content if found else original in unmoved
             if is_discarded and look(path, entry) is None:
                 superseded[path] = rows[original]
+                if found is None:
+                    vacated.add(original)
     if superseded:
-        index.apply_row_changes(copy, superseded)
+        index.apply_row_changes(copy, superseded | dict.fromkeys(vacated))
         rows |= superseded
+        for path in vacated:
+            del rows[path]
     return list(superseded)

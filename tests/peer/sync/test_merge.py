@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from unittest.mock import Mock
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 from peer.home.records import Selection
 from peer.manifest import BUSY_PATHS_MAX, BusyPath
 from peer.paths import covering_path, outermost_paths, with_ancestors
 from peer.storage.index import FOLDER, FileStatus, Row, Signature
 from peer.storage.plan import Selector, TargetEntry, target_entries
+from peer.sync.follow_moves import drop_superseded_files, local_moves
 from peer.sync.planning.moves import Moves
 from peer.sync.planning.next_version import (
     apply_changes,
@@ -128,6 +131,20 @@ def test_a_move_overwrites_no_conflict_copy(moves: Moves, moved: str) -> None:
     carry_along(after, updates, rows, moves, ALL, parent, "me-2026-01-01")
     hashes = {file.file_hash for file in next_manifest(parent, before, after, ()).files}
     assert hashes == {file.file_hash for file in Shared({**head, "mine": b"mine"}).manifest.files}
+
+
+def test_a_move_that_an_update_took_for_a_deletion_loses_no_content() -> None:
+    head: Content = {"a/x": b"theirs", "a/x.conflict-me-2026-01-01": b"mine"}
+    parent, wanted, rows = Shared(head).manifest, tree_of(head), rows_of({"a/x": b"mine"})
+    relocated = "top/a/x.conflict-me-2026-01-01"
+    wanted[relocated] = replace(wanted[relocated], source_stamp=1)
+    index = Mock(rows_around=lambda *_: rows)
+    assert drop_superseded_files(index, Mock(), rows, wanted, Mock(return_value=None), {"top/a/x"})
+
+    changes = dict.fromkeys(rows) | rows_of({"b/x": b"mine"})
+    after, updates = apply_changes(wanted, rows, changes)
+    carry_along(after, updates, rows, local_moves(index, Mock(), changes), ALL, parent, "me-2026-01-02")
+    assert set(flat(after).values()) == set(flat(wanted).values())
 
 
 def test_a_move_onto_an_unseen_file_carries_nothing() -> None:
