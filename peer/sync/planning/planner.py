@@ -661,7 +661,7 @@ def _idle_status(situation: Situation) -> Status:
         return _busy_status(situation, folder, head)
     if folder.command and copy.hook_mark != hook_mark(copy, folder.command):
         return SYNCING
-    return UP_TO_DATE
+    return UP_TO_DATE if has_version(copy, head) else SYNCING  # Its merge may be backing off.
 
 
 def _issue_status(issues: Mapping[str, PathIssue]) -> Status | None:

@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -355,6 +355,25 @@ async def test_the_successor_of_a_withdrawn_base_is_requested_again_when_a_later
         await ana.start(timings=fast(unavailable_seconds=30, rescan_seconds=0.5))
         await arrives(directory_of(ana) / "budget", "400")
     await arrives(directory_of(await start_syncing(devices, "cy")) / "results", "only on this device")
+
+
+async def test_a_folder_is_not_up_to_date_between_two_attempts_to_merge(
+    devices: Devices, ana: Device, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ben = await start_syncing(devices, "ben")
+    await ben.stop()
+    await edit(ana, results="new")
+    await ana.stop()
+    await skip_head(ben)
+    monkeypatch.setattr(VersionSender, "try_send_version", send := AsyncMock(return_value=None))
+    await ben.sync.pause(SHARE)
+    await ana.start()
+    await until(lambda: send.called)
+    attempts = send.call_count
+    report = await ana.until_sync(
+        lambda report: report.sync_state is SyncState.UP_TO_DATE or send.call_count > attempts + 2
+    )
+    assert report.sync_state is not SyncState.UP_TO_DATE
 
 
 async def test_deleting_a_top_level_folder_spares_a_skipped_edit(devices: Devices, ana: Device) -> None:
