@@ -14,7 +14,7 @@ from peer.daemon.lifecycle import Daemon
 from peer.paths import path_in_share
 from peer.rpc.dispatch import dispatch
 from peer.settings import Timings
-from peer.sync.planning.situation import RunHook
+from peer.sync.planning.situation import RunHook, Update
 from trimaran.errors import TrimaranError
 from trimaran.reports import SyncFolder, SyncMode
 from trimaran.settings import HomeOptions
@@ -58,6 +58,7 @@ class Device:
         self.edited_at = 0.0  # When the user last changed the folder.
         self.edited_paths: set[str] = set()
         self.changed_modes: set[Entry] = set()
+        self.was_killed_in_update = False
 
     @property
     def publishes(self) -> bool:
@@ -74,8 +75,11 @@ class Device:
     @property
     def is_deploying(self) -> bool:
         """Whether the daemon takes every change for the output of its hook, because files do not record their writers."""
+        return self._runs(RunHook)
+
+    def _runs(self, step_type: type) -> bool:
         engine = self._daemon.running_engine if self.process.is_alive else None
-        return engine is not None and any(isinstance(live.step, RunHook) for live in engine.sync.copies)
+        return engine is not None and any(isinstance(live.step, step_type) for live in engine.sync.copies)
 
     def syncs(self, path: str) -> bool:
         """Whether a path in the folder is neither secret nor excluded."""
@@ -119,6 +123,7 @@ class Device:
     def kill(self) -> None:
         """End the daemon like SIGKILL, which releases its locks and rolls back its open transaction."""
         if self.process.is_alive:
+            self.was_killed_in_update |= self._runs(Update)
             NETWORK.kill(self.process)
             self._killed.set_result(None)
             while self.disk.databases:

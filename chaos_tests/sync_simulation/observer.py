@@ -40,6 +40,7 @@ class Observer:
         self._trace = trace
         self._versions: dict[int, t.FileView] = {}  # By number, including those that are no longer listed.
         self._withdrawn: set[int] = set()  # Version numbers.
+        self._era_of_last_withdrawal = 0
         self._deployed: dict[Device, t.FileView] = {}
         self._hook_runs: dict[Path, hook_process.Run] = {}  # By state file.
         self._last_read: dict[Device, Tree] = {}
@@ -107,6 +108,7 @@ class Observer:
         listed = [self._contents.in_version(other) for other in self._tracker.history]
         tree, head = self._contents.in_version(version), self._tracker.history[-1]
         self._oracle.withdrew(tree, listed)
+        self._era_of_last_withdrawal = head.era
         if not head.includes(version):
             # Withdrawing a skipped version reverts its changes, in favor of the head and the other skipped versions.
             for other in self._tracker.history:
@@ -155,7 +157,11 @@ class Observer:
         is_partial = any(not _is_edited(device, path) for path in self._differences(device, version))
         if is_partial or version.is_busy or version.version < previous.version:
             self._trace.fail("bad deployment", f"@{version.version} on {device.name}")
-        self._oracle.check_deployment(device, *map(self._contents.in_version, (previous, version)))
+        # A user who restores a version, or withdraws the deployed one, asks for a rollback.
+        revert_stamp = version.lineage.revert_stamp
+        is_reverted = revert_stamp and revert_stamp not in previous.lineage
+        if version.includes(previous) or not (is_reverted or previous.version in self._withdrawn):
+            self._oracle.check_deployment(device, *map(self._contents.in_version, (previous, version)))
         self._deployed[device] = version
         self._hook_runs[file] = hook_process.Run(mark=mark, exit_code=0)
         return SimpleNamespace(wait=lambda: None)
@@ -226,7 +232,14 @@ class Observer:
     def _has_nothing_to_build_on(self, device: Device, online: list[Device]) -> bool:
         """Whether a device's base may be withdrawn, and no online device has the manifest of its replacement."""
         base, listed = device.base(), {version.version for version in self._tracker.history}
-        if base is None or base.version in listed or base.version > max(self._withdrawn, default=0):
+        if base is None or base.version in listed:
+            return False
+        # A lost base may have the files of an older version that was withdrawn after the restore.
+        is_lost_and_doubtful = any(
+            base.era < self._era_of_last_withdrawal and version.includes(base)
+            for version in self._tracker.history
+        )
+        if base.version > max(self._withdrawn, default=0) and not is_lost_and_doubtful:
             return False
         later = [version for version in self._tracker.history if version.version >= base.version]
         successors = [version for version in later if version.includes(base)] or later

@@ -87,6 +87,13 @@ class Oracle:
         if not device.publishes:
             return
         self._record_writes(self._seen[device.name], before, after)
+        if (
+            device.was_killed_in_update
+            and removed.keys() == added.keys()
+            and edits_in(removed) == edits_in(added)
+        ):
+            # A chmod that undoes an unrecorded one of the update looks as if neither had happened.
+            self._rewritten |= removed.items()
         base = device.base()
         for version, tree in self._restores:
             if base is None or not base.includes(version):
