@@ -1,7 +1,4 @@
-"""Read-only reports on a group's redundancy: its replicas, its files at risk, and its removed files.
-
-A version is *weak* if online replicas store it on fewer than two devices.
-"""
+"""Read-only reports on a group's redundancy: its replicas, its files at risk, and its removed files."""
 
 from __future__ import annotations
 
