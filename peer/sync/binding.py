@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -101,7 +100,7 @@ class Binder:
             await asyncio.to_thread(require_safe_name, copy, folder)
         # In a group folder, a member has chosen the name, and must not take over the files of another share with it.
         is_taken = not folder.name and bool(self._copies.others_within(live))
-        if not is_taken and await asyncio.to_thread(os.path.lexists, copy.path):
+        if not is_taken and await asyncio.to_thread(copy.exists):
             await self._scanner.scan(live)
             views.track(copy.group, copy.share_id)
             await views.wait_for_histories(copy.group, [copy.share_id])

@@ -6,7 +6,6 @@ The sync status shows only an error's `message`.
 from __future__ import annotations
 
 import errno
-import os
 import shlex
 from pathlib import Path
 
@@ -141,7 +140,7 @@ def gave_up(copy: WorkingCopy, reason: str) -> TrimaranError:
 def with_advice(copy: WorkingCopy, reason: str) -> str:
     """Extend the reason why a download waits, if no peer has the content but the target path may have it."""
     is_requested = isinstance(copy.request, GetRequest)
-    if reason == NO_PEER_ONLINE and is_requested and copy.base is None and os.path.lexists(copy.path):
+    if reason == NO_PEER_ONLINE and is_requested and copy.base is None and copy.exists():
         # Only the user may offer the content of an existing file to the group.
         return f"{reason}. If {copy.path} has the same content, cancel the download and share it again"
     return reason

@@ -157,7 +157,7 @@ class PrivatePaths:
         if not Path(copy.path).is_dir():
             # `follow_rename` checks for secrets, because an unchanged file from the group may have a secret's name.
             selector = Selector(self._folder.selection)
-            return os.path.lexists(copy.path) and selector.selects(name) and not selector.selects(copy.top)
+            return copy.exists() and selector.selects(name) and not selector.selects(copy.top)
         return any(is_exposed(path) for path, is_folder in self._walk(copy.top) if not is_folder)
 
     def may_capture(self, link: str, target: str) -> bool:

@@ -62,7 +62,7 @@ async def _free_space(host: Host, live: LiveCopy, folder: FolderConfig, patterns
             lambda: {row.content for path, row in rows if selector.selects(path)}
         )
         trashed = await engine.sync.deletions.trash_unchanged(live, folder, selector, is_deselected=True)
-        if not await asyncio.to_thread(os.path.lexists, copy.path):
+        if not await asyncio.to_thread(copy.exists):
             await engine.sync.copies.discard_download(live)
             await engine.sync.copies.forget(live, keeps_offers=True)
     # With snapshots of these files, the device would still count as a copy, although it may evict them at any time.

@@ -493,4 +493,4 @@ def _may_hold_user_data(path: Path) -> bool:
 
 def _is_gone(copy: WorkingCopy, folder: FolderConfig) -> bool:
     """Whether a working copy was deleted or moved, as opposed to being on an unmounted disk. Blocks."""
-    return not os.path.lexists(copy.path) and not metadata.is_disk_unavailable(copy, folder)
+    return not copy.exists() and not metadata.is_disk_unavailable(copy, folder)

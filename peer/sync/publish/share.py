@@ -7,7 +7,6 @@ does not merge, so it rejects a working copy that lacks a part of the head.
 from __future__ import annotations
 
 import asyncio
-import os
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -234,7 +233,7 @@ class SharePublisher:
             copy = other.copy
             is_idle = not (other.task or copy.request or copy.pending or other.synced_folder)
             is_source = copy.group == live.copy.group and copy.is_source
-            if is_source and is_idle and not await asyncio.to_thread(os.path.lexists, copy.path):
+            if is_source and is_idle and not await asyncio.to_thread(copy.exists):
                 await self._copies.forget(other)
 
     async def _save_settings(self, live: LiveCopy, settings: FolderConfig) -> None:

@@ -100,7 +100,7 @@ class Merger:
             copy.folder.mkdir(parents=True, exist_ok=True)
         job.live.recover(self._store)
         rows = self._store.index.rows_around(copy, subtrees)
-        if rows and job.policy is Policy.MERGE and not os.path.lexists(copy.path):
+        if rows and job.policy is Policy.MERGE and not copy.exists():
             raise errors.folder_missing(copy)  # A merge must not bring back what the user has deleted.
         if any(_has_false_size(item, rows.get(path)) for path, item in wanted.items()):
             raise bad_manifest(job.version, ManifestError("it lists a known file with the wrong size"))

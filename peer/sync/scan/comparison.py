@@ -76,7 +76,7 @@ class Comparison:
         rows = {path: self._check_file(path, row, found) if row.is_file else row for path, row in saved}
         if folder is not None and is_disk_unavailable(copy, folder):
             found.presence = Presence.AWAY
-        elif not os.path.lexists(copy.path):
+        elif not copy.exists():
             found.presence = Presence.DELETED if rows or index.has_rows(copy) else Presence.PRESENT
             if ignores_of(copy, folder).covers(copy.top, is_folder=rows.get(copy.top) == FOLDER_ROW):
                 found.ignored[copy.top] = IGNORED

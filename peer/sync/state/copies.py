@@ -443,7 +443,7 @@ class WorkingCopies:
         """
         for live in occupants:
             copy = live.copy
-            if copy.is_source or copy.staging or await asyncio.to_thread(os.path.lexists, copy.path):
+            if copy.is_source or copy.staging or await asyncio.to_thread(copy.exists):
                 return live
             await self.forget(live)
         return None

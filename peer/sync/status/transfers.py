@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
@@ -138,7 +137,7 @@ def saved_transfer_rows(database: StateDatabase) -> list[Transfer]:
         if copy.staging or isinstance(copy.request, GetRequest):
             rows.append(_stopped_row(copy, None, Status(SyncState.WAITING, "", "the daemon is not running")))
         elif copy.base is not None:
-            row = _resting_row(copy, saved_index.modified_rows(copy), exists=os.path.lexists(copy.path))
+            row = _resting_row(copy, saved_index.modified_rows(copy), exists=copy.exists())
             is_sent = any(
                 folder.path == copy.path and folder.publishes for folder in database.folders(copy.user)
             )

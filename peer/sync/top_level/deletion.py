@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import os
 import time
 from dataclasses import dataclass
 from pathlib import Path
@@ -97,11 +96,7 @@ class Deletions:
             if not is_skipped:
                 await self.trash_unchanged(live, folder, Selector(folder.selection))
                 log.info("%s was deleted from the group; its unchanged files are in the trash", copy.label)
-            if (
-                is_skipped
-                or live.local.changed_files
-                or not await asyncio.to_thread(os.path.lexists, copy.path)
-            ):
+            if is_skipped or live.local.changed_files or not await asyncio.to_thread(copy.exists):
                 await self._copies.forget(live, keeps_offers=True)
                 return
         raise NotFoundError(REMOVED.message, code=REMOVED.code)

@@ -200,7 +200,7 @@ class TopLevel:
             return not is_current or any(live.copy.group == folder.group for live in copies.at(str(path)))
 
         def find_renamed() -> LiveCopy | None:
-            gone = (live for live in vanished if not os.path.lexists(live.copy.path))
+            gone = (live for live in vanished if not live.copy.exists())
             return next((live for live in gone if self._has_most_files(live.copy, name)), None)
 
         if is_taken() or copies.is_in_replica(path) or await asyncio.to_thread(_is_ignored, folder, path):

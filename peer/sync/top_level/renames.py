@@ -88,7 +88,7 @@ class Renames:
         if copy.staging:
             await self._copies.discard_download(live)
         if not await asyncio.to_thread(
-            lambda: os.path.lexists(copy.path) and (leaves_share or self._store.index.has_rows(copy))
+            lambda: copy.exists() and (leaves_share or self._store.index.has_rows(copy))
         ):
             await self._copies.forget(live)
         elif (copy.is_source and not folder.publishes) or self._copies.others_within(live):
@@ -126,10 +126,10 @@ class Renames:
 
         def is_lost() -> bool:
             """Whether the files under both names, if any, have nothing to do with this working copy. Blocks."""
-            if folder is not None and folder.publishes and os.path.lexists(copy.path):
+            if folder is not None and folder.publishes and copy.exists():
                 return False  # Whatever differs from the rows is a local change.
             # A deletion that would spread loses to the rename. Any other one continues under the new name.
-            is_deleted = not os.path.lexists(copy.path) and not os.path.lexists(copy.folder / name)
+            is_deleted = not copy.exists() and not os.path.lexists(copy.folder / name)
             if folder is not None and is_deleted and not (copy.deletion and copy.deletion.spreads):
                 return False
             live.recover(self._store)
@@ -165,7 +165,7 @@ class Renames:
                 message = "SQLite would take it for a part of a local database"
                 raise ConflictError(message, code="rename-blocked")
             folder_settings.carry_over(self._store.database, copy, replace(copy, path=new_path), folder)
-            must_move = os.path.lexists(copy.path) and copy.top != name
+            must_move = copy.exists() and copy.top != name
             if must_move and (moves_untracked or self._store.index.has_rows(copy)):
                 names = old_top, name
                 with ignores_of(copy, folder).protecting(names, renamed=names), Tree(copy.folder) as tree:
@@ -192,7 +192,7 @@ class Renames:
         """Move a whole working copy to the trash, if it exists. Raises `OSError` and `TrimaranError`."""
 
         def put() -> TrashRow | None:
-            if not os.path.lexists(copy.path):
+            if not copy.exists():
                 return None
             known = self._store.index.rows_around(copy, ()).get(copy.top)
             with Tree(copy.folder) as tree:
