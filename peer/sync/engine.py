@@ -106,7 +106,7 @@ class SyncEngine:
         publisher = ChangePublisher(
             store, downloads, copies, scanner, top_level, deletions, capturer, hashing, sender, agent.timings
         )
-        divergent = DivergentVersions(store, downloads, copies, sender)
+        divergent = DivergentVersions(store, offers, downloads, copies, sender)
         guard = ReplaceGuard(agent, store, offers, fetcher, copies)
         spool = SpooledFiles(store, trash, copies, renames)
         share_publisher = SharePublisher(

@@ -13,6 +13,7 @@ from peer.download.downloads import Downloads
 from peer.home.records import PendingPublish, WorkingCopy
 from peer.manifest import Manifest
 from peer.paths import covering_path
+from peer.sharing.offers import Offers
 from peer.storage.index import ContentScope, Index
 from peer.storage.plan import Selector
 from peer.storage.store import Store
@@ -30,6 +31,7 @@ from trimaran.errors import UnfinishedError
 @dataclass(eq=False)
 class DivergentVersions:
     _store: Store
+    _offers: Offers
     _downloads: Downloads
     _copies: WorkingCopies
     _sender: VersionSender
@@ -52,6 +54,11 @@ class DivergentVersions:
         skips_withdrawal = head and head.withdrawn_revision and head.lineage.stamp not in lineage
         if is_lost and (step.ours not in situation.held or skips_withdrawal):
             await asyncio.to_thread(reject_withdrawn_files, self._store.index, copy)
+        elif is_lost and copy.is_whole and live.precedes_withdrawal(versions[1]):
+            # As in `FileFetcher.reuse_unlisted`, only the old base shows that their version may have these files.
+            unlisted = await asyncio.to_thread(self._store.index.withdrawn_locations, copy)
+            listed = (file.file_hash for file in theirs.manifest.files)
+            await self._offers.relist(copy.group, versions[1], unlisted.keys() & listed)
         has_conflict = False
         if "folder" in (ours.manifest.kind, theirs.manifest.kind):
             ours, theirs = ours.as_folder(copy.name), theirs.as_folder(copy.name)

@@ -69,12 +69,7 @@ class UpdateJob:
         self.changed_before = set(self.live.local.disk.changes) if self.policy is Policy.MIRROR else set()
         base = copy.base
         self.was_whole = base is not None and base.manifest_id == self.version.manifest_id and copy.is_whole
-        # A version records the withdrawals until it is replaced, so its parent shows which ones preceded it.
-        history = self.live.view.history(copy.share_id) or ()
-        parent = next(
-            (other for other in history if other.version_id == self.version.parent_id), self.version
-        )
-        self._withdrawn_revision = parent.withdrawn_revision
+        self._precedes_withdrawal = self.live.precedes_withdrawal(self.version)
         self.outdated_plans = 0
         self.followed: list[str] = []  # The new paths of the local changes that have followed a move.
         self.out_of_space: dict[str, PathIssue] = {}  # The files that exceed the free space or the quota.
@@ -83,8 +78,7 @@ class UpdateJob:
         """Whether the version may reuse the local file at a path, although its own versions have left the history.
 
         Any member can list the hash of a withdrawn file. That gains nothing for the base's own author, or for the
-        author of a version that preceded the withdrawal, as the base's successor always does. Call this before the
-        base advances.
+        author of a version that preceded the withdrawal. Call this before the base advances.
         """
         copy, base, version = self.copy, self.copy.base, self.version
         if base is None:
@@ -94,11 +88,8 @@ class UpdateJob:
         # An outstanding path may still have a file that was withdrawn before the base.
         if copy.outstanding is None or covering_path(path, copy.outstanding):
             return False
-        precedes_withdrawal = (
-            version.parent_id == base.version_id or self._withdrawn_revision < base.version_id
-        )
-        author = version.shared_by if precedes_withdrawal else version.sole_author
-        return base.shared_by == author or (self.is_two_way and precedes_withdrawal)
+        author = version.shared_by if self._precedes_withdrawal else version.sole_author
+        return base.shared_by == author or (self.is_two_way and self._precedes_withdrawal)
 
     @property
     def has_begun(self) -> bool:

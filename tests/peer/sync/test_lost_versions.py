@@ -797,3 +797,26 @@ async def test_a_member_does_not_take_over_the_folders_of_a_lost_restricted_shar
         await ana.get(SHARE, directory_of(ana).parent, replace=True)
         await until_current(ana)
         assert "script" in read(directory_of(ana))
+
+
+@pytest.mark.parametrize("edits", [1, 2])
+async def test_a_lost_base_still_serves_the_files_that_the_head_had_before_a_withdrawal(
+    devices: Devices, ana: Device, edits: int
+) -> None:
+    ben = await start_syncing(devices, "ben")
+    await ana.stop()
+    snapshot = devices.trackers.snapshot()
+    await edit(ben, results="lost")
+    await ben.stop()
+    devices.trackers.restore(snapshot)
+    await ana.start()
+    for number in range(edits):
+        await edit(ana, plan=f"draft {number}")
+    await ana.rm(f"{SHARE}@1")
+    await ben.start()
+    await until_current(ana, ben)
+    await ana.stop()
+
+    cat = await devices.add("cat")
+    await cat.sync.add(SHARE, directory_of(cat))
+    await arrives(directory_of(cat) / "budget", "100")
