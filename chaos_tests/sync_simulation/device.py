@@ -15,6 +15,7 @@ from peer.paths import path_in_share
 from peer.rpc.dispatch import dispatch
 from peer.settings import Timings
 from peer.sync.planning.situation import RunHook, Update
+from peer.sync.state.copies import LiveCopy
 from trimaran.errors import TrimaranError
 from trimaran.reports import SyncFolder, SyncMode
 from trimaran.settings import HomeOptions
@@ -58,7 +59,9 @@ class Device:
         self.edited_at = 0.0  # When the user last changed the folder.
         self.edited_paths: set[str] = set()
         self.changed_modes: set[Entry] = set()
-        self.was_killed_in_update = False
+        self._interrupted_updates: set[int] = (
+            set()
+        )  # The version ids of the updates that a kill has cut short.
 
     @property
     def publishes(self) -> bool:
@@ -75,11 +78,20 @@ class Device:
     @property
     def is_deploying(self) -> bool:
         """Whether the daemon takes every change for the output of its hook, because files do not record their writers."""
-        return self._runs(RunHook)
+        return self.process.is_alive and any(isinstance(live.step, RunHook) for live in self._copies())
 
-    def _runs(self, step_type: type) -> bool:
-        engine = self._daemon.running_engine if self.process.is_alive else None
-        return engine is not None and any(isinstance(live.step, step_type) for live in engine.sync.copies)
+    def has_interrupted_update(self) -> bool:
+        """Whether the daemon was killed during an update, and has not been seen to complete it or a later one."""
+        for live in self._copies() if self.process.is_alive else ():
+            if (base := live.copy.base) and live.copy.is_complete:
+                self._interrupted_updates = {
+                    version_id for version_id in self._interrupted_updates if version_id > base.version_id
+                }
+        return bool(self._interrupted_updates)
+
+    def _copies(self) -> list[LiveCopy]:
+        engine = self._daemon.running_engine
+        return list(engine.sync.copies) if engine else []
 
     def syncs(self, path: str) -> bool:
         """Whether a path in the folder is neither secret nor excluded."""
@@ -123,7 +135,8 @@ class Device:
     def kill(self) -> None:
         """End the daemon like SIGKILL, which releases its locks and rolls back its open transaction."""
         if self.process.is_alive:
-            self.was_killed_in_update |= self._runs(Update)
+            steps = (live.step for live in self._copies())
+            self._interrupted_updates |= {step.version_id for step in steps if isinstance(step, Update)}
             NETWORK.kill(self.process)
             self._killed.set_result(None)
             while self.disk.databases:
@@ -165,8 +178,7 @@ class Device:
         return view.by_name(NAME) if view else None
 
     def base(self) -> t.FileView | None:
-        engine = self._daemon.running_engine
-        return next((live.copy.base for live in engine.sync.copies), None) if engine else None
+        return next((live.copy.base for live in self._copies()), None)
 
     def unserved_paths(self) -> list[str]:
         """Return the paths in the folder whose files the daemon does not serve."""

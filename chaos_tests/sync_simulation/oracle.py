@@ -88,7 +88,7 @@ class Oracle:
             return
         self._record_writes(self._seen[device.name], before, after)
         if (
-            device.was_killed_in_update
+            device.has_interrupted_update()
             and removed.keys() == added.keys()
             and edits_in(removed) == edits_in(added)
         ):
