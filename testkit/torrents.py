@@ -5,6 +5,7 @@ Magnet links include the seeder's address (`x.pe`, BEP 9), so that tests need no
 
 from __future__ import annotations
 
+import os
 import shutil
 import socket
 import sys
@@ -35,12 +36,17 @@ class Seeded:
 
 
 class Aria2:
-    """An aria2 process that seeds the named files of one directory."""
+    """An aria2 process that seeds the named files of one directory.
 
-    def __init__(self, folder: Path, *names: str) -> None:
+    With `size_bytes_max`, each file is truncated once its torrent exists, so that no download can finish.
+    """
+
+    def __init__(self, folder: Path, *names: str, size_bytes_max: int = 0) -> None:
         self.folder = folder
         (self.port,) = free_ports(1)
         self.seeded = {name: self._describe(folder / name) for name in names}
+        for name in names if size_bytes_max else ():
+            os.truncate(folder / name, size_bytes_max)
         self._process = Process(
             [
                 *("aria2c", "--no-conf", f"--dir={folder}", f"--listen-port={self.port}", "--seed-ratio=0"),

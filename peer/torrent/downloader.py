@@ -56,6 +56,7 @@ SETTINGS: Final[dict[str, Any]] = {
     "enable_natpmp": False,
     "enable_outgoing_utp": False,
     "enable_upnp": False,
+    "ignore_limits_on_local_network": False,
     "listen_interfaces": "",
     "stop_tracker_timeout": 1,
 }

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import shutil
 import signal
 import sys
 from collections.abc import Iterator
@@ -44,6 +45,16 @@ def seeder(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Aria2]:
     aria2.stop()
 
 
+@pytest.fixture
+def partial_seeder(seeder: Aria2, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Aria2]:
+    """A peer that has only the first half of the film."""
+    folder = tmp_path_factory.mktemp("partial")
+    shutil.copy(seeder.folder / FILM, folder)
+    aria2 = Aria2(folder, FILM, size_bytes_max=FILM_BYTES // 2)
+    yield aria2
+    aria2.stop()
+
+
 def contents(folder: Path) -> dict[str, bytes]:
     return {
         str(path.relative_to(folder)): path.read_bytes() for path in paths_below(folder) if path.is_file()
@@ -78,11 +89,11 @@ async def test_a_magnet_download_is_shared_with_a_group_and_reaches_another_memb
 
 
 @needs_libtorrent
-async def test_an_interrupted_download_resumes(seeder: Aria2, tmp_path: Path) -> None:
+async def test_an_interrupted_download_resumes(seeder: Aria2, partial_seeder: Aria2, tmp_path: Path) -> None:
     """This needs neither an account nor trackers."""
     person = Person(tmp_path / "home")
-    command = [sys.executable, "-m", "trimaran", "get", seeder.seeded[FILM].magnet, "--json"]
-    with fork_or_spawn([*command, "--limit-download", "5M"], cwd=tmp_path, env=person.environment) as first:
+    command = [sys.executable, "-m", "trimaran", "get", partial_seeder.seeded[FILM].magnet, "--json"]
+    with fork_or_spawn(command, cwd=tmp_path, env=person.environment) as first:
 
         def has_begun() -> bool:
             return any(path.stat().st_blocks > 8000 for path in tmp_path.glob(f".trimaran-*.part/{FILM}"))
@@ -96,6 +107,13 @@ async def test_an_interrupted_download_resumes(seeder: Aria2, tmp_path: Path) ->
     assert 0 < done["received_bytes"] < FILM_BYTES
     assert (tmp_path / FILM).read_bytes() == (seeder.folder / FILM).read_bytes()
     assert not list(tmp_path.glob(".trimaran-*"))
+
+
+@needs_libtorrent
+def test_the_download_limit_applies_to_peers_on_the_local_network(seeder: Aria2, tmp_path: Path) -> None:
+    done = Person(tmp_path / "home").answer("get", seeder.seeded[FILM].magnet, "--limit-download", "3M")
+    # The limit allows a burst of three seconds. A slow machine only lowers the rate.
+    assert done["received_bytes"] <= 3 * 2**20 * (done["seconds"] + 3)
 
 
 @needs_libtorrent
