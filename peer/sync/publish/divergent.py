@@ -54,7 +54,7 @@ class DivergentVersions:
         skips_withdrawal = head and head.withdrawn_revision and head.lineage.stamp not in lineage
         if is_lost and (step.ours not in situation.held or skips_withdrawal):
             await asyncio.to_thread(reject_withdrawn_files, self._store.index, copy)
-        elif is_lost and copy.is_whole and live.precedes_withdrawal(versions[1]):
+        elif is_lost and copy.is_whole and copy.base and versions[1].precedes_withdrawals_since(copy.base):
             # As in `FileFetcher.reuse_unlisted`, only the old base shows that their version may have these files.
             unlisted = await asyncio.to_thread(self._store.index.withdrawn_locations, copy)
             listed = (file.file_hash for file in theirs.manifest.files)

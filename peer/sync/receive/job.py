@@ -69,7 +69,6 @@ class UpdateJob:
         self.changed_before = set(self.live.local.disk.changes) if self.policy is Policy.MIRROR else set()
         base = copy.base
         self.was_whole = base is not None and base.manifest_id == self.version.manifest_id and copy.is_whole
-        self._precedes_withdrawal = self.live.precedes_withdrawal(self.version)
         self.outdated_plans = 0
         self.followed: list[str] = []  # The new paths of the local changes that have followed a move.
         self.out_of_space: dict[str, PathIssue] = {}  # The files that exceed the free space or the quota.
@@ -88,8 +87,9 @@ class UpdateJob:
         # An outstanding path may still have a file that was withdrawn before the base.
         if copy.outstanding is None or covering_path(path, copy.outstanding):
             return False
-        author = version.shared_by if self._precedes_withdrawal else version.sole_author
-        return base.shared_by == author or (self.is_two_way and self._precedes_withdrawal)
+        if version.precedes_withdrawals_since(base):
+            return self.is_two_way or base.shared_by == version.shared_by
+        return base.shared_by == version.sole_author
 
     @property
     def has_begun(self) -> bool:

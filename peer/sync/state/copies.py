@@ -143,13 +143,6 @@ class LiveCopy:
         request = self.copy.request
         return isinstance(request, ShareRequest) and request.is_queued and request.error is None
 
-    def precedes_withdrawal(self, version: t.FileView) -> bool:
-        """Whether a version is known to be older than every withdrawal since the base, as the base's successor is."""
-        # A version records the withdrawals until it is replaced, so its parent shows which ones preceded it.
-        base, history = self.copy.base, self.view.history(self.copy.share_id) or ()
-        parent = next((other for other in history if other.version_id == version.parent_id), version)
-        return base is not None and min(version.parent_id, parent.withdrawn_revision) <= base.version_id
-
     def expect_outcome(self) -> asyncio.Future[Any]:
         """Return the future that all commands waiting for the request share, creating it if necessary."""
         if self.outcome is None or self.outcome.done():

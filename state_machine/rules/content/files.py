@@ -60,6 +60,7 @@ def file_view(state: State, group: str, name: str, row: File) -> FileView:
         is_busy=row.is_busy,
         is_automatic=row.is_automatic,
         lineage=row.lineage,
+        prior_withdrawal=row.prior_withdrawal,
         editors=row.editors,
         withdrawn_revision=row.withdrawn_revision,
         modified_revision=row.modified_revision,

@@ -154,6 +154,7 @@ def _add_version(
         first_shared_by=before.owner,
         renamed_revision=before.renamed_revision,
         parent_id=before.revision,
+        prior_withdrawal=before.withdrawn_revision,
         editors=before.editors,
         editors_revision=before.editors_revision,
         withdrawn_revision=before.withdrawn_revision,
