@@ -198,6 +198,17 @@ class Offers:
                     self._store.index.set_scope, group, version.file_id, file_hashes, ContentScope.GROUP
                 )
 
+    def mark_files_if_unlisted(self, group: GroupKey, version: t.FileView) -> None:
+        """Apply the withdrawal of a version to the index rows that were written after `offer`.
+
+        Unlike the other methods, this blocks, and runs in the transaction that writes those rows.
+        """
+        held = self.offered_versions(group, version.file_id)
+        if not have_common_version(held, [version]):
+            older = [other.manifest_id for other in held if other.version_id < version.version_id]
+            lost = hashes_only_in(self._store, [version.manifest_id], older)
+            self._store.index.set_scope(group, version.file_id, lost, ContentScope.WITHDRAWN)
+
     async def refresh(self, group: GroupKey, share_id: int, *, is_thorough: bool = False) -> None:
         """Measure the versions of a share again, after its local content or `is_replicated` has changed.
 

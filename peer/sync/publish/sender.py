@@ -113,6 +113,7 @@ class VersionSender:
             with self._store.database.transaction(len(updates)):
                 self._store.index.apply_row_changes(copy, updates, saves_copy=True)
                 self._store.index.confirm_snapshots(copy, version.version)
+                self._offers.mark_files_if_unlisted(copy.group, version)
 
         async def record() -> None:
             await self._offers.offer(copy.group, version, manifest)

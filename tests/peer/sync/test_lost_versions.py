@@ -16,13 +16,17 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from cluster.client.client import TrackerClient
+from peer.chunks import blake3_digest
 from peer.download.downloads import Downloads
+from peer.manifest import FileEntry, Manifest
 from peer.sync.publish.sender import VersionSender
 from peer.sync.state.copies import LiveCopy, WorkingCopies
 from state_machine import limits
+from state_machine.schema.lineage import next_lineage
 from state_machine.state.idempotency_cache import IdempotencyCache
 from testkit.files import arrives, read, write
 from testkit.peers.devices import Device, Devices, fails, fast
+from testkit.peers.fake_seeder import fake_seeder
 from testkit.waiting import eventually, until
 from trimaran.reports import SyncState
 
@@ -820,3 +824,60 @@ async def test_a_lost_base_still_serves_the_files_that_the_head_had_before_a_wit
     cat = await devices.add("cat")
     await cat.sync.add(SHARE, directory_of(cat))
     await arrives(directory_of(cat) / "budget", "100")
+
+
+async def assert_listing_its_hash_gains_nothing(devices: Devices, holder: Device, secret: bytes) -> None:
+    """Have a hostile editor list the hash of a withdrawn file, and then start the device that had it."""
+    dan = await devices.add("dan")
+    head = (await dan.log(SHARE))[-1]
+    stamp = next_lineage(head.era + 1, head.lineage, [head.lineage]).stamp
+    stolen = FileEntry("stolen", len(secret), blake3_digest(secret), stamp=stamp)
+    async with fake_seeder(devices, "mal") as mal:
+        await mal.publish("notes", Manifest.of("folder", [stolen]))
+        await holder.start()
+        await until(lambda: not (directory_of(holder) / "plan").exists())
+        await mal.leave()
+    await holder.until_sync(lambda report: report.sync_state in (SyncState.UP_TO_DATE, SyncState.WAITING))
+    await dan.sync.add(SHARE, directory_of(dan))
+    report = await dan.until_sync(
+        lambda report: report.sync_state is SyncState.UP_TO_DATE or "stolen" in report.reason
+    )
+    assert report.sync_state is SyncState.WAITING
+    assert not any(version.seeders for version in await dan.log(SHARE) if version.version > head.version)
+
+
+async def test_the_first_version_after_a_restore_gains_no_file_that_was_withdrawn_before_it(
+    devices: Devices, ana: Device
+) -> None:
+    ben = await start_syncing(devices, "ben", allow_mass_deletion=True)
+    await edit(ana, leak="the secret", other="harmless")
+    await until_current(ana, ben)
+    await ben.stop()
+    await edit(ana, leak=None)
+    await ana.stop()
+    snapshot = devices.trackers.snapshot()
+    await skip_head(ben)
+    await eventually(lambda: ben.log(SHARE), lambda versions: versions[-1].seeders)
+    await ben.stop()
+    devices.trackers.restore(snapshot)
+    await ana.start()
+    await ana.rm(f"{SHARE}@2")
+    await ana.stop()
+    await assert_listing_its_hash_gains_nothing(devices, ben, b"the secret")
+
+
+@pytest.mark.parametrize("has_caught_up", [False, True])
+async def test_the_files_of_a_version_that_is_withdrawn_before_it_is_recorded_are_not_served(
+    devices: Devices, ana: Device, has_caught_up: bool
+) -> None:
+    ben = await start_syncing(devices, "ben")
+    await devices.promote("ben")
+    await ben.stop()
+    await publish_without_recording(ana, leak="the secret")
+    await skip_head(ben)
+    await ben.rm(f"{SHARE}@2")
+    if has_caught_up:
+        await ana.start()
+        await until_current(ana, ben)
+        await ana.stop()
+    await assert_listing_its_hash_gains_nothing(devices, ana, b"the secret")
