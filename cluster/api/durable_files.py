@@ -10,7 +10,7 @@ import fcntl
 import os
 import secrets
 from pathlib import Path
-from typing import Final
+from typing import BinaryIO, Final
 
 _DROP_CACHE: Final = getattr(os, "POSIX_FADV_DONTNEED", 0)
 
@@ -49,6 +49,11 @@ def drop_cache(descriptor: int) -> None:
         os.posix_fadvise(descriptor, 0, 0, _DROP_CACHE)
 
 
+def create_file(path: Path, mode: int = 0o600) -> BinaryIO:
+    """Open a new file for writing, which by default only its owner can read. Raises OSError if the path exists."""
+    return os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb")
+
+
 def write_durably(path: Path, data: bytes, *, mode: int = 0o644) -> None:
     """Create or replace a file atomically: after a crash it has either the old or the new content.
 
@@ -58,9 +63,8 @@ def write_durably(path: Path, data: bytes, *, mode: int = 0o644) -> None:
     path.parent.mkdir(parents=True, exist_ok=True)
     # The name is random, because two threads may write the same file concurrently.
     temporary = path.with_name(f".{path.name}.{secrets.token_hex(4)}.new")
-    descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
     try:
-        with os.fdopen(descriptor, "wb") as file:
+        with create_file(temporary, mode) as file:
             file.write(data)
             file.flush()
             sync_all(file.fileno())

@@ -22,7 +22,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import asdict, replace
 
-from cluster.api.durable_files import sync_folder, sync_open_folder
+from cluster.api.durable_files import create_file, sync_folder, sync_open_folder
 from peer.chunks import ChunkList, ChunkListError, buffer_for
 from peer.home.records import GroupKey, WorkingCopy
 from peer.paths import METADATA_FOLDER, PART_BYTES_MAX, base_name, temporary_name
@@ -302,7 +302,7 @@ class Trash:
             remove_tree(temporary)
 
     def _assemble(self, row: TrashRow, path: Path) -> None:
-        with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, row.mode), "wb") as file:
+        with create_file(path, row.mode) as file:
             for chunk in self.chunks_of(row):
                 buffer = buffer_for([chunk])
                 if self._store.history_chunks.read(row.group, [chunk], buffer, chunk.offset):

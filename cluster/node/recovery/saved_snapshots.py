@@ -5,17 +5,15 @@ Revisions are comparable only within one cluster.
 
 from __future__ import annotations
 
-import os
 import secrets
 from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import BinaryIO
 
 from msgspec.structs import replace
 
 from cluster.api.certificates import CertificateError, parse_certificate
-from cluster.api.durable_files import sync_all, sync_folder
+from cluster.api.durable_files import create_file, sync_all, sync_folder
 from cluster.api.snapshot_file import SnapshotDescription, SnapshotFile, SnapshotFileError, encode
 from cluster.client.client import TrackerClient
 from cluster.node.certificates.authority import ClusterAuthority
@@ -46,7 +44,7 @@ async def save_snapshot(
     received = target.with_name(f".{target.name}.{secrets.token_hex(4)}.part")
     complete = target.with_name(f".{target.name}.{secrets.token_hex(4)}.new")
     try:
-        with _create_private(received) as file:
+        with create_file(received) as file:
             await client.download_snapshot(file)
         snapshot = SnapshotFile(received)
         description = snapshot.description
@@ -55,7 +53,7 @@ async def save_snapshot(
             description = replace(description, sealed_ca_key=seal(key_pem, passphrase))
         # Reading `state()` to its end verifies the checksum of the download, which must happen before `target` is
         # replaced.
-        with _create_private(complete) as file:
+        with create_file(complete) as file:
             for part in encode(description, snapshot.state()):
                 file.write(part)
             file.flush()
@@ -143,8 +141,3 @@ def remove_older(newest: Path, cluster_id: str, keep: int) -> list[Path]:
     for path in older:
         path.unlink(missing_ok=True)
     return older
-
-
-def _create_private(path: Path) -> BinaryIO:
-    """Create a file with mode 0600, because a snapshot contains all password hashes."""
-    return os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb")
