@@ -34,7 +34,7 @@ from peer.paths import (
     path_in_share,
     with_ancestors,
 )
-from peer.storage.index import FOLDER, ContentScope, FileStatus, Row, Signature, TreeEntry
+from peer.storage.index import FOLDER, ContentScope, FileStatus, Row, RowChanges, Signature, TreeEntry
 from peer.storage.plan import FOLDER_ROW, Selector, TargetEntry, has_same_content
 from peer.sync.planning.divergence import origin_stamp
 from peer.sync.planning.moves import Moves, destination_of
@@ -48,7 +48,7 @@ MASS_DELETION_FILES_MIN: Final = 10  # Deleting fewer files is ordinary work, wh
 
 
 def apply_changes(
-    base: Tree, rows: Mapping[str, Row], changes: Mapping[str, Row | None]
+    base: Tree, rows: Mapping[str, Row], changes: RowChanges
 ) -> tuple[dict[str, TargetEntry], RowUpdates]:
     """Return the tree of the next version, and the row updates to save once that version is published.
 
@@ -102,7 +102,7 @@ class Delays(NamedTuple):
 def displace_files(
     base: dict[str, TargetEntry],
     rows: dict[str, Row],
-    changes: Mapping[str, Row | None],
+    changes: RowChanges,
     delays: Delays,
     parent: Manifest,
     label_of: Callable[[int], str],
@@ -184,9 +184,7 @@ def carry_along(
     return carried
 
 
-def _remove_entries(
-    tree: dict[str, TargetEntry], rows: Mapping[str, Row], changes: Mapping[str, Row | None]
-) -> RowUpdates:
+def _remove_entries(tree: dict[str, TargetEntry], rows: Mapping[str, Row], changes: RowChanges) -> RowUpdates:
     """Remove the deleted entries and the replaced directories from `tree`.
 
     Return the deletions of their rows.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Collection, Container, Mapping
+from collections.abc import Collection, Container
 from dataclasses import dataclass, field
 from typing import TypeAlias, TypeVar
 
@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from peer.home.records import PathIssue
 from peer.paths import covering_path
 from peer.storage.ignores import is_rule_file
-from peer.storage.index import Row, Signature
+from peer.storage.index import Row, RowChanges, Signature
 from peer.storage.scanner import ScannedFile
 from peer.sync.planning.situation import DiskState, Presence
 
@@ -144,7 +144,7 @@ class LocalState:
         if started_at is not None:
             self.scanned_at = started_at
 
-    def forget_published(self, rows: Mapping[str, Row | None]) -> list[str]:
+    def forget_published(self, rows: RowChanges) -> list[str]:
         """Drop the new paths that these saved rows describe exactly, and return the others, which need a scan."""
         changes, remaining = dict(self.observation.changes), []
         for path, row in rows.items():
