@@ -199,11 +199,12 @@ class Offers:
                 )
 
     def mark_files_if_unlisted(self, group: GroupKey, version: t.FileView) -> None:
-        """Apply the withdrawal of a version to the index rows that were written after `offer`.
+        """Apply the withdrawal or deletion of a version to the index rows that were written after `offer`.
 
         Unlike the other methods, this blocks, and runs in the transaction that writes those rows.
         """
-        held = self.offered_versions(group, version.file_id)
+        rows = self._of_share(group, version.file_id)
+        held = [other for row in rows if row.state is not OfferState.REMOVED for other in row.versions]
         if not have_common_version(held, [version]):
             older = [other.manifest_id for other in held if other.version_id < version.version_id]
             lost = hashes_only_in(self._store, [version.manifest_id], older)

@@ -881,3 +881,33 @@ async def test_the_files_of_a_version_that_is_withdrawn_before_it_is_recorded_ar
         await until_current(ana, ben)
         await ana.stop()
     await assert_listing_its_hash_gains_nothing(devices, ana, b"the secret")
+
+
+async def test_the_files_of_a_share_that_is_deleted_before_its_version_is_recorded_are_not_reused(
+    devices: Devices, ana: Device, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    ben = await devices.add("ben")
+    await devices.promote("ben")
+    record_version, is_recorded = VersionSender.record_version, asyncio.Event()
+
+    async def delete_first(sender: VersionSender, live: LiveCopy, *arguments: Any, **options: Any) -> None:
+        await ben.rm(SHARE)
+        await until(lambda: live.head is None)
+        await record_version(sender, live, *arguments, **options)
+        is_recorded.set()
+
+    monkeypatch.setattr(VersionSender, "record_version", delete_first)
+    write(directory_of(ana), leak="the secret")
+    await until(is_recorded.is_set)
+    async with fake_seeder(devices, "mal") as mal:
+        await mal.publish(
+            "bait", Manifest.of("folder", [FileEntry("stolen", 10, blake3_digest(b"the secret"))])
+        )
+        await ana.file_paths("boats/bait")
+        await ana.sync.add("boats/bait", tmp_path / "bait")
+        await mal.leave()
+    stolen = tmp_path / "bait" / "stolen"
+    await eventually(
+        ana.sync.list, lambda reports: stolen.exists() or any("stolen" in report.reason for report in reports)
+    )
+    assert not stolen.exists()
