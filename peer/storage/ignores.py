@@ -1,8 +1,4 @@
-"""Applies ignore files, and recognizes virtual environments and caches.
-
-Members can change these rules, because they are files in the folder. A path that such a change stops ignoring is
-*withheld*: it is listed in the metadata directory, and is not published until the user agrees. Everything here blocks.
-"""
+"""Applies ignore files, recognizes virtual environments and caches, and records withheld paths. Blocks."""
 
 from __future__ import annotations
 

@@ -3,8 +3,7 @@
 `PeerList` also keeps the piece picker's availability counts in sync with the open connections. The connection
 limits keep a flash crowd from forming a full mesh, or from piling onto the peers that arrived first.
 
-A peer is *listed* while a tracker or peer exchange (PEX) reports it, and *unverified* while only PEX does. A ban
-here applies only to this download. A report goes to the trackers, which may hide the peer from the swarm.
+A ban here applies only to this download. A report goes to the trackers, which may hide the peer from the swarm.
 """
 
 from __future__ import annotations

@@ -1,9 +1,7 @@
 """Lifecycle and quotas of the peers that log in with an access key, such as the servers of a fleet.
 
 The login certificate of such a peer proves that it had the key. The certificate stays valid after the peer was
-deleted, so the peer is simply bound again on its next request.
-
-To *bind* a peer is to add its row to the replicated state. All methods run on the event loop.
+deleted, so the peer is simply bound again on its next request. All methods run on the event loop.
 """
 
 from __future__ import annotations

@@ -1,9 +1,7 @@
 """The commands `share` and `unshare`.
 
 `share` attaches a `ShareRequest` to a working copy, and waits for the reconciler to run it. If no tracker
-responds, the request is *queued*: it is saved, and the command returns. The group then gets what is at the
-path when a tracker is back. A queued request that is rejected stays listed with its error, until the name is
-shared or unshared.
+responds, the request is queued, and the command returns.
 """
 
 from __future__ import annotations

@@ -67,11 +67,11 @@ class Deletions:
             await self._copies.forget(live, keeps_offers=True)  # Its folder downloads the share again.
 
     async def try_remove(self, live: LiveCopy, situation: Situation, head: t.FileView) -> bool:
-        """Delete a share unless it has a name or content that this device has not seen. Return whether it was deleted."""
+        """Delete a share unless it has an unseen name or head, or a skipped folder version. Return whether it was deleted."""
         copy = live.copy
         await self._agent.views.wait_for_histories(copy.group, [copy.share_id])
         has_seen_all = situation.history is not None and all(map(head.includes, situation.history))
-        # A skipped version of a single file survives anyway, because its author publishes it again.
+        # A skipped version of a single file stays with its author, whose two-way group folder publishes it again.
         loses_nothing = has_seen_all or head.kind == "file"
         if not (loses_nothing and _has_seen_name(copy, head) and has_version(copy, head) and copy.is_whole):
             return False
