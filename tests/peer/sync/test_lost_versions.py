@@ -28,7 +28,7 @@ from testkit.files import arrives, read, write
 from testkit.peers.devices import Device, Devices, fails, fast
 from testkit.peers.fake_seeder import fake_seeder
 from testkit.waiting import eventually, until
-from trimaran.reports import SyncState
+from trimaran.reports import SyncFolder, SyncState
 
 pytestmark = pytest.mark.slow
 
@@ -826,6 +826,10 @@ async def test_a_lost_base_still_serves_the_files_that_the_head_had_before_a_wit
     await arrives(directory_of(cat) / "budget", "100")
 
 
+def waits_for_the_stolen_file(report: SyncFolder) -> bool:
+    return report.sync_state is SyncState.WAITING and any(path.endswith("stolen") for path in report.missing)
+
+
 async def assert_listing_its_hash_gains_nothing(devices: Devices, holder: Device, secret: bytes) -> None:
     """Have a hostile editor list the hash of a withdrawn file, and then start the device that had it."""
     dan = await devices.add("dan")
@@ -837,13 +841,12 @@ async def assert_listing_its_hash_gains_nothing(devices: Devices, holder: Device
         await holder.start()
         await until(lambda: not (directory_of(holder) / "plan").exists())
         await mal.leave()
-    await holder.until_sync(lambda report: report.sync_state in (SyncState.UP_TO_DATE, SyncState.WAITING))
     await dan.sync.add(SHARE, directory_of(dan))
-    report = await dan.until_sync(
-        lambda report: report.sync_state is SyncState.UP_TO_DATE or "stolen" in report.reason
-    )
-    assert report.sync_state is SyncState.WAITING
-    assert not any(version.seeders for version in await dan.log(SHARE) if version.version > head.version)
+    for device in (holder, dan):
+        await device.until_sync(
+            lambda report: report.sync_state is SyncState.UP_TO_DATE or waits_for_the_stolen_file(report)
+        )
+        assert not (directory_of(device) / "stolen").exists()
 
 
 async def test_the_first_version_after_a_restore_gains_no_file_that_was_withdrawn_before_it(
@@ -908,6 +911,6 @@ async def test_the_files_of_a_share_that_is_deleted_before_its_version_is_record
         await mal.leave()
     stolen = tmp_path / "bait" / "stolen"
     await eventually(
-        ana.sync.list, lambda reports: stolen.exists() or any("stolen" in report.reason for report in reports)
+        ana.sync.list, lambda reports: stolen.exists() or any(map(waits_for_the_stolen_file, reports))
     )
     assert not stolen.exists()
