@@ -40,7 +40,7 @@ def next_state(
     `history` is empty if the group has no such share. `listed` are the versions in it that have the row's
     manifest.
     """
-    if have_common_version(held.versions, listed):
+    if is_still_listed(held, listed):
         return OfferState.LISTED
     newest = held.newest
     if held.era != view.era:
@@ -57,6 +57,15 @@ def next_state(
     if newest.version_id > known_revision:
         return held.state  # The view is older than this version, so its absence means nothing.
     return None if history else OfferState.REMOVED
+
+
+def is_still_listed(held: OfferedManifest, listed: Sequence[t.FileView]) -> bool:
+    """Return whether `listed` has a version of the row, or one that repeated its manifest before any withdrawal."""
+    newest = held.newest
+    return have_common_version(held.versions, listed) or any(
+        version.era == newest.era and version.includes(newest) and version.precedes_withdrawals_since(newest)
+        for version in listed
+    )
 
 
 def have_common_version(some: Iterable[t.FileView], others: Iterable[t.FileView]) -> bool:

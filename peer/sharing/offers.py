@@ -36,6 +36,7 @@ from peer.sharing.offer_rules import (
     has_expired,
     hashes_only_in,
     have_common_version,
+    is_still_listed,
     next_state,
     version_labels,
 )
@@ -348,7 +349,7 @@ class Offers:
                 elif held.state is OfferState.REMOVED and state is OfferState.LISTED:
                     relisted.append(held)
                 held.state, held.changed_at = state, time.time()
-            if state is OfferState.LISTED and have_common_version(held.versions, listed):
+            if is_still_listed(held, listed):
                 held.versions, held.era = listed, view.era
             if (held.state, held.era, version_labels(held.versions)) != before:
                 changed.append(held)

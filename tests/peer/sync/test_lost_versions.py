@@ -27,6 +27,7 @@ from state_machine.state.idempotency_cache import IdempotencyCache
 from testkit.files import arrives, read, write
 from testkit.peers.devices import Device, Devices, fails, fast
 from testkit.peers.fake_seeder import fake_seeder
+from testkit.peers.manifests import decode_manifest
 from testkit.waiting import eventually, until
 from trimaran.reports import SyncFolder, SyncState
 
@@ -284,6 +285,26 @@ async def test_a_withdrawal_spares_the_files_that_the_next_version_has(devices: 
     await ben.rm(f"{SHARE}@2")
     await ana.start()
     await eventually(lambda: ana.log(SHARE), lambda versions: versions[-1].seeders == 1)
+
+
+async def test_a_withdrawal_spares_a_manifest_that_was_listed_again_before_it(
+    devices: Devices, ana: Device
+) -> None:
+    ben = await devices.add("ben")
+    await devices.promote("ben")
+    await edit(ana, results="only on this device")
+    manifest_id = (await ana.log(SHARE))[-1].manifest_id
+    encoded = await devices.request_manifest(ana, manifest_id)
+    assert encoded is not None
+    await ana.stop()
+    async with fake_seeder(devices, "cat") as cat:
+        await cat.publish("notes", Manifest.of("folder", []))
+        await cat.publish("notes", decode_manifest(manifest_id, encoded))
+        await cat.leave()
+    await ben.rm(f"{SHARE}@2")
+    await ana.start()
+    await ben.sync.add(SHARE, directory_of(ben))
+    await arrives(directory_of(ben) / "results", "only on this device")
 
 
 async def test_a_withdrawal_spares_the_files_that_an_earlier_merge_has(devices: Devices, ana: Device) -> None:
