@@ -5,8 +5,6 @@ The checks are read-only, except for a temporary file that is used to measure fs
 
 from __future__ import annotations
 
-import os
-import secrets
 import shutil
 import stat
 import time
@@ -17,6 +15,7 @@ from datetime import datetime
 from enum import StrEnum
 from pathlib import Path
 from statistics import median
+from tempfile import NamedTemporaryFile
 from typing import Final
 
 from cluster.api import certificates
@@ -151,19 +150,14 @@ def _check_free_space(folder: DataFolder) -> Finding:
 
 
 def _check_fsync_latency(folder: Path) -> Finding:
-    path = folder / f".doctor.{secrets.token_hex(4)}"
     seconds = []
     try:
-        descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-        try:
+        with NamedTemporaryFile(buffering=0, prefix=".doctor.", dir=folder) as file:
             for _ in range(_SYNCS):
-                os.write(descriptor, bytes(4096))
+                file.write(bytes(4096))
                 begin = time.perf_counter()
-                sync_data(descriptor)
+                sync_data(file.fileno())
                 seconds.append(time.perf_counter() - begin)
-        finally:
-            os.close(descriptor)
-            path.unlink()
     except OSError as error:
         return Finding(
             "sync", Severity.BROKEN, f"{folder} cannot be written: {error.strerror}", "Check the disk."
