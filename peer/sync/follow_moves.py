@@ -88,7 +88,7 @@ def follow_remote_moves(
         },
     )
     outdated = {path: rows[path].signature for path in awaited if moves.get(path)}
-    followed, moved_rows = [], {}
+    followed, vacated, moved_rows = [], [], {}
     with Tree(copy.folder) as sources, Tree(copy.folder) as targets:
         for path, signature in (outdated | local.changed_files).items():
             destination = destination_of(path, moves, conflict_label)
@@ -105,6 +105,7 @@ def follow_remote_moves(
                 followed.append(destination)
                 if path in rows and destination in wanted:
                     moved_rows[destination] = rows[path]
+                    vacated.append(path)
         # A new directory that is left empty would bring back its parent's old name.
         filled = set(with_ancestors(followed))
         for path in sorted(local.observation.changes.keys() - rows.keys(), reverse=True):
@@ -113,7 +114,9 @@ def follow_remote_moves(
                     emptied = sources.at(path)
                     os.rmdir(emptied.name, dir_fd=emptied.folder)
     if moved_rows:
-        index.apply_row_changes(copy, moved_rows)
+        # If the update ends here and the move is undone, the next plan must see both paths, and no local deletion.
+        copy.is_complete = False
+        index.apply_row_changes(copy, moved_rows | dict.fromkeys(vacated), saves_copy=True)
         rows |= moved_rows
     return followed
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 from pathlib import Path
 from typing import Any
 from unittest.mock import AsyncMock
@@ -14,6 +15,8 @@ from cluster.client.client import TrackerClient
 from cluster.client.errors import UnknownOutcome
 from peer.paths import conflict_label, conflict_original_path, parent_of, with_ancestors
 from peer.sync.planning.moves import Moves, destination_of, detect_moves
+from peer.sync.receive.job import UpdateJob
+from peer.sync.receive.update import Receiver
 from testkit.files import arrives, read, write
 from testkit.peers.devices import Device, Devices, fast
 from testkit.waiting import eventually, until
@@ -124,6 +127,39 @@ async def test_changes_follow_a_move_before_any_event_has_reported_them(
     (anas / "drafts").rename(anas / "final")
     (anas / "note").rename(anas / "memo")
     await until(lambda: read(anas) == {"final/one": b"one", "final/new": b"ben's", "memo": b"ben's"})
+
+
+@pytest.mark.parametrize("change", ["edit", "chmod"])
+async def test_a_change_follows_a_move_that_is_undone_after_an_interrupted_update(
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, change: str
+) -> None:
+    ana, ben, anas, bens = await devices.add("ana"), await devices.add("ben"), tmp_path / "a", tmp_path / "b"
+    await ana.sync.add("boats/work", write(anas, note="note", other="other"))
+    await ben.sync.add("boats/work", bens)
+    await ben.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
+    await ben.stop()
+    if change == "edit":
+        write(bens, note="ben's")
+    else:
+        (bens / "note").chmod(0o755)
+    expected = read(bens)
+    (anas / "note").rename(anas / "memo")
+    await until_version(ana, 2)
+    execute = Receiver._execute
+
+    async def fail_the_move(receiver: Receiver, job: UpdateJob, *arguments: Any) -> None:
+        if job.version.version == 2:
+            (anas / "memo").rename(anas / "note")
+            await until_version(ana, 3)
+            await ben.history("boats/work")  # This fetches the manifest of the next version.
+            raise OSError(errno.EIO, "I/O error")
+        await execute(receiver, job, *arguments)
+
+    monkeypatch.setattr(Receiver, "_execute", fail_the_move)
+    await ben.start(timings=fast(unavailable_seconds=30))
+    await until_version(ana, 4)
+    await ana.rollout("boats/work", wait=True, timeout_seconds=30)
+    assert read(anas) == read(bens) == expected
 
 
 async def test_changes_follow_a_move_in_a_version_that_was_skipped(devices: Devices, tmp_path: Path) -> None:
