@@ -17,6 +17,7 @@ async def cancel_and_wait(*tasks: asyncio.Task[object] | None) -> None:
 
 T = TypeVar("T")
 P = ParamSpec("P")
+AsyncCallback = Callable[[], Awaitable[None]]
 
 
 async def finish_even_if_cancelled(work: Awaitable[T], hurry: Callable[[], object] = lambda: None) -> T:

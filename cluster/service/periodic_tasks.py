@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 
-from cluster.api.tasks import cancel_and_wait
+from cluster.api.tasks import AsyncCallback, cancel_and_wait
 
 log = logging.getLogger("cluster.service")
 
@@ -20,7 +20,7 @@ class PeriodicTasks:
     def add(
         self,
         name: str,
-        work: Callable[[], Awaitable[None]],
+        work: AsyncCallback,
         seconds: float,
         later_seconds: Callable[[], float] | None = None,
     ) -> None:

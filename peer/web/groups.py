@@ -21,7 +21,7 @@ import asyncio
 import random
 import time
 from collections import Counter
-from collections.abc import Awaitable, Callable, Container, Iterable
+from collections.abc import Container, Iterable
 from contextlib import suppress
 from typing import Any, Final
 
@@ -29,6 +29,7 @@ import msgspec
 
 from cluster.api import types as t
 from cluster.api.network.backoff import backoff_seconds
+from cluster.api.tasks import AsyncCallback
 from peer.rpc import offline
 from peer.rpc.admin import accounts, daemon, groups, members
 from peer.rpc.host import Host
@@ -90,7 +91,7 @@ class GroupDocuments:
             self._store.put("account", {"user": user, "as_of": known.permissions.heard_at_ms(group.name)})
         self._queue_change(_FULL_REFRESH)  # Replace the cached state when a tracker responds.
 
-    async def _repeat(self, work: Callable[[], Awaitable[None]]) -> None:
+    async def _repeat(self, work: AsyncCallback) -> None:
         failures = 0
         while True:
             try:

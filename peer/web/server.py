@@ -18,7 +18,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
@@ -28,7 +27,7 @@ import msgspec
 import orjson
 from aiohttp import web
 
-from cluster.api.tasks import cancel_and_wait
+from cluster.api.tasks import AsyncCallback, cancel_and_wait
 from peer.rpc.errors import user_error
 from peer.rpc.folders import default_parent
 from peer.rpc.host import Host
@@ -52,7 +51,7 @@ PORT_FIRST: Final = 7080
 PORTS: Final = 20  # The number of preferred ports, starting at PORT_FIRST.
 HEARTBEAT_SECONDS: Final = 5.0  # The browser reconnects if the event stream stays silent.
 RETRY_SECONDS: Final = 5.0  # The delay before a crashed reader is restarted.
-Reader = Callable[[], Awaitable[None]]  # Keeps some documents current until it is cancelled.
+Reader = AsyncCallback  # Keeps some documents current until it is cancelled.
 
 
 class WebUiServer:

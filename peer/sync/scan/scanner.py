@@ -10,12 +10,12 @@ import logging
 import math
 import os
 import time
-from collections.abc import Awaitable, Callable, Collection, Container, Iterable, Mapping, Sequence
+from collections.abc import Collection, Container, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final
 
-from cluster.api.tasks import TaskSet, finish_in_thread, wait_for_event
+from cluster.api.tasks import AsyncCallback, TaskSet, finish_in_thread, wait_for_event
 from peer.home.records import LocalDeletion, WorkingCopy
 from peer.paths import outermost_paths, parent_of
 from peer.settings import Timings
@@ -263,7 +263,7 @@ class Scanner:
 
         return await self._scan_threads.run(lambda _: list(map(compare, comparisons)), author=None)
 
-    async def run(self, after_round: Callable[[], Awaitable[None]]) -> None:
+    async def run(self, after_round: AsyncCallback) -> None:
         """Scan periodically for the changes that no event has reported, until cancelled.
 
         A watched working copy is scanned only hourly while it is quiet. A burst of events can overflow the kernel's
