@@ -19,8 +19,6 @@
     HOME/background.log     the standard error of an on-demand daemon
 
 Of these files, other local users can read only the certificate, whatever the mode of the folder.
-
-A home belongs to one cluster, and to one person or access key, which this module calls its *owner*.
 """
 
 from __future__ import annotations
