@@ -6,15 +6,19 @@ from hypothesis import given
 from hypothesis import strategies as st
 from pathspec import GitIgnoreSpec
 
-from peer.patterns import Patterns
+from peer.patterns import DOUBLE_STARS_MAX, Patterns
 
 _NAMES = st.sampled_from(["a", "b", "a.b", "a|b", "a\nb", "(?P<x>"])
 _GLOBS = _NAMES | st.sampled_from(["*", "**", "*.b", "?", "[ab]", "[!a]", "[(?P<x>]"])
-_PATTERNS = st.tuples(
-    st.sampled_from(["", "!", "/", "!/", "#"]),
-    st.lists(_GLOBS, min_size=1, max_size=3).map("/".join),
-    st.sampled_from(["", "/"]),
-).map("".join)
+_PATTERNS = (
+    st.tuples(
+        st.sampled_from(["", "!", "/", "!/", "#"]),
+        st.lists(_GLOBS, min_size=1, max_size=3).map("/".join),
+        st.sampled_from(["", "/"]),
+    )
+    .map("".join)
+    .filter(lambda pattern: pattern.count("**/") <= DOUBLE_STARS_MAX)
+)
 
 
 @given(st.lists(_PATTERNS, max_size=4), st.lists(_NAMES, min_size=1, max_size=3).map("/".join))
