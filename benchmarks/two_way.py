@@ -231,7 +231,7 @@ def idle(trial: Trial) -> Iterator[Measurement]:
     seconds = IDLE_SECONDS * trial.scale
 
     def measure(devices: Devices) -> float:
-        time.sleep(2 * REST_SECONDS)
+        devices.wait_until(devices.has_stopped_writing, "the end of the first snapshots")
         before = [daemon.cpu_seconds() for daemon in devices.daemons]
         time.sleep(seconds)
         used = (daemon.cpu_seconds() - start for daemon, start in zip(devices.daemons, before, strict=True))
