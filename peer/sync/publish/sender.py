@@ -194,6 +194,7 @@ class VersionSender:
             await self._copies.save_or_forget(live)
             return
 
+        await self._copies.recover_rows(live)  # An update may have failed while the version was pending.
         if pending.is_merge:
             await self.record_merge(live, step.version, manifest, pending)
             return

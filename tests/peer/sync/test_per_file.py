@@ -109,6 +109,34 @@ async def test_an_edit_does_not_stop_a_download_while_the_trackers_are_unreachab
     await arrives(team.anas / "doc2", "by ben")
 
 
+async def test_confirming_a_version_keeps_the_journal_of_a_download_that_ran_meanwhile(
+    team: Team, devices: Devices, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await team.ana.limit(upload=SLOW_BYTES_PER_SECOND)
+    write(team.anas, video=(video := os.urandom(VIDEO_BYTES)))
+    await until_downloading(team.ben)
+    publish, apply_row_changes = TrackerClient.publish_file, Index.apply_row_changes
+    send = AsyncMock(side_effect=UnknownOutcome("lost"))
+
+    def fail_until_confirmed(index: Index, copy: Any, rows: Any, **options: Any) -> None:
+        if "work/video" in rows and copy.pending and not copy.pending.accepted:
+            raise OSError(errno.ENOSPC, "No space left on device")
+        apply_row_changes(index, copy, rows, **options)
+
+    monkeypatch.setattr(TrackerClient, "publish_file", send)
+    monkeypatch.setattr(Index, "apply_row_changes", fail_until_confirmed)
+    write(team.bens, doc1="by ben")
+    await until(lambda: send.called)
+    await unreachable(devices.trackers)
+    await team.ben.until_offline()
+    await team.ana.limit(upload=0)
+    await arrives(team.bens / "video", video)
+    write(team.bens, video="cut by ben")
+    monkeypatch.setattr(TrackerClient, "publish_file", publish)
+    await reachable(devices.trackers)
+    await arrives(team.anas / "video", "cut by ben")
+
+
 async def test_a_first_sync_places_the_smaller_files_first(
     team: Team, devices: Devices, tmp_path: Path
 ) -> None:
