@@ -58,7 +58,8 @@ class DivergentVersions:
             # As in `FileFetcher.reuse_unlisted`, only the old base shows that their version may have these files.
             unlisted = await asyncio.to_thread(self._store.index.withdrawn_locations, copy)
             listed = (file.file_hash for file in theirs.manifest.files)
-            await self._offers.relist(copy.group, versions[1], unlisted.keys() & listed)
+            relisted = await asyncio.to_thread(lambda: unlisted.keys() & listed)
+            await self._offers.relist(copy.group, versions[1], relisted)
         has_conflict = False
         if "folder" in (ours.manifest.kind, theirs.manifest.kind):
             ours, theirs = ours.as_folder(copy.name), theirs.as_folder(copy.name)
