@@ -51,7 +51,6 @@ PORT_FIRST: Final = 7080
 PORTS: Final = 20  # The number of preferred ports, starting at PORT_FIRST.
 HEARTBEAT_SECONDS: Final = 5.0  # The browser reconnects if the event stream stays silent.
 RETRY_SECONDS: Final = 5.0  # The delay before a crashed reader is restarted.
-Reader = AsyncCallback  # Keeps some documents current until it is cancelled.
 
 
 class WebUiServer:
@@ -69,7 +68,8 @@ class WebUiServer:
         self._actions = Actions(
             Downloads(self._store, host), host, other_clusters, self._previews, self._access
         )
-        self._readers: tuple[Reader, ...] = (
+        # Each reader keeps some documents current until it is cancelled.
+        self._readers: tuple[AsyncCallback, ...] = (
             partial(poll_transfers, self._store, host),
             GroupDocuments(self._store, host).run_updates,
             partial(poll_synced_folders, self._store, host),
@@ -178,7 +178,7 @@ class WebUiServer:
                 self._reader_tasks.clear()
 
 
-async def _run_reader(reader: Reader) -> None:
+async def _run_reader(reader: AsyncCallback) -> None:
     while True:
         try:
             await reader()
