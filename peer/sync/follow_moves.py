@@ -17,7 +17,7 @@ from peer.home.records import PathIssue, WorkingCopy
 from peer.paths import outermost_paths, with_ancestors
 from peer.storage import sqlite_files
 from peer.storage.atomic import PROCESS_UMASK, Tree, rename_new
-from peer.storage.index import Index, Row
+from peer.storage.index import Index, Row, RowChanges
 from peer.storage.plan import FOLDER_ROW, has_same_content
 from peer.storage.update import DiskInspector
 from peer.sync.planning import next_version
@@ -113,11 +113,8 @@ def follow_remote_moves(
                 with suppress(OSError):
                     emptied = sources.at(path)
                     os.rmdir(emptied.name, dir_fd=emptied.folder)
-    if moved_rows:
-        # If the update ends here and the move is undone, the next plan must see both paths, and no local deletion.
-        copy.is_complete = False
-        index.apply_row_changes(copy, moved_rows | dict.fromkeys(vacated), saves_copy=True)
-        rows |= moved_rows
+    _save_ahead_of_base(index, copy, moved_rows | dict.fromkeys(vacated))
+    rows |= moved_rows
     return followed
 
 
@@ -150,9 +147,16 @@ def drop_superseded_files(
                 superseded[path] = rows[original]
                 if found is None:
                     vacated.add(original)
-    if superseded:
-        index.apply_row_changes(copy, superseded | dict.fromkeys(vacated))
-        rows |= superseded
-        for path in vacated:
-            del rows[path]
+    _save_ahead_of_base(index, copy, superseded | dict.fromkeys(vacated))
+    rows |= superseded
+    for path in vacated:
+        del rows[path]
     return list(superseded)
+
+
+def _save_ahead_of_base(index: Index, copy: WorkingCopy, changes: RowChanges) -> None:
+    if changes:
+        # If the update ends here and the move is undone, the next plan must see both paths, and no local deletion.
+        if copy.outstanding is not None:
+            copy.outstanding = copy.outstanding.union(changes)
+        index.apply_row_changes(copy, changes, saves_copy=True)

@@ -139,7 +139,11 @@ def test_a_move_that_an_update_took_for_a_deletion_loses_no_content() -> None:
     relocated = "top/a/x.conflict-me-2026-01-01"
     wanted[relocated] = replace(wanted[relocated], source_stamp=1)
     index = Mock(rows_around=lambda *_: rows)
-    assert drop_superseded_files(index, Mock(), rows, wanted, Mock(return_value=None), {"top/a/x"})
+    copy = Mock(outstanding=frozenset())
+    assert drop_superseded_files(index, copy, rows, wanted, Mock(return_value=None), {"top/a/x"})
+    # The original is in the base and has no row now, so a plan after a crash must not skip it.
+    assert copy.outstanding == {"top/a/x", relocated}
+    assert index.apply_row_changes.call_args.kwargs == {"saves_copy": True}
 
     changes = dict.fromkeys(rows) | rows_of({"b/x": b"mine"})
     after, updates = apply_changes(wanted, rows, changes)
