@@ -35,7 +35,7 @@ async def poll_transfers(store: DocumentStore, host: Host) -> None:
         store.replace_all(
             "transfer/",
             {
-                f"{row.group}/{row.name}/{row.manifest_id}": row
+                f"{row.label}/{row.manifest_id}": row
                 for row in working_copies.without_replica_rows(host, rows)
             },
         )
