@@ -1,8 +1,7 @@
 """A two-tier (memory and disk) cache of chunks that were fetched for streaming reads.
 
-The chunks of one response form a *segment*, the unit of eviction. A segment enters memory first, and a
-background thread writes it to a `ChunkStore`, so a slow or full disk never blocks a reader. The memory
-tier evicts in FIFO order and the disk tier in LRU order.
+A segment enters memory first, and a background thread writes it to a `ChunkStore`, so a slow or full disk never
+blocks a reader. The memory tier evicts in FIFO order and the disk tier in LRU order.
 """
 
 from __future__ import annotations

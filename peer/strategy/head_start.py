@@ -1,8 +1,7 @@
 """Flash-crowd protection: the publisher sends each part once, then briefly defers other requests for that part.
 
 The delay lets the first receiver forward the part. Without it, all devices would fetch a small change from
-the publisher before they discover each other. The piece server calls `HeadStart.may_send` for each *part*: a
-piece, the manifest or the chunk lists.
+the publisher before they discover each other. The piece server calls `HeadStart.may_send` for each part.
 
 Times are monotonic seconds.
 """

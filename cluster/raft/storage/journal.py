@@ -4,9 +4,6 @@
 passes every change to a `JournalWriter`, which appends the change to a write-ahead log. Changes are not
 durable when a method returns: call `flush`, and wait with `when_synced`. The first entry anchors the
 AppendEntries consistency check, and stays until compaction or a reset replaces it.
-
-Three kinds of numbers are used. An *index* is a Raft log index, an *offset* is a zero-based subscript into
-the in-memory list, and a *position* is the sequence number of a write-ahead log record.
 """
 
 from __future__ import annotations
