@@ -116,7 +116,8 @@ class _Database(sqlite3.Connection):
         return super().executemany(sql, values)
 
     def _before(self, sql: str) -> None:
-        if sql.startswith(("INSERT", "UPDATE", "DELETE")) and _enter_call("sql"):
+        # Temporary tables are in memory.
+        if sql.startswith(("INSERT", "UPDATE", "DELETE")) and " temp." not in sql and _enter_call("sql"):
             error = sqlite3.OperationalError("database or disk is full")
             error.sqlite_errorcode = sqlite3.SQLITE_FULL
             raise error

@@ -256,8 +256,8 @@ class History:
                 retained |= parts
         # The chunks go first, because on a full disk the database cannot be written before that.
         self._chunks.delete(names.difference(retained))
-        self._save_usage(sum(retained.values()))
         self._trash.evict(deleted)
+        self._save_usage(sum(retained.values()))
 
     def _parts(self, *rows: TrashRow) -> dict[str, int]:
         """Return the disk usage of entries: of each chunk by its name, and of the rest by the `stored` name."""

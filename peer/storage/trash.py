@@ -250,8 +250,10 @@ class Trash:
         for row in rows:
             _remove_stored(row)
         deleted = [row for row in rows if not is_in_trash(row)]
-        self._index.delete_trash(deleted)
-        self._on_deleted(deleted)
+        try:
+            self._index.delete_trash(deleted)
+        finally:
+            self._on_deleted(deleted)
         return deleted
 
     def delete_expired(self, trackers_seconds: float) -> None:

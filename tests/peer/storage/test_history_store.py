@@ -5,11 +5,13 @@ from __future__ import annotations
 import errno
 import os
 import random
+import sqlite3
 import sys
 from collections.abc import Callable
 from contextlib import closing, suppress
 from itertools import count
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from msgspec.structs import replace
@@ -159,6 +161,30 @@ def test_a_full_store_absorbs_the_last_state_that_this_device_published(ben: Rec
     ben.store.index.release_withdrawn(CREW, 0)
     ben.history.absorb(ben.trash.rows())
     assert published.content in {row.content for row in ben.trash.rows()}
+
+
+@pytest.mark.parametrize("is_absorbed", [False, True])
+def test_deleted_content_is_not_offered_although_its_row_cannot_be_deleted(
+    ben: Receiver, is_absorbed: bool
+) -> None:
+    ben.get({"file": blob(0)})
+    ben.get({"file": b"new"})
+    if is_absorbed:
+        ben.history.absorb(ben.trash.rows())
+    old, rows = Shared({"file": blob(0)}).manifest, ben.trash.rows()
+    assert ben.store.available_pieces(CREW, old) == (1, True)
+    trash = Trash(ben.store, on_deleted := Mock())
+
+    def deny_writes(action: int, _table: object, _column: object, database: object, _trigger: object) -> int:
+        is_write = action in (sqlite3.SQLITE_INSERT, sqlite3.SQLITE_DELETE)
+        return sqlite3.SQLITE_DENY if is_write and database == "main" else sqlite3.SQLITE_OK
+
+    ben.database.connection.set_authorizer(deny_writes)
+    with pytest.raises(sqlite3.DatabaseError):
+        History(ben.store, trash, configured_bytes=1).collect() if is_absorbed else trash.delete(rows)
+    assert stored_bytes(ben) == 0
+    assert ben.store.available_pieces(CREW, old) == (0, False)
+    on_deleted.assert_called_once_with(rows)
 
 
 def test_a_collection_leaves_the_files_of_a_user_who_chose_an_existing_folder_as_the_home(
