@@ -18,7 +18,6 @@ from trimaran.errors import (
     UnavailableError,
     UnfinishedError,
 )
-from trimaran.formatting import format_size
 from trimaran.hints import command_line
 from trimaran.reports import Entry
 
@@ -45,10 +44,9 @@ def stalled(code: str, reason: str) -> TrimaranError:
     return UnfinishedError(reason, code=code, hint="The downloaded data is kept.")
 
 
-def no_space(folder: Path, needed_bytes: int, free_bytes: int | None = None) -> TrimaranError:
-    free = f" {format_size(free_bytes)} are free." if free_bytes is not None else ""
+def no_space(folder: Path, what: str) -> TrimaranError:
     return NoSpaceError(
-        f"There is not enough space for {format_size(needed_bytes)} in {folder}.{free}",
+        f"There is not enough space for {what} in {folder}.",
         code="no-space",
         hint="Free disk space and repeat the download, or choose another folder with -o.",
     )

@@ -95,7 +95,7 @@ class DiskSpace:
         frees_home = is_on_disk(self._store.home.folder)
         if lacking_bytes := self._history.make_room(trash, lacking_bytes, frees_home=frees_home):
             if not is_automatic:
-                raise errors.no_space(folder, needed_bytes, disk.free)
+                raise errors.no_space(folder, f"{format_size(needed_bytes)} ({format_size(disk.free)} free)")
             remedy = f"free some, for example with `{command_line('trash empty')}`"
             raise errors.ShortageError(f"there is not enough disk space; {remedy}", "no-space", lacking_bytes)
 

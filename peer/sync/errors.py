@@ -77,16 +77,13 @@ def not_all_written(copy: WorkingCopy, count: int) -> TrimaranError:
     )
 
 
-def translate_disk_error(
-    copy: WorkingCopy, error: OSError, needed_bytes: int, *, has_begun: bool
-) -> TrimaranError:
+def translate_disk_error(copy: WorkingCopy, error: OSError, *, has_begun: bool) -> TrimaranError:
     """Return the error to show for a disk error during a download.
 
-    `needed_bytes` is the amount left to download. `has_begun` says whether pieces have been requested, in
-    which case the download can be resumed.
+    `has_begun` says whether pieces have been requested, in which case the download can be resumed.
     """
     if is_disk_full(error):
-        return no_space(copy.storage_root, needed_bytes)
+        return no_space(copy.storage_root, copy.label)
     if error.errno == errno.EFBIG:
         return DeniedError(
             f"A file of {copy.label} is too large for the file system of {copy.folder}.",

@@ -120,8 +120,7 @@ class Receiver:
                 await self._bring_up_to_date(job, download)
         except OSError as error:
             await self._require_folder(job)
-            needed_bytes = job.download.size_bytes - job.download.done_bytes if job.download else 0
-            raise errors.translate_disk_error(copy, error, needed_bytes, has_begun=job.has_begun) from error
+            raise errors.translate_disk_error(copy, error, has_begun=job.has_begun) from error
         finally:
             if job.download is not None and copy.staging:
                 copy.staging.done_bytes = job.download.done_bytes
