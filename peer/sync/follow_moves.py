@@ -158,5 +158,5 @@ def _save_ahead_of_base(index: Index, copy: WorkingCopy, changes: RowChanges) ->
     if changes:
         # If the update ends here and the move is undone, the next plan must see both paths, and no local deletion.
         if copy.outstanding is not None:
-            copy.outstanding = copy.outstanding.union(changes)
+            copy.outstanding |= set(changes)
         index.apply_row_changes(copy, changes, saves_copy=True)
