@@ -1,7 +1,6 @@
 """Fair queuing for the watch hub: every account gets an equal turn, however many keys and streams it has.
 
-A *user* is a person or an access key, and an *owner* is its quota owner. Do not call `add` while iterating over
-`drain`.
+Users, including access keys, are grouped by quota owner. Do not call `add` while iterating over `drain`.
 """
 
 from __future__ import annotations
