@@ -263,6 +263,7 @@ class Folders:
                 live.copy.mass_deletion = {}
             if live.is_saved:
                 live.local = LocalState()  # What counts as a change depends on the options.
+                self._scanner.schedule(live, [live.copy.top])
             if folder.check and live.copy.staging and live.copy.metadata_place == "inside":
                 await self._copies.discard_download(live)
             if live.copy.is_pinned or live.copy.issues:

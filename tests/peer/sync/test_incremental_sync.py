@@ -88,6 +88,20 @@ async def test_a_first_sync_walks_a_large_tree_once_and_still_sees_later_changes
 @pytest.mark.skipif(
     sys.platform != "linux", reason="optional: only inotify is trusted to report every change"
 )
+async def test_a_send_only_folder_is_walked_once_to_publish_it_and_once_under_the_watcher(
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, walks: Counter[str]
+) -> None:
+    # In a large folder, the watcher starts to catch up while `sync add` is still scanning.
+    monkeypatch.setattr(watcher, "STARTUP_SECONDS", 0)
+    ana = await devices.add("ana")
+    await ana.sync.add("boats/data", write(tmp_path / "data", {"photos/a": "a"}), mode="send-only")
+    await until_idle(ana)
+    assert walks["photos"] == 2
+
+
+@pytest.mark.skipif(
+    sys.platform != "linux", reason="optional: only inotify is trusted to report every change"
+)
 async def test_only_a_folder_without_reliable_events_is_scanned_while_it_is_idle(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, walks: Counter[str]
 ) -> None:
