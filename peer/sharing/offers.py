@@ -169,7 +169,8 @@ class Offers:
         # A withdrawal that was seen earlier must not unlist what the caller lists after this call.
         await self._wait_for_writes(group)
         held = self._held.get(group, {}).get(share_id, {}).get(manifest.id)
-        era = view.era if view.is_loaded else version.era
+        # The response to a publish may arrive after a restore has lost the version.
+        era = view.era if view.is_loaded and not self._is_own(version) else version.era
         if held is None:
             held = OfferedManifest(
                 group=group,

@@ -538,6 +538,33 @@ async def test_a_lost_version_that_could_not_be_recorded_does_not_conflict_with_
     assert read(directory_of(ben)) == {"plan": b"wednesday"}
 
 
+async def test_a_version_whose_response_arrives_after_a_restore_is_lost_and_not_withdrawn(
+    devices: Devices, ana: Device, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ben = await start_syncing(devices, "ben")
+    await ben.stop()
+    snapshot, publish, has_responded = (
+        devices.trackers.snapshot(),
+        TrackerClient.publish_file,
+        asyncio.Event(),
+    )
+    (live,) = ana.internals.engine.sync.copies
+
+    async def respond_after_restore(*arguments: Any, **options: Any) -> Any:
+        monkeypatch.setattr(TrackerClient, "publish_file", publish)
+        response = await publish(*arguments, **options)
+        devices.trackers.restore(snapshot)
+        await until(lambda: live.view.era and live.view.history(live.copy.share_id))
+        has_responded.set()
+        return response
+
+    monkeypatch.setattr(TrackerClient, "publish_file", respond_after_restore)
+    write(directory_of(ana), plan="tuesday")
+    await until(has_responded.is_set)
+    await ben.start()
+    await arrives(directory_of(ben) / "plan", "tuesday")
+
+
 async def test_a_mirror_is_not_rolled_back_by_a_device_that_republishes_older_work(
     devices: Devices, ana: Device, tmp_path: Path
 ) -> None:
