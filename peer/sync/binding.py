@@ -15,11 +15,10 @@ from peer.download.downloads import Downloads
 from peer.errors import is_transient, translated_errors
 from peer.home.records import Selection
 from peer.sharing.offers import Offers
-from peer.storage.index import ContentScope
+from peer.storage.index import ContentScope, RowChanges
 from peer.storage.plan import FOLDER_ROW, Selector
 from peer.storage.scanner import scan
 from peer.storage.store import Store
-from peer.sync.planning import next_version
 from peer.sync.planning.planner import has_version
 from peer.sync.planning.situation import (
     Adopt,
@@ -201,7 +200,7 @@ class Binder:
         live: LiveCopy,
         share_id: int,
         base: t.FileView | None,
-        rows: next_version.RowUpdates,
+        rows: RowChanges,
         *,
         is_complete: bool,
     ) -> None:

@@ -42,14 +42,13 @@ from peer.sync.planning.moves import Moves, destination_of
 # The entries of a version by path, including every directory, as `target_entries` returns them.
 Tree: TypeAlias = Mapping[str, TargetEntry]
 # New index rows by path. None deletes a row.
-RowUpdates: TypeAlias = dict[str, Row | None]
 
 MASS_DELETION_FILES_MIN: Final = 10  # Deleting fewer files is ordinary work, whatever their size.
 
 
 def apply_changes(
-    base: Tree, rows: Mapping[str, Row], changes: RowChanges
-) -> tuple[dict[str, TargetEntry], RowUpdates]:
+    base: Tree, rows: Mapping[str, Row], changes: Mapping[str, Row | None]
+) -> tuple[dict[str, TargetEntry], RowChanges]:
     """Return the tree of the next version, and the row updates to save once that version is published.
 
     `changes` has the new row of each locally changed file, link or directory, or None for a deletion. A
@@ -143,7 +142,7 @@ def _free_conflict_path(path: str, label: str, tree: Tree, parent: Manifest) -> 
 
 def carry_along(
     tree: dict[str, TargetEntry],
-    updates: RowUpdates,
+    updates: RowChanges,
     rows: Mapping[str, Row],
     moves: Moves,
     selector: Selector,
@@ -184,7 +183,7 @@ def carry_along(
     return carried
 
 
-def _remove_entries(tree: dict[str, TargetEntry], rows: Mapping[str, Row], changes: RowChanges) -> RowUpdates:
+def _remove_entries(tree: dict[str, TargetEntry], rows: Mapping[str, Row], changes: RowChanges) -> RowChanges:
     """Remove the deleted entries and the replaced directories from `tree`.
 
     Return the deletions of their rows.
@@ -195,7 +194,7 @@ def _remove_entries(tree: dict[str, TargetEntry], rows: Mapping[str, Row], chang
         if (change is None and parent_of(path))
         or (change and not _is_folder(change) and _is_folder(tree.get(path)))
     ]
-    updates: RowUpdates = {}
+    updates: RowChanges = {}
     if not removed:
         return updates
     entry_counts = Counter(map(parent_of, tree))
@@ -287,7 +286,7 @@ def next_busy(
     return tuple(sorted(current[:BUSY_PATHS_MAX]))
 
 
-def rebase(rows: Mapping[str, Row], old: Tree | None, new: Tree) -> RowUpdates:
+def rebase(rows: Mapping[str, Row], old: Tree | None, new: Tree) -> RowChanges:
     """Return the row updates that make `new` the merge base, without looking at the disk.
 
     `old` is the current base. Only the paths at which the two trees differ are rebased. Without `old`, every
@@ -297,7 +296,7 @@ def rebase(rows: Mapping[str, Row], old: Tree | None, new: Tree) -> RowUpdates:
     the changed entries of `new`. The store serves every chunk of a `GROUP` row
     that matches its hash, so the author of `new` could otherwise read a local file by guessing it byte by byte.
     """
-    updates: RowUpdates = {}
+    updates: RowChanges = {}
     for path in rows.keys() | new.keys():
         row, item = rows.get(path), new.get(path)
         is_changed = old is None or not has_same_content(old.get(path), item)

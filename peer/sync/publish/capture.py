@@ -16,10 +16,9 @@ from cluster.api.tasks import TaskSet
 from peer.home.records import WorkingCopy
 from peer.storage.eviction import ENTRIES_MAX
 from peer.storage.history import BATCH_FILES, History
-from peer.storage.index import Row, disk_bytes
+from peer.storage.index import Row, RowChanges, disk_bytes
 from peer.storage.store import Store
 from peer.storage.threads import Author, FileThreads, OnRead
-from peer.sync.planning.next_version import RowUpdates
 
 FOREGROUND_BYTES_MAX: Final = 64 << 20  # A publish waits for this much, and for one batch of files at most.
 # The pause after each new chunk in the background, which limits it to about 30 MB/s.
@@ -37,7 +36,7 @@ class Capturer:
     _file_threads: FileThreads
     _tasks: TaskSet
 
-    async def capture_now(self, copy: WorkingCopy, rows: RowUpdates, urgent: Container[str]) -> set[str]:
+    async def capture_now(self, copy: WorkingCopy, rows: RowChanges, urgent: Container[str]) -> set[str]:
         """Capture the `urgent` and the smallest files before they are published. Return the paths that have a snapshot."""
         # Without a share id, no withdrawal could find the snapshots. A first version is therefore never delayed.
         if not copy.share_id:
@@ -47,13 +46,13 @@ class Capturer:
             return set()
         return await asyncio.to_thread(self._history.capture, copy, dict(files[:BATCH_FILES]), 0)
 
-    def capture_later(self, copy: WorkingCopy, rows: RowUpdates, version: int) -> None:
+    def capture_later(self, copy: WorkingCopy, rows: RowChanges, version: int) -> None:
         """Capture the published files that have no snapshot yet, in the background."""
         # The working copy may belong to another share by the time that the work starts.
         work = partial(self._capture_slowly, replace(copy), rows, version)
         self._tasks.start(self._file_threads.run(work, author=Author("", "capture")))
 
-    def _capture_slowly(self, copy: WorkingCopy, rows: RowUpdates, version: int, on_read: OnRead) -> None:
+    def _capture_slowly(self, copy: WorkingCopy, rows: RowChanges, version: int, on_read: OnRead) -> None:
         def pause(written_bytes: int) -> None:
             on_read(written_bytes)
             if written_bytes:
@@ -68,7 +67,7 @@ class Capturer:
                 self._history.capture(copy, files, version, pause)
 
 
-def _smallest(rows: RowUpdates, total_bytes: int, urgent: Container[str] = ()) -> list[tuple[str, Row]]:
+def _smallest(rows: RowChanges, total_bytes: int, urgent: Container[str] = ()) -> list[tuple[str, Row]]:
     """Return the `urgent` files and then the smallest ones, as far as they fit into `total_bytes`."""
     files = [(path, row) for path, row in rows.items() if row and row.is_file and row.signature.size_bytes]
     chosen = []

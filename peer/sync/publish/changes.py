@@ -14,12 +14,12 @@ from peer.home.records import FolderConfig, PendingPublish, WorkingCopy
 from peer.manifest import BusyPath, Manifest
 from peer.paths import conflict_label, outermost_paths, path_in_share
 from peer.settings import Timings
+from peer.storage.index import RowChanges
 from peer.storage.plan import Selector, target_entries
 from peer.storage.store import Store
 from peer.sync.follow_moves import local_moves
 from peer.sync.planning import next_version
 from peer.sync.planning.divergence import author_label
-from peer.sync.planning.next_version import RowUpdates
 from peer.sync.planning.situation import Publish, Situation
 from peer.sync.publish.capture import Capturer
 from peer.sync.publish.hashing import Hashing, build_manifest, shareable
@@ -122,7 +122,7 @@ class ChangePublisher:
         live.local.note_left_out(changes.keys() - updates.keys(), time.monotonic())
         await self._scanner.scan(live, live.local.forget_published(updates))
 
-    def _without_moves(self, copy: WorkingCopy, updates: RowUpdates) -> RowUpdates:
+    def _without_moves(self, copy: WorkingCopy, updates: RowChanges) -> RowChanges:
         """Return the new rows, except those of moved files, which a snapshot would copy. Blocks."""
         deleted = (self._store.index.content_at(copy, path) for path, row in updates.items() if row is None)
         moved = {content for content, _ in filter(None, deleted)}
@@ -133,10 +133,10 @@ class ChangePublisher:
         situation: Situation,
         delays: next_version.Delays,
         parent: Manifest | None,
-        changes: RowUpdates,
+        changes: RowChanges,
         busy: Sequence[BusyPath],
         lineage: Lineage | None,
-    ) -> tuple[Manifest | None, RowUpdates, set[str]]:
+    ) -> tuple[Manifest | None, RowChanges, set[str]]:
         """Return the next manifest, the row updates, and the changed paths that are not on disk. Blocks.
 
         The manifest is None if no version is needed. Not all `changes` may be accepted, and only the row updates show

@@ -17,13 +17,13 @@ from peer.home.records import WorkingCopy
 from peer.manifest import BusyPath, Kind, Manifest, ManifestError
 from peer.paths import outermost_paths
 from peer.storage.hasher import Hasher
-from peer.storage.index import ContentScope, FileStatus, Row
+from peer.storage.index import ContentScope, FileStatus, Row, RowChanges
 from peer.storage.plan import FOLDER_ROW
 from peer.storage.scanner import Scan, ScannedFile, raise_for_issues
 from peer.storage.store import Store
 from peer.storage.threads import FileThreads
 from peer.sync.planning import next_version
-from peer.sync.planning.next_version import RowUpdates, Tree
+from peer.sync.planning.next_version import Tree
 from peer.sync.publish.capture import Capturer
 from peer.sync.state.copies import LiveCopy
 from trimaran.errors import ConflictError, DeniedError, UsageError
@@ -39,7 +39,7 @@ class Hashing:
     _capturer: Capturer
     _file_threads: FileThreads
 
-    async def hash_whole_copy(self, live: LiveCopy, found: Scan) -> tuple[Tree, RowUpdates]:
+    async def hash_whole_copy(self, live: LiveCopy, found: Scan) -> tuple[Tree, RowChanges]:
         """Hash every file of a scan, reporting progress, and return the tree and the rows of all its entries.
 
         Raises `TrimaranError` if a file cannot be read, or changes meanwhile.
@@ -78,7 +78,7 @@ class Hashing:
         hasher.rows |= dict.fromkeys(found.folders, FOLDER_ROW)
         return await asyncio.to_thread(next_version.apply_changes, {}, {}, hasher.rows)
 
-    async def hash_changes(self, live: LiveCopy) -> RowUpdates:
+    async def hash_changes(self, live: LiveCopy) -> RowChanges:
         """Return the new rows of the settled changes. Files that change while they are read are left out."""
         copy, local = live.copy, live.local
         settled = {path: local.observation.changes[path] for path in local.disk.changes}
@@ -101,7 +101,7 @@ class Hashing:
         # snapshot.
         unsettled = local.unsettled & hasher.rows.keys()
         moved = {row.content for row in deleted_rows}
-        edited: RowUpdates = {
+        edited: RowChanges = {
             path: row for path, row in hasher.rows.items() if row.content not in moved or path in unsettled
         }
         preserved = await self._capturer.capture_now(copy, edited, urgent=unsettled)

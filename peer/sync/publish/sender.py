@@ -23,13 +23,12 @@ from peer.home.records import PendingPublish, Selection
 from peer.manifest import Manifest
 from peer.sharing.offers import Offers
 from peer.sharing.publish import publish_manifest
-from peer.storage.index import Row
+from peer.storage.index import Row, RowChanges
 from peer.storage.plan import target_entries
 from peer.storage.staging import sync_new_files
 from peer.storage.store import Store
 from peer.sync import errors
 from peer.sync.planning import next_version
-from peer.sync.planning.next_version import RowUpdates
 from peer.sync.planning.situation import Confirm, Resend, Situation
 from peer.sync.publish.retention import Retention
 from peer.sync.scan.comparison import is_behind_link
@@ -96,7 +95,7 @@ class VersionSender:
         live: LiveCopy,
         version: t.FileView,
         manifest: Manifest,
-        updates: RowUpdates,
+        updates: RowChanges,
         *,
         is_whole: bool,
     ) -> None:
@@ -139,7 +138,7 @@ class VersionSender:
         if copy.base is None or copy.base.manifest_id != manifest.id:
             copy.is_complete = False
         # Without its row, the file is a local change, which the update keeps as a conflict copy.
-        updates: RowUpdates = {copy.top: None} if pending.has_conflict else {}
+        updates: RowChanges = {copy.top: None} if pending.has_conflict else {}
         await self.record_version(live, version, manifest, updates, is_whole=False)
 
     async def resend(self, live: LiveCopy, situation: Situation, step: Resend) -> None:
@@ -199,7 +198,7 @@ class VersionSender:
             await self.record_merge(live, step.version, manifest, pending)
             return
 
-        def rebased_rows() -> RowUpdates:
+        def rebased_rows() -> RowChanges:
             old = target_entries(parent, copy.top) if parent is not None else None
             rows = next_version.rebase(store.index.rows(copy), old, target_entries(manifest, copy.top))
             # No update has touched these paths since this device published them, so a link there is the user's own.

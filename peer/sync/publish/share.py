@@ -19,11 +19,12 @@ from peer.errors import is_transient, translated_errors
 from peer.home.records import FolderConfig, PendingPublish, Selection, ShareRequest, WorkingCopy
 from peer.paths import conflict_original_path, path_in_share
 from peer.sharing.offers import Offers
+from peer.storage.index import RowChanges
 from peer.storage.plan import Selector
 from peer.storage.scanner import Scan, raise_for_issues, scan
 from peer.storage.store import Store
 from peer.storage.threads import FileThreads, OnRead
-from peer.sync.planning.next_version import RowUpdates, Tree
+from peer.sync.planning.next_version import Tree
 from peer.sync.planning.situation import Share, Situation
 from peer.sync.private_paths import scan_options
 from peer.sync.publish.hashing import Hashing, build_manifest
@@ -216,7 +217,7 @@ class SharePublisher:
                     hint="Merge what you need from it, delete it, and share again.",
                 )
 
-    def _changed_rows(self, copy: WorkingCopy, rows: RowUpdates) -> RowUpdates:
+    def _changed_rows(self, copy: WorkingCopy, rows: RowChanges) -> RowChanges:
         """Reduce `rows`, in place, to the updates that turn the saved rows into it, and return it. Blocks."""
         for path, old in self._store.index.iter_rows(copy):
             row = rows.setdefault(path, None)

@@ -130,6 +130,6 @@ class MovedFiles:
         finally:
             if rows:
                 job.advance_base(work)
-                self._store.index.apply_row_changes(copy, rows, saves_copy=True)
+                self._store.index.apply_row_changes(copy, dict(rows), saves_copy=True)
         if rows:
             raise OutdatedPlanError
