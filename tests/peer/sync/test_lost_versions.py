@@ -552,9 +552,12 @@ async def test_a_version_whose_response_arrives_after_a_restore_is_lost_and_not_
 
     async def respond_after_restore(*arguments: Any, **options: Any) -> Any:
         monkeypatch.setattr(TrackerClient, "publish_file", publish)
-        response = await publish(*arguments, **options)
-        devices.trackers.restore(snapshot)
-        await until(lambda: live.view.era and live.view.history(live.copy.share_id))
+        with monkeypatch.context() as patch:
+            # Otherwise Ana would hold the version as soon as its event arrives.
+            patch.setattr("peer.sync.reconciler.missing_versions", lambda _: [])
+            response = await publish(*arguments, **options)
+            devices.trackers.restore(snapshot)
+            await until(lambda: live.view.era and live.view.history(live.copy.share_id))
         has_responded.set()
         return response
 
