@@ -20,7 +20,7 @@ from testkit import network_namespaces
 from testkit.cli_users import Person, first_json_output
 from testkit.network_namespaces import Host
 from testkit.peers.processes import PASSWORD
-from testkit.processes import ROOT, Process, wait_until
+from testkit.processes import Process, wait_until
 from testkit.trackers.processes import Trackers
 
 GROUP = "bench"
@@ -173,8 +173,8 @@ def started(
         variables["TRIMARAN_TRACKERS"] = ",".join(trackers.urls)
         variables["TRIMARAN_CA"] = str(trackers.ca)
         variables["TRIMARAN_PASSWORD"] = PASSWORD
-        sharer = Person(folder / "sharer", str(ROOT), hosts[0], variables)
-        receiver = Person(folder / "receiver", str(ROOT), hosts[1], variables)
+        sharer = Person(folder / "sharer", hosts[0], variables)
+        receiver = Person(folder / "receiver", hosts[1], variables)
         run(sharer, "register", "bench")
         run(sharer, "group", "create", GROUP)
         run(receiver, "login", "bench")

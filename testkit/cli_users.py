@@ -6,6 +6,7 @@ import os
 import pty
 import subprocess
 import sys
+import sysconfig
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -22,19 +23,32 @@ ROOT = Path(__file__).parents[1]
 UNUSED_HOME_FILES = {".gitignore", "lock", "manifests", "background.log", "peer.log"}
 
 
+def install_startup_code(folder: Path, source: str) -> dict[str, str]:
+    """Save Python code below `folder`, and return the variables with which a command and its children run it first.
+
+    A child prefers installed packages to the rest of PYTHONPATH, and Debian installs a `sitecustomize` of its own. The
+    code therefore goes into the user's site directory, which counts as installed.
+    """
+    site = Path(
+        sysconfig.get_path("purelib", sysconfig.get_preferred_scheme("user"), {"userbase": str(folder)})
+    )
+    site.mkdir(parents=True)
+    (site / "sitecustomize.py").write_text(source)
+    return {"PYTHONUSERBASE": str(folder), "PYTHONPATH": f"{site}:{ROOT}"}
+
+
 @dataclass
 class Person:
     """A user of the command line. `variables` are extra environment variables."""
 
     home: Path
-    python_path: str = str(ROOT)  # The value of PYTHONPATH.
     host: Host = LOOPBACK
     variables: dict[str, str] = field(default_factory=dict)
 
     @property
     def environment(self) -> dict[str, str]:
         clean = {name: value for name, value in os.environ.items() if not name.startswith("TRIMARAN_")}
-        return clean | self.variables | {"TRIMARAN_HOME": str(self.home), "PYTHONPATH": self.python_path}
+        return clean | {"PYTHONPATH": str(ROOT)} | self.variables | {"TRIMARAN_HOME": str(self.home)}
 
     def start(self, *words: str) -> Process:
         """Start a command in the background, with `--json` and a private `$HOME`. The caller must stop the process."""

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from testkit.cli_users import ROOT, Person
+from testkit.cli_users import ROOT, Person, install_startup_code
 from testkit.files import paths_below
 from testkit.network.ports import free_base_port, free_ports
 
@@ -19,14 +19,16 @@ MIB = 1 << 20
 def people(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[list[Person]]:
     """Ana and Ben. Their home paths exceed the length limit of a Unix socket address."""
     monkeypatch.setenv("TEST_MACOS_CALLS", str(tmp_path / "calls"))
-    python_path = f"{Path(__file__).with_name('missing_calls')}:{ROOT}"
+    variables = install_startup_code(
+        tmp_path, (ROOT / "tests/macos/missing_calls/sitecustomize.py").read_text()
+    )
     people = []
     for name in ("ana", "ben"):
         home = tmp_path / ("long" * 30) / name
         home.mkdir(parents=True)
         (port,) = free_ports(1)
         (home / "config.toml").write_text(f'listen = "0.0.0.0:{port}"\n')
-        people.append(Person(home, python_path))
+        people.append(Person(home, variables=variables))
     yield people
     for person in reversed(people):
         person.run("stop")

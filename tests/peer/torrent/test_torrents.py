@@ -14,7 +14,7 @@ import orjson
 import pytest
 
 from peer.paths import staging_name
-from testkit.cli_users import Person
+from testkit.cli_users import Person, install_startup_code
 from testkit.files import paths_below
 from testkit.forked_cli import fork_or_spawn
 from testkit.peers.devices import Devices
@@ -144,9 +144,9 @@ def test_an_unsafe_name_is_downloaded_only_into_a_folder_of_its_own(seeder: Aria
 
 
 def test_without_libtorrent_the_command_says_how_to_install_it(tmp_path: Path) -> None:
-    (tmp_path / "sitecustomize.py").write_text('import sys\nsys.modules["libtorrent"] = None\n')
+    variables = install_startup_code(tmp_path, 'import sys\nsys.modules["libtorrent"] = None\n')
     root = Path(__file__).parents[3]
-    done = Person(tmp_path / "home", f"{tmp_path}:{root}").run("get", "magnet:?xt=urn:btih:" + 40 * "0")
+    done = Person(tmp_path / "home", variables=variables).run("get", "magnet:?xt=urn:btih:" + 40 * "0")
     assert done.returncode == 2
     assert f"{root}[torrent]'" in done.stderr
 

@@ -9,9 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from testkit.cli_users import Person
+from testkit.cli_users import Person, install_startup_code
 from testkit.network.ports import free_base_port
-from testkit.processes import ROOT
 
 
 def test_several_paths_go_to_the_only_group(
@@ -56,9 +55,9 @@ def test_several_paths_go_to_the_only_group(
 def test_any_command_replaces_a_daemon_of_another_version(
     person: Callable[[str], Person], tmp_path: Path
 ) -> None:
-    (tmp_path / "sitecustomize.py").write_text('import trimaran\ntrimaran.version.__version__ = "9.0.0"\n')
+    variables = install_startup_code(tmp_path, 'import trimaran\ntrimaran.version.__version__ = "9.0.0"\n')
     current = person("dan")
-    other = Person(current.home, python_path=f"{tmp_path}:{ROOT}")
+    other = Person(current.home, variables=variables)
     before = other.answer(
         "start", "--name", "dan", "--listen", "0.0.0.0:0", "--base-port", str(free_base_port(1))
     )
