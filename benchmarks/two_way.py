@@ -21,6 +21,7 @@ from typing import NamedTuple, TypeVar
 from benchmarks import pair
 from benchmarks.contenders import syncthing
 from benchmarks.versions import MB, MIB, Measurement, Scenarios, Trial, run_scenarios, write_random
+from peer.settings import DEFAULT_TIMINGS
 from testkit import network_namespaces
 from testkit.network_namespaces import Unavailable
 from testkit.processes import Process, wait_until
@@ -230,12 +231,17 @@ def idle(trial: Trial) -> Iterator[Measurement]:
     """Leave a large synced folder alone, and report the daemon that uses more CPU time."""
     seconds = IDLE_SECONDS * trial.scale
 
-    def measure(devices: Devices) -> float:
-        devices.wait_until(devices.has_stopped_writing, "the end of the first snapshots")
+    def percent_of_core(devices: Devices) -> float:
         before = [daemon.cpu_seconds() for daemon in devices.daemons]
         time.sleep(seconds)
         used = (daemon.cpu_seconds() - start for daemon, start in zip(devices.daemons, before, strict=True))
         return 100 * max(used) / seconds
+
+    def measure(devices: Devices) -> float:
+        devices.wait_until(devices.has_stopped_writing, "the end of the first snapshots")
+        # Any activity is followed by one full scan, which is a cost of that activity.
+        time.sleep(DEFAULT_TIMINGS.rescan_seconds * trial.scale)
+        return statistics.median(percent_of_core(devices) for _ in range(trial.rounds))
 
     ours, theirs = compare(trial, random_files("old", IDLE_FILES * trial.scale), measure)
     yield Measurement("percent of a core while idle", ours, 0.3, others={"Syncthing": theirs})
