@@ -33,7 +33,8 @@ def install_startup_code(folder: Path, source: str) -> dict[str, str]:
         sysconfig.get_path("purelib", sysconfig.get_preferred_scheme("user"), {"userbase": str(folder)})
     )
     site.mkdir(parents=True)
-    (site / "sitecustomize.py").write_text(source)
+    # The entry point moves the directories in PYTHONPATH to the end of `sys.path`, and this one must stay first.
+    (site / "sitecustomize.py").write_text(f"{source}\nimport os\nos.environ['PYTHONPATH'] = {str(ROOT)!r}\n")
     return {"PYTHONUSERBASE": str(folder), "PYTHONPATH": f"{site}:{ROOT}"}
 
 
