@@ -4,8 +4,8 @@ PYTHON ?= python3
 PYTHONS ?= $(PYTHON)
 VENV := .venv
 BIN := $(VENV)/bin
-# Tests spend about half of their time waiting, so four workers suit two cores.
-JOBS ?= 4
+# Tests spend more than half of their time waiting, so five workers suit two cores.
+JOBS ?= 5
 PYTEST := $(BIN)/python -m pytest -n $(JOBS)
 
 # Tests start thousands of Python processes. With this variable set, each would recompile the product.

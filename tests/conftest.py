@@ -6,20 +6,18 @@ import gc
 import multiprocessing.forkserver
 import os
 import signal
+from collections import Counter
 from collections.abc import AsyncIterator, Generator, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
 from hypothesis import HealthCheck, settings
-from xdist.scheduler import LoadScopeScheduling
 
 from testkit.forked_cli import fork_or_spawn
 from testkit.processes import Process, kill_daemons_below
 
 if TYPE_CHECKING:
-    from xdist.remote import Producer
-
     from testkit.peers.devices import Devices
 
 # On a busy machine any example takes longer than hypothesis likes; hanging is what pytest-timeout is for.
@@ -55,22 +53,6 @@ QUICK_DIRECTORIES = {
 
 # Only `make test-deploy` runs these tests. It names the directory, which overrides this list.
 collect_ignore = ["deploy/hosts"]
-
-# A file whose path starts with one of these runs on one worker, because its tests share processes. Otherwise every
-# worker would start its own.
-ONE_WORKER = (
-    "tests/blackbox/links/test_stock_clients.py",
-    "tests/blackbox/test_",
-    "tests/chaos/test_live_revocation.py",
-    "tests/cluster/node/test_local_trackers.py",
-    "tests/deploy/test_monitoring.py",
-    "tests/peer/torrent/test_torrents.py",
-    "tests/trimaran/test_filesystem.py",
-    "tests/trimaran/test_pipes.py",
-    "tests/trimaran/test_programs.py",
-    "tests/trimaran_cli/scenarios/",
-    "tests/trimaran_cli/test_shell_completion.py",
-)
 
 
 @pytest.fixture
@@ -122,13 +104,29 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
     return True
 
 
-@pytest.hookimpl(tryfirst=True)
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Assign the tiers before `-m` selects by marker."""
+@pytest.hookimpl(wrapper=True)
+def pytest_collection_modifyitems(
+    config: pytest.Config, items: list[pytest.Item]
+) -> Generator[None, None, None]:
+    """Assign the tiers before `-m` selects by marker, and then order the files for the workers."""
     quick_files = set(filter(_is_in_quick_directory, {item.path for item in items}))
     for item in items:
         if item.path not in quick_files and not item.get_closest_marker("smoke"):
             item.add_marker(pytest.mark.slow)
+    yield
+    if hasattr(config, "workerinput"):
+        _interleave_files(items)
+
+
+def _interleave_files(items: list[pytest.Item]) -> None:
+    """Alternate between the files with the most tests and those with the fewest.
+
+    The former mostly wait for timers, and the latter run many real processes, so a mix keeps the cores evenly busy.
+    Both kinds take long, and should not be left for the end.
+    """
+    paths = [path for path, _ in Counter(item.path for item in items).most_common()]
+    ranks = {path: min(index, len(paths) - index) for index, path in enumerate(paths)}
+    items.sort(key=lambda item: ranks[item.path])
 
 
 def pytest_collection_finish() -> None:
@@ -171,17 +169,3 @@ def pytest_make_collect_report(
     report = yield
     _fail_if_skipped(report, collector.config)
     return report
-
-
-class Scheduling(LoadScopeScheduling):
-    """Each test by itself to whoever is free, but the files of `ONE_WORKER` whole. (`xdist_group` marks reach the
-    scheduler no more with pytest 9.2: its nodes keep no changed id.)"""
-
-    def _split_scope(self, nodeid: str) -> str:
-        path = nodeid.partition("::")[0]
-        return path if path.startswith(ONE_WORKER) else nodeid
-
-
-@pytest.hookimpl(optionalhook=True)
-def pytest_xdist_make_scheduler(config: pytest.Config, log: Producer) -> Scheduling:
-    return Scheduling(config, log)
