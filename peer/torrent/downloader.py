@@ -211,7 +211,10 @@ def _pinned_path(folder: Path) -> Path:
 def _read_source(source: str) -> Any:
     try:
         if source.startswith("magnet:"):
-            return libtorrent.parse_magnet_uri(source)
+            params = libtorrent.parse_magnet_uri(source)
+            if params.info_hashes.get_best().is_all_zeros():
+                raise RuntimeError("its info hash is zero")
+            return params
         return libtorrent.load_torrent_buffer(Path(source).read_bytes())
     except RuntimeError as error:
         kind = "magnet link" if source.startswith("magnet:") else "torrent file"

@@ -128,6 +128,7 @@ def test_existing_files_are_preserved(seeder: Aria2, tmp_path: Path) -> None:
 
     (tmp_path / "x.torrent").write_bytes(b"d4:infoe")
     assert person.rejection("get", "x.torrent")[0] == 2
+    assert person.rejection("get", "magnet:?xt=urn:btih:" + 40 * "0")[0] == 2
     assert person.rejection("get", "./missing/x.torrent")[0] == 3
 
 
