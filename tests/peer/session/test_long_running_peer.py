@@ -9,7 +9,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -208,3 +208,17 @@ async def test_seeders_close_unneeded_connections_to_each_other(
     await ada.until_transfers(lambda rows: sum(row.peers for row in rows) <= 2)
     cara = await devices.add("cara")
     await cara.get("boats/0.bin", tmp_path / "caras")
+
+
+async def test_periodic_scans_leave_out_a_working_copy_that_is_in_use(
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ada = await devices.add("ada", timings=fast(rescan_seconds=0.02))
+    (tmp_path / "hull.bin").write_bytes(b"hull")
+    await ada.share(tmp_path / "hull.bin", "boats")
+    (live,) = ada.engine.sync.copies
+    async with live.lock:
+        monkeypatch.setattr(ada.engine.sync.scanner, "scan_all", scan_all := AsyncMock())
+        await until(lambda: scan_all.called)
+        assert scan_all.call_args.args == ([],)
+    await until(lambda: scan_all.call_args.args == ([live],))
