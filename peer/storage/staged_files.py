@@ -37,9 +37,11 @@ class StagedFiles:
     def add(self, file_hash: bytes, size_bytes: int) -> None:
         self._sizes[file_hash] = size_bytes
 
-    def discard(self, name: str) -> None:
-        if _HASH_NAME.fullmatch(name):
-            self._sizes.pop(bytes.fromhex(name), None)
+    def retain(self, names: Set[str]) -> None:
+        """Forget all other files, which were placed or deleted."""
+        for file_hash in list(self._sizes):
+            if file_hash.hex() not in names:
+                del self._sizes[file_hash]
 
     def find(self, wanted: Set[bytes]) -> dict[bytes, int]:
         """Return the sizes of the `wanted` files that are staged, by hash. Blocks."""

@@ -122,7 +122,7 @@ class Placer:
             if private_paths:
                 raise OutdatedPlanError
         work.plan = rest
-        work.trusted |= staged
+        work.trusted |= staged.intersection(item.content for item in unchanged_files(batch))
         await finish_even_if_cancelled(self._apply(job, work, batch, is_last=is_last))
 
     async def _apply(self, job: UpdateJob, work: Work, batch: Plan, *, is_last: bool) -> None:

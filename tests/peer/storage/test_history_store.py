@@ -113,7 +113,7 @@ def test_nothing_is_evicted_in_vain_or_if_a_download_wants_it(ben: Receiver) -> 
     update(ben, file=blob(0))
     update(ben, file=b"new")
     assert ben.history.make_room([], 100_000, frees_home=True) > 0
-    ben.store.pinned_lists[1] = frozenset([ben.trash.rows()[0].content])
+    ben.store.pinned_lists[1] = {ben.trash.rows()[0].content}
     assert ben.history.make_room([], 1, frees_home=True) > 0
     assert serves(ben, blob(0))
 
