@@ -31,15 +31,13 @@ class Shared:
         files = {path: data for path, data in sorted(content.items()) if isinstance(data, bytes)}
         self.joined = memoryview(b"".join(files.values()))  # All file contents, concatenated in path order.
         self.lists = [chunk_file(io.BytesIO(data), len(data)) for data in files.values()]
-        self.manifest = Manifest.of(
-            "file" if "" in content else "folder",
-            (
-                FileEntry(path, chunks.size_bytes, chunks.file_hash, path.endswith(".sh"), 10**18)
-                for path, chunks in zip(files, self.lists, strict=True)
-            ),
-            (path for path, data in content.items() if data is None),
-            (LinkEntry(path, target) for path, target in content.items() if isinstance(target, str)),
-        )
+        entries = [
+            FileEntry(path, chunks.size_bytes, chunks.file_hash, path.endswith(".sh"), 10**18)
+            for path, chunks in zip(files, self.lists, strict=True)
+        ]
+        folders = [FolderEntry(path) for path, data in content.items() if data is None]
+        links = [LinkEntry(path, target) for path, target in content.items() if isinstance(target, str)]
+        self.manifest = Manifest.of("file" if "" in content else "folder", [*entries, *folders, *links])
 
 
 class Forged(NamedTuple):

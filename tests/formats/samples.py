@@ -12,7 +12,7 @@ from peer.chunks import ChunkList, chunk_file
 from peer.home.home import Home
 from peer.home.records import GroupKey, WorkingCopy
 from peer.home.state_db import StateDatabase
-from peer.manifest import BusyPath, FileEntry, LinkEntry, Manifest
+from peer.manifest import BusyPath, FileEntry, FolderEntry, LinkEntry, Manifest
 from peer.storage.index import Index
 from peer.storage.store import Store
 
@@ -49,9 +49,7 @@ def manifest_of(files: Mapping[str, bytes]) -> Manifest:
     ]
     return Manifest.of(
         "folder",
-        entries,
-        empty_folders=["drafts"],
-        links=[LinkEntry(path="start", target="bin/run")],
+        [*entries, FolderEntry("drafts"), LinkEntry(path="start", target="bin/run")],
         busy=[BusyPath(path="log", device="laptop", since_ms=1_700_000_000_000)],
     )
 

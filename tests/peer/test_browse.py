@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 
 from peer.chunks import blake3_digest
 from peer.listing import Folder, Item, Listings, Order, Tree
-from peer.manifest import FileEntry, LinkEntry, Manifest
+from peer.manifest import FileEntry, FolderEntry, LinkEntry, Manifest
 from peer.paths import with_ancestors
 from peer.rpc.shares import browse
 from peer.sharing import fetcher
@@ -50,7 +50,9 @@ def test_bisection_agrees_with_a_linear_scan(drawn: dict[str, Any], other: str) 
     }
     files = [file(path, len(path), kind) for path, kind in leaves.items() if isinstance(kind, int)]
     links = [LinkEntry(path, "x") for path, kind in leaves.items() if kind == "link"]
-    manifest = Manifest.of("folder", files, [path for path in leaves if leaves[path] == "empty"], links)
+    manifest = Manifest.of(
+        "folder", [*files, *map(FolderEntry, [path for path in leaves if leaves[path] == "empty"]), *links]
+    )
     every = with_ancestors(leaves)
     assert (item_at(manifest, other) is not None) == (other in every)
     for leaf in (*files, *links):

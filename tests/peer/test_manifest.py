@@ -31,6 +31,7 @@ from peer.manifest import (
     SIZE_BYTES_MAX,
     BusyPath,
     FileEntry,
+    FolderEntry,
     LinkEntry,
     Manifest,
     ManifestError,
@@ -100,7 +101,12 @@ def test_the_id_is_pinned_and_does_not_depend_on_the_order() -> None:
     manifest = Shared(content).manifest
     assert manifest.id == "1f7b7f735079c0baba31652f286ba6db45df701bf6b2c8e70269e91ed3465fe7"
     assert manifest.id == blake3(zstd.decompress(manifest.encode_root())).hexdigest()
-    assert manifest.id == Manifest.of("folder", reversed(manifest.files), ["z", "y"], manifest.links).id
+    assert (
+        manifest.id
+        == Manifest.of(
+            "folder", [*reversed(manifest.files), FolderEntry("z"), FolderEntry("y"), *manifest.links]
+        ).id
+    )
 
 
 @pytest.mark.parametrize(
@@ -140,7 +146,7 @@ def test_busy_paths_are_part_of_a_version() -> None:
 
 def test_only_the_times_do_not_count_as_content() -> None:
     def of(entry: FileEntry, *folders: str) -> Manifest:
-        return Manifest.of("folder", [entry], folders)
+        return Manifest.of("folder", [entry, *map(FolderEntry, folders)])
 
     plain = of(FileEntry("a", 5, HASH))
     assert plain.has_content_of(of(FileEntry("a", 5, HASH, mtime_ns=7)))
@@ -149,7 +155,7 @@ def test_only_the_times_do_not_count_as_content() -> None:
         of(FileEntry("a", 5, bytes(32))),
         of(FileEntry("a", 5, HASH, executable=True)),
         of(FileEntry("a", 5, HASH), "hollow"),
-        Manifest.of("folder", plain.files, (), [LinkEntry("link", "a")]),
+        Manifest.of("folder", [*plain.files, LinkEntry("link", "a")]),
     ):
         assert not plain.has_content_of(other)
 

@@ -30,7 +30,9 @@ def pages_with(*entries: Entry, files: Iterable[Entry] = FILES) -> list[list[Ent
 
 
 def test_pages_are_cut_as_the_protocol_specifies() -> None:
-    manifest = Manifest.of("folder", reversed(FILES), ["d05/empty"], [LinkEntry("d20/link", "f00")])
+    manifest = Manifest.of(
+        "folder", [*reversed(FILES), FolderEntry("d05/empty"), LinkEntry("d20/link", "f00")]
+    )
     forged = forge(pages_with(FolderEntry("d05/empty"), LinkEntry("d20/link", "f00")))
     assert manifest.id == decode_manifest(*forged).id == forged.id
     assert len(manifest.pages) > 3
@@ -154,7 +156,11 @@ def test_a_comparison_can_be_limited_to_a_path(within: str) -> None:
 
 def test_offsets_continue_across_pages_without_files() -> None:
     manifest = Manifest.of(
-        "folder", FILES, [f"{top}/{number}" for top in ("a", "d05", "z") for number in range(2000)]
+        "folder",
+        [
+            *FILES,
+            *map(FolderEntry, [f"{top}/{number}" for top in ("a", "d05", "z") for number in range(2000)]),
+        ],
     )
     starts = list(accumulate((entry.size_bytes for entry in FILES), initial=0))
     assert [manifest.start_of(number) for number in range(len(starts))] == starts

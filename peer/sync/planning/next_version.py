@@ -234,7 +234,7 @@ def _is_folder(entry: TreeEntry | None) -> bool:
 
 def manifest_from_tree(kind: Kind, tree: Tree, busy: Iterable[BusyPath] = ()) -> Manifest:
     """Build the manifest of a tree. Raises ManifestError if it exceeds a limit, or does not fit `kind`."""
-    return Manifest.of(kind, _manifest_entries(tree), busy=busy)
+    return Manifest.of_sorted(kind, _manifest_entries(tree), busy)
 
 
 def next_manifest(parent: Manifest, before: Tree, after: Tree, busy: Iterable[BusyPath]) -> Manifest:
@@ -250,10 +250,10 @@ def next_manifest(parent: Manifest, before: Tree, after: Tree, busy: Iterable[Bu
 
 
 def _manifest_entries(tree: Tree) -> Iterator[Entry]:
-    """Yield the files, links and empty directories of a tree."""
+    """Yield the files, links and empty directories of a tree, sorted by path."""
     parents = set(map(parent_of, tree))
-    for path, item in tree.items():
-        relative = path_in_share(path)
+    for path in sorted(tree):
+        item, relative = tree[path], path_in_share(path)
         if item.is_file:
             yield FileEntry(
                 relative,

@@ -151,6 +151,7 @@ class SharePublisher:
             if request.replace or manifest.id == head.manifest_id:
                 parent_id = head.version_id
         await self._reject_conflict_copies(copy, tree)
+        del tree  # A large share needs this memory to save its rows.
 
         pending = PendingPublish(
             parent_id=parent_id,

@@ -55,10 +55,10 @@ def test_each_implied_directory_is_counted_once() -> None:
 
 def test_link_targets_count_toward_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("peer.manifest.EXPANDED_BYTES_MAX", 3 * MIB)
-    Manifest.of("folder", [], links=[LinkEntry(str(number), "short") for number in range(1000)])
+    Manifest.of("folder", [LinkEntry(str(number), "short") for number in range(1000)])
     target = "/".join([WIDE_NAME] * 4)
     with pytest.raises(ManifestError):
-        Manifest.of("folder", [], links=[LinkEntry(str(number), target) for number in range(1000)])
+        Manifest.of("folder", [LinkEntry(str(number), target) for number in range(1000)])
 
 
 def test_a_node_modules_tree_is_accepted() -> None:
@@ -97,7 +97,9 @@ async def test_the_share_name_counts_because_it_is_part_of_every_planned_path(
     ben = await devices.add("ben")
     directories = [f"{'x' * 250}/{number:04}" + "/a" * 59 for number in range(150)]
     async with fake_seeder(devices, "mal") as mal:
-        await mal.publish(WIDE_NAME, Manifest.of("folder", [FileEntry("f", 1, bytes(32))], directories))
+        await mal.publish(
+            WIDE_NAME, Manifest.of("folder", [FileEntry("f", 1, bytes(32)), *map(FolderEntry, directories)])
+        )
         await fails("bad-manifest", ben.get(f"boats/{WIDE_NAME}", tmp_path / "got", include=["nothing"]))
 
 
@@ -118,7 +120,9 @@ async def test_rejected_manifests_are_freed_without_waiting_for_the_garbage_coll
     ben = await devices.add("ben")
     directories = [f"{'/'.join([WIDE_NAME] * 4)}/{number:04}" for number in range(1000)]  # 5 MB when decoded
     async with fake_seeder(devices, "mal") as mal:
-        await mal.publish("bait", Manifest.of("folder", [FileEntry("f", 1, bytes(32))], directories))
+        await mal.publish(
+            "bait", Manifest.of("folder", [FileEntry("f", 1, bytes(32)), *map(FolderEntry, directories)])
+        )
         monkeypatch.setattr("peer.manifest.EXPANDED_BYTES_MAX", MIB)
         gc.disable()
         tracemalloc.start()

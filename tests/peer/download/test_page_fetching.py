@@ -16,7 +16,7 @@ import pytest
 
 from peer.chunks import ChunkList, blake3_digest
 from peer.compression import compress, decompress
-from peer.manifest import FORMAT, FileEntry, Manifest
+from peer.manifest import FORMAT, FileEntry, FolderEntry, Manifest
 from peer.swarm.messages import PAGES_MAX
 from testkit.files import disk_space, write
 from testkit.peers.devices import Device, Devices, fails
@@ -75,7 +75,7 @@ async def test_the_pages_of_another_group_are_not_reused(
     for path in PATHS[:1100]:
         (tmp_path / "own/data" / path).mkdir(parents=True)
     await ana.share(tmp_path / "own/data", "board")
-    bait = Manifest.of("folder", manifest_of(PATHS[-1:]).files, PATHS[:1100])
+    bait = Manifest.of("folder", [*manifest_of(PATHS[-1:]).files, *map(FolderEntry, PATHS[:1100])])
     await mal.publish("data", bait)
     await get_one_file(ana, tmp_path / "got")
     assert mal.sent_pages == len(bait.pages) - 1 > 0
@@ -121,7 +121,7 @@ async def test_a_replica_shares_pages_between_versions_and_exports_each(
 async def test_a_repeated_page_is_rejected_before_it_is_fetched(
     devices: Devices, mal: FakeSeeder, tmp_path: Path
 ) -> None:
-    ana, manifest = await devices.add("ana"), Manifest.of("folder", [], PATHS[:1100])
+    ana, manifest = await devices.add("ana"), Manifest.of("folder", map(FolderEntry, PATHS[:1100]))
     page = manifest.pages[0]
     root = msgspec.msgpack.encode([FORMAT, "folder", [page.hash] * 160, [[], [], []], []])
     forged = Forged(blake3_digest(root).hex(), compress(root), [page.compressed] * 160)

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from peer.manifest import Manifest
+from peer.manifest import FolderEntry, Manifest
 from testkit.files import arrives, write
 from testkit.peers.devices import Device, Devices
 from testkit.peers.fake_seeder import fake_seeder
@@ -27,7 +27,7 @@ async def forge_head(devices: Devices, notes: Path, **fields: Any) -> Device:
     assert encoded is not None
     await ana.stop()
     async with fake_seeder(devices, "mal") as mal:
-        await mal.publish("notes", Manifest.of("folder", [], ["other"]))
+        await mal.publish("notes", Manifest.of("folder", [FolderEntry("other")]))
         await mal.publish("notes", decode_manifest(first.manifest_id, encoded), is_automatic=True, **fields)
         await mal.leave()  # `restore NAME@N` does not skip a version whose seeder is still listed.
     await ana.start()

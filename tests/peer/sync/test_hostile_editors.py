@@ -64,7 +64,7 @@ async def test_an_included_link_neither_replaces_nor_serves_a_file_that_is_not_i
         write(bens, guessed="private", script="own")
         files += [FileEntry("guessed", 7, blake3_digest(b"private")), FileEntry("script", 0, EMPTY)]
         links = [LinkEntry("x.md", "guessed"), LinkEntry("y.md", "script")]
-        await mal.publish("project", Manifest.of("folder", files, [], links))
+        await mal.publish("project", Manifest.of("folder", [*files, *links]))
         await ben.until_sync(lambda report: report.reason_code == "unsafe-link" or report.ignored)
     assert read(bens) == {"a.md": b"", "guessed": b"private", "script": b"own"}
 

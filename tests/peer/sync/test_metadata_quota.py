@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 from peer.chunks import FILE_BYTES_MAX, ChunkList, blake3_digest
-from peer.manifest import MIB, FileEntry, LinkEntry, Manifest, Root
+from peer.manifest import MIB, FileEntry, FolderEntry, LinkEntry, Manifest, Root
 from peer.sharing.held import load_offered
 from peer.storage.staging import Staging
 from peer.storage.store import Store
@@ -38,7 +38,7 @@ async def mal(devices: Devices) -> AsyncIterator[FakeSeeder]:
 def incompressible_manifest(directories: int) -> Manifest:
     """Return the manifest of a share with one byte of content. It takes about 750 bytes per directory on disk."""
     paths = ("/".join(secrets.token_urlsafe(186) for _ in range(4)) for _ in range(directories))
-    return Manifest.of("folder", [FileEntry("f", 1, blake3_digest(b"x"))], paths)
+    return Manifest.of("folder", [FileEntry("f", 1, blake3_digest(b"x")), *map(FolderEntry, paths)])
 
 
 @pytest.mark.parametrize("role", ["sync", "replica"])
@@ -94,7 +94,7 @@ async def test_the_directories_of_a_replica_do_not_use_up_the_free_space_reserve
 ) -> None:
     ben, crew = await devices.add("ben"), tmp_path / "crew"
     await devices.promote("ben")
-    await mal.publish("tree", Manifest.of("folder", [], map(str, range(100))))
+    await mal.publish("tree", Manifest.of("folder", map(FolderEntry, map(str, range(100)))))
     with disk_space(total_bytes=20 * MIB, free_bytes=MIB + 200_000, below=crew):
         await ben.replicas.add("boats", crew)
         await eventually(ben.replicas.local, lambda found: found[0].skipped or (crew / "tree").exists())
@@ -109,7 +109,10 @@ async def test_reverting_to_a_version_with_many_directories_does_not_overfill_a_
     ben, crew, names = await devices.add("ben"), tmp_path / "crew", ("first", "second")
     await devices.promote("ben")
     await ben.replicas.add("boats", crew, quota_bytes=MIB if limit == "over-quota" else 0)
-    large, small = Manifest.of("folder", [], map(str, range(150))), Manifest.of("folder", [], ["small"])
+    large, small = (
+        Manifest.of("folder", map(FolderEntry, map(str, range(150)))),
+        Manifest.of("folder", [FolderEntry("small")]),
+    )
     for name in names:
         await mal.publish(name, large)
         await until((crew / name / "99").exists)
@@ -263,7 +266,7 @@ async def test_received_manifests_are_decoded_one_at_a_time(
 def deep_links(target: str) -> Manifest:
     """Return a manifest with 10 links at depth 20. In the trash, each needs 22 directories, or 88 KiB."""
     links = [LinkEntry(f"{'d/' * 20}{number}", target) for number in range(10)] if target else []
-    return Manifest.of("folder", [], ["empty"], links)
+    return Manifest.of("folder", [FolderEntry("empty"), *links])
 
 
 @pytest.mark.parametrize("targets", [("a", "b", "c"), ("a", "b", "")], ids=["replaced", "deleted"])
@@ -471,7 +474,9 @@ async def test_paths_that_the_disk_rejects_count_towards_the_limit_on_skipped_pa
     ben = await devices.add("ben")
     await ben.sync.add("boats", tmp_path / "crew", mode="receive-only")
     for number in range(5):
-        await mal.publish(f"bait{number}", Manifest.of("folder", [], [f"{name}?" for name in range(1000)]))
+        await mal.publish(
+            f"bait{number}", Manifest.of("folder", map(FolderEntry, [f"{name}?" for name in range(1000)]))
+        )
         await ben.until_sync(lambda report, count=number + 1: len(report.skipped) == count)  # type: ignore[misc]
     # Each skipped path takes more than 200 bytes.
     assert 0 < sum(len(copy.issues) for copy in ben.internals.engine.database.copies()) < MIB // 2 // 200
@@ -567,7 +572,7 @@ async def test_one_authors_updates_leave_file_threads_for_the_users_commands(
 
     monkeypatch.setattr(Updater, "apply_plan", apply_slowly)
     for number in range(8):
-        await mal.publish(f"bait{number}", Manifest.of("folder", [], [f"empty{number}"]))
+        await mal.publish(f"bait{number}", Manifest.of("folder", [FolderEntry(f"empty{number}")]))
     try:
         await ben.sync.add("boats", tmp_path / "crew", mode="receive-only")
         await until(lambda: sum(download.manifest is not None for download in downloads) == 8 and applying)
@@ -608,7 +613,7 @@ async def test_an_authors_downloads_do_not_delay_scanning_the_authors_other_shar
 ) -> None:
     ben, may_finish = await devices.add("ben"), threading.Event()
     await devices.promote("ben")
-    await mal.publish("notes", Manifest.of("folder", [], ["empty"]))
+    await mal.publish("notes", Manifest.of("folder", [FolderEntry("empty")]))
     await ben.sync.add("boats", tmp_path / "crew", mode="two-way")
     await ben.until_sync(lambda report: report.sync_state == "up-to-date")
     downloads = ben.internals.engine.downloads.active

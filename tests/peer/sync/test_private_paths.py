@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from peer.chunks import blake3_digest
-from peer.manifest import FileEntry, LinkEntry, Manifest
+from peer.manifest import FileEntry, FolderEntry, LinkEntry, Manifest
 from peer.patterns import SECRETS, Patterns
 from peer.sync.receive.fetch import FileFetcher
 from peer.sync.receive.merge import Merger
@@ -42,7 +42,7 @@ async def receive(
 ) -> None:
     """Have another member publish these empty files and links, and wait until an update has applied them."""
     paths = sorted(["readme", "zz-last", *files])
-    manifest = Manifest.of("folder", [FileEntry(path, 0, blake3_digest(b"")) for path in paths], [], links)
+    manifest = Manifest.of("folder", [*[FileEntry(path, 0, blake3_digest(b"")) for path in paths], *links])
     async with fake_seeder(devices, "mal") as mal:
         await mal.publish("project", manifest)
         await until((project / "zz-last").exists, what="the version is applied")
@@ -184,7 +184,9 @@ async def test_a_download_does_not_install_a_skipped_link(devices: Devices, tmp_
 async def test_the_web_ui_does_not_offer_a_link_to_an_excluded_path(devices: Devices, tmp_path: Path) -> None:
     vic = await devices.add("vic")
     async with fake_seeder(devices, "mal") as mal:
-        await mal.publish("project", Manifest.of("folder", [], ["docs"], [LinkEntry("door", "private")]))
+        await mal.publish(
+            "project", Manifest.of("folder", [FolderEntry("docs"), LinkEntry("door", "private")])
+        )
         await vic.sync.add("boats", tmp_path / "vics", exclude=["private"])
         report = await vic.until_sync(lambda report: report.ignored)
     assert [(Path(issue.path).name, issue.code) for issue in report.ignored] == [("door", "unsafe-link")]

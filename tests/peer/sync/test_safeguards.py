@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from peer.chunks import blake3_digest
-from peer.manifest import BusyPath, FileEntry, LinkEntry, Manifest
+from peer.manifest import BusyPath, FileEntry, FolderEntry, LinkEntry, Manifest
 from peer.storage.plan import FOLDER_ROW
 from peer.sync.state.local_state import Change, LocalState, Observation
 from testkit.files import arrives, names, read, write
@@ -162,7 +162,7 @@ async def test_a_received_link_cannot_point_at_an_unsafe_or_excluded_path(
     }
     links = [LinkEntry(f"public/{name}", target) for name, target in (rejected | accepted).items()]
     async with fake_seeder(devices, "mal") as mal:
-        await mal.publish("site", Manifest.of("folder", [], ["docs"], links))
+        await mal.publish("site", Manifest.of("folder", [FolderEntry("docs"), *links]))
         await ben.sync.add(
             "boats/site", site, mode="mirror", exclude=["/private/"], allow_unsafe=["allowed", ".idea"]
         )

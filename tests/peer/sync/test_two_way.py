@@ -475,7 +475,7 @@ async def test_a_member_cannot_block_a_folder_with_the_files_of_an_operator(
     await ana.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
     empty = [FileEntry(name, 0, blake3_digest(b"")) for name in ("operator.key", "operator.pem")]
     async with fake_seeder(devices, "mal") as mal:
-        await mal.publish("notes", Manifest.of("folder", empty, []))
+        await mal.publish("notes", Manifest.of("folder", empty))
         await until((notes / "operator.pem").exists, what="the certificate arrives")
         assert names(notes) == {"operator.pem"}
 
