@@ -276,7 +276,8 @@ class Scanner:
             due = [
                 live
                 for live in self._copies
-                if not live.lock.locked()  # A scan or an update is running, and this would only slow it down.
+                # A first scan is running, or follows the running step. A second one would only slow it down.
+                if not (live.lock.locked() and live.local.disk.presence is Presence.UNKNOWN)
                 if not (live.local.is_quiet and self._is_watched(live))
                 or started_at - live.local.scanned_at > PAUSE_SECONDS_MAX
             ]

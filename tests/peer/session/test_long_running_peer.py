@@ -16,7 +16,7 @@ import pytest
 from peer.home.home import Home
 from peer.home.saved_login import load_login
 from peer.sync.scan.comparison import Comparison
-from peer.sync.state.local_state import Observation
+from peer.sync.state.local_state import LocalState, Observation
 from testkit.peers.devices import Devices, fails, fast
 from testkit.waiting import until
 from trimaran.errors import TrimaranError
@@ -210,15 +210,18 @@ async def test_seeders_close_unneeded_connections_to_each_other(
     await cara.get("boats/0.bin", tmp_path / "caras")
 
 
-async def test_periodic_scans_leave_out_a_working_copy_that_is_in_use(
+async def test_periodic_scans_leave_out_a_working_copy_only_during_its_first_scan(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ada = await devices.add("ada", timings=fast(rescan_seconds=0.02))
     (tmp_path / "hull.bin").write_bytes(b"hull")
     await ada.share(tmp_path / "hull.bin", "boats")
-    (live,) = ada.engine.sync.copies
+    (live,) = ada.internals.engine.sync.copies
+    await ada.internals.engine.sync.scanner.scan(live)
     async with live.lock:
-        monkeypatch.setattr(ada.engine.sync.scanner, "scan_all", scan_all := AsyncMock())
+        scanned, live.local = live.local, LocalState()
+        monkeypatch.setattr(ada.internals.engine.sync.scanner, "scan_all", scan_all := AsyncMock())
         await until(lambda: scan_all.called)
-        assert scan_all.call_args.args == ([],)
-    await until(lambda: scan_all.call_args.args == ([live],))
+        assert scan_all.call_args_list[0].args == ([],)
+        live.local = scanned
+        await until(lambda: scan_all.call_args.args == ([live],))
