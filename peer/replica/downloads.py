@@ -346,9 +346,9 @@ class ReplicaDownloads:
                         break
                 await self._choose_files(job, job.download, sizes, started_at)
                 await self._reserve(job, sum(map(disk_bytes, job.fetching.values())) + growth_bytes)
-                numbers = [missing[file_hash] for file_hash in job.fetching]
+                files = {missing[file_hash]: file_hash for file_hash in job.fetching}
                 job.download.retained = sizes
-                fetch = asyncio.create_task(job.download.fetch_files(numbers, store))
+                fetch = asyncio.create_task(job.download.fetch_files(files, store))
                 if complete := await self._run_until_preempted(job, fetch, started_at):
                     await store(complete)
         job.reserved_bytes = 0

@@ -19,7 +19,7 @@ FIRST_ROUND_BYTES: Final = 1 << 20
 FIRST_ROUND_FILES: Final = 100
 # A download's memory grows with the files of a round, and each round ends with a pass over all files.
 BATCH_FILES_MIN: Final = 20_000
-BATCHES_MAX: Final = 10
+BATCHES_MAX: Final = 20
 # Rarest first needs a choice, or the downloaders would have no pieces to exchange.
 PRIORITY_PIECES_MIN: Final = 32
 PRIORITIES_MAX: Final = 64  # Each request searches the priorities in order.

@@ -369,7 +369,7 @@ async def _collect(engine: Engine, version: t.FileView, only: Container[bytes] |
     origin = Origin(key, version.file_id, version.name, folder, version.version)
     staging_path = folder / temporary_name()
 
-    def missing_files(manifest: Manifest) -> list[int]:
+    def missing_files(manifest: Manifest) -> dict[int, bytes]:
         wanted = {
             entry.file_hash: number
             for number, entry in enumerate(manifest.files)
@@ -379,7 +379,7 @@ async def _collect(engine: Engine, version: t.FileView, only: Container[bytes] |
         for file_hash, places in engine.store.locations(key, entries).items():
             if any(place.status is FileStatus.UNCHANGED for place in places):
                 del wanted[file_hash]
-        return list(wanted.values())
+        return {number: file_hash for file_hash, number in wanted.items()}
 
     await asyncio.to_thread(folder.mkdir, exist_ok=True)
     try:
@@ -390,8 +390,8 @@ async def _collect(engine: Engine, version: t.FileView, only: Container[bytes] |
             async def keep(file_hashes: set[bytes]) -> None:
                 await finish_in_thread(_keep_staged, engine.trash, origin, download, file_hashes)
 
-            if numbers := await asyncio.to_thread(missing_files, manifest):
-                await keep(await download.fetch_files(numbers, keep))
+            if missing := await asyncio.to_thread(missing_files, manifest):
+                await keep(await download.fetch_files(missing, keep))
     finally:
         engine.store.stagings.pop(str(staging_path), None)
         await asyncio.to_thread(remove_tree, staging_path)

@@ -40,7 +40,7 @@ class Work:
 
     plan: Plan  # The steps that have not been applied yet.
     rows: dict[str, Row]  # The index rows from which the plan was made.
-    needed: set[int]  # The indexes in the manifest of the files to stage.
+    needed: dict[int, bytes]  # The hashes of the files to stage, by their index in the manifest.
     trusted: set[bytes]  # Content that is in place already, and may be served.
     takes_all: bool  # Whether the selection leaves nothing out.
     wanted: dict[str, TargetEntry]  # The selected entries of the planned subtrees by path, until placed.

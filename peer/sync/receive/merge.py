@@ -122,12 +122,14 @@ class Merger:
         trusted = self._trusted_content(job, plan, rows)
         if (checked_by := self._checking_folder(job, plan, rows)) is None:
             pair_moves(plan, rows)  # A check reads the new files from the staging folder.
-        needed = {item.number for item in plan.new_files.values()}
+        needed = {item.number: item.content for item in plan.new_files.values()}
         # Any member can guess a hash, so a file that merely has the right one is served only after a
         # download.
         adopts_as_is = job.policy is Policy.ADD or (job.folder is not None and bool(job.folder.name))
         if not adopts_as_is:
-            needed |= {item.number for item in unchanged_files(plan) if item.content not in trusted}
+            needed |= {
+                item.number: item.content for item in unchanged_files(plan) if item.content not in trusted
+            }
         return Work(plan, rows, needed, trusted, takes_all, wanted, checked_by, plan.issues)
 
     def vacated_paths(self, job: UpdateJob, manifest: Manifest) -> list[str]:

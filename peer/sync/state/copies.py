@@ -76,7 +76,7 @@ class LiveCopy:
     is_deletion_settled: bool = False  # `TopLevel` sets this once it has reviewed the deletion of the path.
     searches: dict[Position, asyncio.Task[None]] = field(default_factory=dict)  # For missing manifests.
     unavailable: dict[Position, Status] = field(default_factory=dict)  # Why some of them have not arrived.
-    # The hashes of the files that the last download asked for, if no peer was sending any of them when it ended.
+    # The hashes of the files that the last download still lacked, if no peer was sending any of them when it ended.
     unavailable_content: Collection[bytes] = ()
 
     step: Step | None = None  # The step that `task` runs.

@@ -97,11 +97,13 @@ async def test_a_file_that_two_downloads_fetch_is_stored_once(
     both_started = asyncio.Barrier(2)
     fetch_files = Download.fetch_files
 
-    async def fetch_the_old_version_last(download: Download, numbers: list[int], place: Place) -> set[bytes]:
+    async def fetch_the_old_version_last(
+        download: Download, files: dict[int, bytes], place: Place
+    ) -> set[bytes]:
         await both_started.wait()
         if download.version.version == 1:
             await until((crew.replica("cho") / "model/empty").exists)
-        return await fetch_files(download, numbers, place)
+        return await fetch_files(download, files, place)
 
     monkeypatch.setattr(Download, "fetch_files", fetch_the_old_version_last)
     folder = await crew.add_replica("cho")
