@@ -1,7 +1,4 @@
-"""The id and display name of this device. The trackers use the id to tell whether copies are redundant.
-
-Here a device is a physical machine. It can have several homes.
-"""
+"""The id and display name of this machine. Its homes share the id, so their copies do not count as redundant."""
 
 from __future__ import annotations
 

@@ -42,7 +42,7 @@ async def trickle(crew: Crew, name: str, content: bytes = BIG, user: str = "eve"
     )
 
 
-async def kept_as(crew: Crew, folder: Path) -> None:
+async def until_replica_matches(crew: Crew, folder: Path) -> None:
     kept = crew.replica("ben") / folder.name
     await until(lambda: kept.exists() and read(kept) == read(folder))
 
@@ -68,7 +68,7 @@ async def test_a_slow_version_blocks_no_newer_one_and_arrives_later(crew: Crew) 
     await crew["ana"].call(lambda client: client.groups.config("boats", {"editors": "all"}))
     await trickle(crew, "plan")
     await crew.share(plan := write(crew.directory / "plan", data=b"two"), force=True, wait=False)
-    await kept_as(crew, plan)
+    await until_replica_matches(crew, plan)
     await crew["eve"].limit(upload=0)
     await crew.until_replicated("plan", 1, 1)
 
@@ -91,7 +91,7 @@ async def test_a_slow_file_that_is_renamed_leaves_its_name_to_another(crew: Crew
     await crew["eve"].mv("boats/report", "junk")
     await crew.share(report := write(crew.directory / "report", data=b"two"), timeout_seconds=60)
     await crew.reconcile("ben")
-    await kept_as(crew, report)
+    await until_replica_matches(crew, report)
 
 
 async def test_a_share_of_the_replica_s_own_device_is_replicated_after_an_immediate_rename(
