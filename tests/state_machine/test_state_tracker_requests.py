@@ -9,7 +9,7 @@ from state_machine import commands as c
 from state_machine import queries
 from state_machine.errors import Error
 from state_machine.schema.invites import DeviceGrant, InvitedNode, Issuer, TrackerGrant
-from state_machine.state.rows import NO_PASSWORD
+from state_machine.state.rows import NO_PASSWORD, TrackerDevice
 from testkit.invites import new_device
 
 REQUEST, RECOVERY = "a" * 64, "b" * 64
@@ -110,3 +110,15 @@ def test_a_lost_only_device_loses_the_account_password_and_its_replica(world: Wo
     assert queries.password_hash(world.state, "mem") == NO_PASSWORD
     assert world.state.replicas.get("g", world.peer["mem"]) is None
     assert list(world.state.invites_in_scope(DeviceGrant, "mem")) == [RECOVERY]
+
+
+def test_a_removed_device_is_described_whatever_the_order_of_its_nodes() -> None:
+    # There are more nodes than shards, so the order within a shard matters. A snapshot does not preserve it.
+    rows = [(f"n{number}", TrackerDevice("gone", "mem", f"name{number}", number)) for number in range(64)]
+    views = []
+    for in_order in (rows, rows[::-1]):
+        state = World().state
+        for node_id, row in in_order:
+            state.tracker_devices.put(node_id, row)
+        views.append(queries.removed_tracker_devices(state, "mem"))
+    assert views[0] == views[1] != []
