@@ -73,7 +73,7 @@ class Pair:
             for person in (self.sharer, self.receiver)
         ]
         for peer in self.peers:
-            first_json_output(peer, WAIT_SECONDS_MAX)  # A daemon first scans all of its files.
+            first_json_output(peer)
 
     def kill_peers(self) -> None:
         for peer in self.peers:

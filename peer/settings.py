@@ -35,6 +35,7 @@ class Timings(FrozenStruct):
 
     debounce_seconds: float = 0.2  # File system events within this time cause one scan.
     settle_seconds: float = 2.0  # A synced file is published when it has not changed for this long.
+    first_scan_wait_seconds: float = 10.0  # After this, a starting daemon scans on in the background.
     rescan_seconds: float = 60.0  # Between the periodic checks that find what no event has reported.
     rescan_pause_factor: float = 150.0  # Those scans also pause this many times as long as they ran.
     absorb_seconds: float = 3600.0  # Small and deleted files stay whole in the trash at least this long.

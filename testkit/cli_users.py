@@ -99,13 +99,13 @@ class Person:
         return result.returncode, orjson.loads(result.stderr.splitlines()[-1])["error"]["message"]
 
 
-def first_json_output(command: Process, seconds: float = 60) -> Any:
+def first_json_output(command: Process) -> Any:
     """Wait for the first JSON document from a command started with `Person.start`, and return the document."""
 
     def documents() -> list[str]:
         return [line for line in command.output().split("\n")[:-1] if line.startswith("{")]
 
-    wait_until(lambda: bool(documents()), seconds, "the command's first JSON output", [command])
+    wait_until(lambda: bool(documents()), 60, "the command's first JSON output", [command])
     document = orjson.loads(documents()[0])
     assert "error" not in document, document
     return document

@@ -36,6 +36,7 @@ EXCLUDED_SUFFIX: Final = ".skip"
 EXCLUDED_PATH: Final = "d/mine"
 # Idle virtual time costs CPU time too, so the waits are shorter than in production.
 TIMINGS: Final = Timings(
+    first_scan_wait_seconds=0,  # As with a large folder, the first scan races with the rest of the start.
     settle_seconds=0.5,
     absorb_seconds=5.0,
     rescan_seconds=20.0,

@@ -229,7 +229,7 @@ class Engine:
         await self.sync.copies.load()
         await self.replicas.load()
         await self.offers.load()
-        await self.sync.watch()
+        await self.sync.watch(self.timings.first_scan_wait_seconds)
         self.run_in_background(self.cleaner.run())
         self.run_in_background(self.cleaner.keep_absorbing())
         self.run_in_background(self.readings.run_cleanup())

@@ -41,7 +41,7 @@ from peer.sync.receive.moved_files import MovedFiles
 from peer.sync.receive.place import Placer
 from peer.sync.receive.update import Receiver
 from peer.sync.reconciler import Reconciler, StepFunctions
-from peer.sync.scan.scanner import WATCHER_WAIT_SECONDS, Scanner
+from peer.sync.scan.scanner import Scanner
 from peer.sync.scan.watcher import Watcher
 from peer.sync.state.copies import WorkingCopies
 from peer.sync.status.folders import FolderReports
@@ -150,13 +150,12 @@ class SyncEngine:
         self.reconciler.on_planned = self.rollout.mark_dirty
         agent.announcer.on_forgotten = reporter.repeat
 
-    async def watch(self) -> None:
-        """Load the synced folders, scan everything once, and keep watching for local changes."""
+    async def watch(self, wait_seconds: float) -> None:
+        """Load the synced folders, start watching them, and wait up to `wait_seconds` for the first scan."""
         await self.folders.load()
         self._tasks.start(self._watcher.run())
-        await wait_for_event(self.copies.watcher_ready, WATCHER_WAIT_SECONDS)
-        await self.scanner.scan_all(self.copies, skips_locked=True)
         self._tasks.start(self.scanner.run(self._top_level.scan_all))
+        await wait_for_event(self.scanner.first_scan_done, wait_seconds)
         self._tasks.start(self.folders.follow_links())
 
     def resume(self) -> None:

@@ -61,6 +61,7 @@ class Scanner:
     _tasks: TaskSet
     _timings: Timings
     _scheduled: dict[LiveCopy, _ScheduledScan] = field(default_factory=dict)  # Present while the task runs.
+    first_scan_done: asyncio.Event = field(default_factory=asyncio.Event)
 
     def schedule(
         self, live: LiveCopy, paths: Iterable[str], delay_seconds: float = 0.0, suspect: str = ""
@@ -264,11 +265,14 @@ class Scanner:
         return await self._scan_threads.run(lambda _: list(map(compare, comparisons)), author=None)
 
     async def run(self, after_round: AsyncCallback) -> None:
-        """Scan periodically for the changes that no event has reported, until cancelled.
+        """Scan everything once, and then periodically for the changes that no event has reported, until cancelled.
 
         A watched working copy is scanned only hourly while it is quiet. A burst of events can overflow the kernel's
         queue, so any activity is followed by a scan in the next round.
         """
+        await wait_for_event(self._copies.watcher_ready, WATCHER_WAIT_SECONDS)
+        await self.scan_all(self._copies, skips_locked=True)
+        self.first_scan_done.set()
         pause_seconds = pause_seconds_min = self._timings.rescan_seconds
         while True:
             await asyncio.sleep(pause_seconds)

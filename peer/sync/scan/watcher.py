@@ -153,6 +153,7 @@ class Watcher:
     async def _catch_up(self, folders: Iterable[FolderConfig], delay_seconds: float = 0.0) -> None:
         """Find the changes in these folders that no event has reported."""
         await asyncio.sleep(delay_seconds)
+        await self._scanner.first_scan_done.wait()  # Until then, every working copy looks unwatched.
         for folder in folders:
             await self._scan_top_level(folder)
             await self._scanner.catch_up(self._copies.in_folder(folder))

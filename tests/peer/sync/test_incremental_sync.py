@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
+import threading
 from collections import Counter
 from pathlib import Path
 from typing import Any
@@ -97,6 +98,35 @@ async def test_a_send_only_folder_is_walked_once_to_publish_it_and_once_under_th
     await ana.sync.add("boats/data", write(tmp_path / "data", {"photos/a": "a"}), mode="send-only")
     await until_idle(ana)
     assert walks["photos"] == 2
+
+
+@pytest.mark.skipif(
+    sys.platform != "linux", reason="optional: only inotify is trusted to report every change"
+)
+async def test_a_slow_first_scan_neither_blocks_the_start_nor_runs_twice(
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, walks: Counter[str]
+) -> None:
+    ana = await devices.add("ana", timings=fast(first_scan_wait_seconds=0.1, rescan_seconds=3600))
+    await ana.sync.add("boats/data", anas := write(tmp_path / "data", {"photos/a": "a"}))
+    await until_idle(ana)
+    await ana.stop()
+    scandir, disk_responds = os.scandir, threading.Event()
+
+    def slow(path: Any) -> Any:
+        if str(path).endswith("/photos"):
+            assert disk_responds.wait(60), "the start has waited for the scan"
+        return scandir(path)
+
+    monkeypatch.setattr(os, "scandir", slow)
+    monkeypatch.setattr(watcher, "STARTUP_SECONDS", 0)
+    walks.clear()
+    await ana.start()
+    await ana.until_sync(lambda report: report.reason_code == "scanning")
+    disk_responds.set()
+    await until_idle(ana)
+    write(anas, note="new")
+    await eventually(lambda: ana.file_paths("boats/data"), lambda paths: "note" in paths)
+    assert walks["photos"] == 1
 
 
 @pytest.mark.skipif(
