@@ -124,10 +124,10 @@ def peer_label(peer: DownloadSource | SwarmPeer) -> str:
 
 
 def abridged(lines: list[str], count_max: int, hint: str) -> list[str]:
-    """Return at most `count_max` lines, followed by the number of omitted lines and a hint on how to see them."""
+    """Return at most `count_max` lines, and a hint on how to see the others. The list may already be partial."""
     if len(lines) <= count_max:
         return lines
-    return [*lines[:count_max], f"and {len(lines) - count_max} more; {hint}"]
+    return [*lines[:count_max], f"and more; {hint}"]
 
 
 @contextmanager

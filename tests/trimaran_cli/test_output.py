@@ -10,7 +10,7 @@ import pytest
 from trimaran.errors import Exit, TrimaranError
 from trimaran.formatting import format_duration, format_rate, format_size, printable
 from trimaran.reports import DownloadSource, Progress, State
-from trimaran_cli.output import Output
+from trimaran_cli.output import Output, abridged
 from trimaran_cli.progress import WAIT_SECONDS_MIN, ProgressDisplay
 
 
@@ -39,6 +39,12 @@ def test_names_cannot_control_the_terminal(capsysbinary: pytest.CaptureFixture[b
     assert b"\x1b" not in printed
     assert b"[bold]x[/bold]" in printed
     assert len(printed.splitlines()) == 3
+
+
+def test_an_abridged_list_claims_no_total() -> None:
+    # The daemon reports only the first hundred of thousands of missing files.
+    assert abridged(["a", "b", "c"], 2, "see --json") == ["a", "b", "and more; see --json"]
+    assert abridged(["a", "b"], 2, "see --json") == ["a", "b"]
 
 
 def test_piped_rows_are_not_cut(capsys: pytest.CaptureFixture[str]) -> None:
