@@ -86,13 +86,10 @@ def _plan_eviction(
         has_too_many
         or state.version_counts.get(author_key(group, author), 0) >= limits.HISTORY_PER_GROUP_AND_MEMBER_MAX
     )
-    is_full = (
-        len(listed) >= limits.HISTORY_PER_FILE_MAX
-        or state.version_counts.get(group, 0) >= limits.HISTORY_PER_GROUP_MAX
-    )
-    if not (is_author_full or is_full):
-        return None
     is_file_full = len(listed) >= limits.HISTORY_PER_FILE_MAX and not is_author_full
+    is_group_full = state.version_counts.get(group, 0) >= limits.HISTORY_PER_GROUP_MAX
+    if not (is_author_full or is_file_full or is_group_full):
+        return None
     if not has_too_many and (
         evicted := _automatic_version_to_evict(prunable, author, of_any_author=is_file_full)
     ):
