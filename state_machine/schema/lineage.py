@@ -19,7 +19,7 @@ Stamp = NonNegativeInt64
 STAMPS_PER_ERA: Final = 1_000_000
 
 
-class Lineage(Struct, frozen=True):
+class Lineage(Struct, frozen=True, gc=False):
     """The versions of a file whose changes a version includes, identified by their stamps.
 
     Stamps count the versions of a file. Unlike a version id, a stamp is known before its version is published,

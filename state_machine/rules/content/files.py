@@ -10,7 +10,7 @@ import heapq
 from collections import Counter
 from typing import Any
 
-import msgspec
+from msgspec import json, structs
 
 from state_machine import limits
 from state_machine.commands import PublishVersion, RemoveFile, RemoveVersion
@@ -70,7 +70,8 @@ def file_view(state: State, group: str, name: str, row: File) -> FileView:
 
 def file_document(state: State, group: str, name: str, row: File) -> dict[str, Any]:
     """Return a view as plain JSON data, for an event or a result. Such data is the same after a snapshot."""
-    return msgspec.json.decode(msgspec.json.encode(file_view(state, group, name, row)), type=dict)
+    lineage = json.decode(json.encode(row.lineage))
+    return structs.asdict(file_view(state, group, name, row)) | {"lineage": lineage}
 
 
 def file_event_path(group: str, name: str) -> str:

@@ -91,11 +91,11 @@ def restore_file(state: State, command: RestoreFile, draft: Draft) -> Any:
     for version in earlier:
         state.put_version(group, name, version)
         files.unrevoke_manifest(state, group, version.manifest_id)
-    value = files.put_current_version(state, group, name, current)
-    value["restored_manifest_ids"] = sorted({version.manifest_id for version in earlier})
+    view = files.put_current_version(state, group, name, current)
+    value = view | {"restored_manifest_ids": sorted({version.manifest_id for version in earlier})}
     draft.emit("file.published", files.file_event_path(group, name), value)
     log_action(state, draft, group, command.at_ms, command.actor, "restore_file", name=name)
-    return {"file": files.file_document(state, group, name, current)}
+    return {"file": view}
 
 
 @rule

@@ -36,7 +36,7 @@ def publish_version(state: State, command: PublishVersion, draft: Draft) -> Any:
     head = before.lineage if before else None
     successor = next_lineage(era, head, [head] if head else [])
     claimed = command.lineage or successor
-    includes_more = next_lineage(era, head, [successor, claimed]) != successor
+    includes_more = claimed != successor and next_lineage(era, head, [successor, claimed]) != successor
     if before is not None and _is_duplicate(new, before) and not includes_more:
         return {"file": files.file_document(state, group, name, before)}
     if before is not None:
@@ -52,11 +52,8 @@ def publish_version(state: State, command: PublishVersion, draft: Draft) -> Any:
         # A restore of the cluster makes revoked keys valid again, and a false claim makes peers discard lost work.
         listed = (version.lineage for version in state.history(group, name))
         claimed = _intersection(claimed, next_lineage(era, head, listed))
-    lineage = next_lineage(era, head, [claimed])
-    new = _add_version(
-        state, draft, group, name, replace(new, lineage=lineage), actor, command.redundant_stamps
-    )
-    return {"file": files.file_document(state, group, name, new)}
+    new = replace(new, lineage=successor if claimed == successor else next_lineage(era, head, [claimed]))
+    return {"file": _add_version(state, draft, group, name, new, actor, command.redundant_stamps)}
 
 
 def _intersection(claimed: Lineage, known: Lineage) -> Lineage:
@@ -119,8 +116,8 @@ def _add_version(
     new: File,
     actor: Member,
     redundant_stamps: tuple[int, ...] = (),
-) -> File:
-    """Make `new` the current version, and return it with its number. Raises `RuleError` if the history is full."""
+) -> dict[str, Any]:
+    """Make `new` the current version, and return its view. Raises `RuleError` if the history is full."""
     before = state.files.get(group, name)
     era = state.groups[group].restored_floor
     new = replace(new, number=history.last_version_number(state, group, name) + 1, era=era)
@@ -134,12 +131,9 @@ def _add_version(
         new = replace(new, lineage=replace(new.lineage, ranges=(closed,)))
     if before is None:
         history.mark_name_used(state, group, name)
-        draft.emit(
-            "file.published",
-            files.file_event_path(group, name),
-            files.put_current_version(state, group, name, new),
-        )
-        return new
+        view = files.put_current_version(state, group, name, new)
+        draft.emit("file.published", files.file_event_path(group, name), view)
+        return view
     manages = _is_maintainer(before, new.shared_by, actor)
     # A change of kind displaces the whole working copy on every syncing device, which goes beyond editing.
     if new.kind != before.kind and not manages:
@@ -161,11 +155,13 @@ def _add_version(
         evicted_until_ms=max(before.evicted_until_ms, evicted_until_ms),
     )
     state.put_version(group, name, before)
-    value = files.put_current_version(state, group, name, new)
-    value["pruned_version_ids"] = [version.revision for version in pruned]
-    value["unlisted_manifest_ids"] = history.remove_from_history(state, group, name, pruned)
-    draft.emit("file.replaced", files.file_event_path(group, name), value)
-    return new
+    view = files.put_current_version(state, group, name, new)
+    removed = {
+        "pruned_version_ids": [version.revision for version in pruned],
+        "unlisted_manifest_ids": history.remove_from_history(state, group, name, pruned),
+    }
+    draft.emit("file.replaced", files.file_event_path(group, name), view | removed)
+    return view
 
 
 @rule
@@ -198,9 +194,9 @@ def revert_file(state: State, command: RevertFile, draft: Draft) -> Any:
         is_automatic=False,
         lineage=replace(lineage, revert_stamp=lineage.stamp),
     )
-    new = _add_version(state, draft, group, name, new, actor)
+    view = _add_version(state, draft, group, name, new, actor)
     log_action(state, draft, group, command.at_ms, command.actor, "revert", name=name, version=version.number)
-    return {"file": files.file_document(state, group, name, new)}
+    return {"file": view}
 
 
 @rule
