@@ -7,7 +7,6 @@ confirmed. `join_group` and `leave_group` change only what this peer tracks, not
 from __future__ import annotations
 
 import asyncio
-import random
 import time
 from collections.abc import Awaitable
 from typing import Final, TypeVar
@@ -109,9 +108,8 @@ class TrackerAgent:
         for work in (
             self._watch.run(),
             self._watch.run_key_refresh(),
-            self._keep_renewing(),
             self.reachability.run(self.timings),
-            self._detect_outages(),
+            self._run_checks(),
             *(setting.run_autosave() for setting in self._saved_settings),
         ):
             self._tasks.start(work)
@@ -154,13 +152,6 @@ class TrackerAgent:
         self._watch.leave_group(group, reason)
         self.cache.remove_group(group)
 
-    async def _keep_renewing(self) -> None:
-        while True:
-            pause_seconds = self.timings.tracker_check_seconds * random.uniform(0.7, 1.3)  # noqa: S311 - jitter
-            await asyncio.sleep(min(pause_seconds, self.credentials.seconds_to_next_expiry()))
-            self.credentials.renew_due(list(self._watch.groups))
-            self._events.permissions_changed()  # Other peers' tokens may have expired too.
-
     @property
     def has_current_views(self) -> bool:
         """Whether the watch has just heard from a tracker. A tracker without a quorum sends no heartbeats."""
@@ -188,10 +179,13 @@ class TrackerAgent:
             self.trackers_unreachable = self.is_outage_confirmed = False
             self._events.trackers_reachable()
 
-    async def _detect_outages(self) -> None:
-        started_at = time.monotonic()
+    async def _run_checks(self) -> None:
+        """Renew credentials and detect outages. They share a timer, because wakeups dominate an idle daemon's cost."""
+        started_at, pause_seconds = time.monotonic(), self.timings.tracker_check_seconds
         while True:
-            await asyncio.sleep(self.timings.tracker_check_seconds)
+            await asyncio.sleep(min(pause_seconds, self.credentials.seconds_to_next_expiry()))
+            self.credentials.renew_due(list(self._watch.groups))
+            self._events.permissions_changed()  # Other peers' tokens may have expired too.
             if time.monotonic() - self._last_contact <= SILENCE_SECONDS_MAX:
                 self.permissions.set_heard_at(self._watch.groups, self._last_contact_ms)
             elif not self.trackers_unreachable:
