@@ -32,7 +32,9 @@ from peer.sync.state.copies import WorkingCopies
 log = logging.getLogger("trimaran.peer.sync")
 logging.getLogger("watchfiles").setLevel(logging.WARNING)
 
-CHECK_SECONDS: Final = 2.0  # Between checks of whether a watched directory was replaced by another one.
+CHECK_SECONDS: Final = (
+    5.0  # Between checks for a directory that was replaced without an event, as by a mount.
+)
 STARTUP_SECONDS: Final = 0.5  # The time that the operating system is given to set up its watches.
 POLL_PAUSE_FACTOR: Final = 50  # Without events, scans pause this many times as long as they ran.
 
@@ -97,13 +99,15 @@ class Watcher:
                 recursive=is_recursive,
                 debounce=debounce_ms,
                 step=debounce_ms,  # The library polls at this interval, even while nothing changes.
+                rust_timeout=0,  # Otherwise the library wakes the event loop every five seconds.
                 ignore_permission_denied=True,
             ):
                 # A watch ends with its directory, and a new directory at that path may get the same inode.
                 if any((Change.deleted, path) in events for path in paths.values()):
                     self._roots = None
-                    self._copies.folders_changed.set()
                 changed = {path for _, path in events}
+                if self._roots is None or any(folder.path in changed for folder in paths):
+                    self._copies.folders_changed.set()
                 # A database is free again when its side files disappear.
                 changed |= {sqlite_files.database_of(path) for path in changed}
                 await self._dispatch(paths, changed)

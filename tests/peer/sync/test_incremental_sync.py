@@ -187,3 +187,24 @@ async def test_unchanged_files_count_when_a_deletion_is_weighed(devices: Devices
     await until(lambda: not (bens / "a").exists())
     (anas / "b").rename(tmp_path / "b")
     await ana.until_sync(lambda report: report.reason_code == "mass-deletion")
+
+
+async def test_a_folder_that_returns_is_watched_again_before_any_periodic_check(
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(watcher, "CHECK_SECONDS", 3600)
+    monkeypatch.setattr(watcher, "STARTUP_SECONDS", 0)
+    ana = await devices.add("ana", timings=fast(rescan_seconds=3600))
+    await ana.sync.add("boats/data", anas := write(tmp_path / "work/data", {"photos/a": "a"}))
+    await until_idle(ana)
+    await ana.stop()
+    (tmp_path / "elsewhere").mkdir()
+    moved = anas.rename(tmp_path / "elsewhere/data")
+    await ana.start()
+    await ana.until_sync(lambda report: report.sync_state is not SyncState.UP_TO_DATE)
+    moved.rename(anas)
+    await until_idle(ana)
+    write(anas, {"photos/b": "the scan that follows the return may find this file"})
+    await eventually(lambda: ana.file_paths("boats/data"), lambda paths: "photos/b" in paths)
+    write(anas, {"photos/c": "only a watch finds this file"})
+    await eventually(lambda: ana.file_paths("boats/data"), lambda paths: "photos/c" in paths)
