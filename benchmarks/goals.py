@@ -63,9 +63,10 @@ def one_file(trial: Trial) -> Iterator[Measurement]:
 
 
 def one_change(trial: Trial) -> Iterator[Measurement]:
-    cost = watched_change(trial, 100_000, SMALL_FILE_BYTES).counters
-    yield Measurement("CPU seconds of both peers", cost.cpu_seconds, 1)
-    yield Measurement("kB on the wire", cost.wire / 1000, 200)
+    cost = watched_change(trial, 100_000, SMALL_FILE_BYTES)
+    note = f"first sync: {cost.first_sync_seconds:.0f} s"
+    yield Measurement("CPU seconds of both peers", cost.counters.cpu_seconds, 1, note)
+    yield Measurement("kB on the wire", cost.counters.wire / 1000, 200)
 
 
 def million_files(trial: Trial) -> Iterator[Measurement]:
