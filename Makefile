@@ -85,7 +85,7 @@ bench: $(VENV)/.test-tools ## Run the benchmarks (about two hours; see docs/benc
 	$(BIN)/python -m benchmarks.reading
 	$(BIN)/python -m benchmarks.consensus $(if $(FULL),,--rounds 2 --trials 5)
 	$(BIN)/python -m benchmarks.commands
-	$(BIN)/python -m benchmarks.fleet
+	$(BIN)/python -m benchmarks.fleet $(if $(FULL),,--peers 100,1000)
 
 clean: ## Delete .venv and the caches.
 	rm -rf $(VENV) .pytest_cache .mypy_cache .ruff_cache build dist
