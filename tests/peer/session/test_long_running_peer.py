@@ -218,9 +218,11 @@ async def test_periodic_scans_leave_out_a_working_copy_only_during_its_first_sca
     await ada.share(tmp_path / "hull.bin", "boats")
     (live,) = ada.internals.engine.sync.copies
     await ada.internals.engine.sync.scanner.scan(live)
+    monkeypatch.setattr(ada.internals.engine.sync.scanner, "scan_all", scan_all := AsyncMock())
+    await until(lambda: scan_all.called)  # A real round that is still running would count as the first scan.
     async with live.lock:
         scanned, live.local = live.local, LocalState()
-        monkeypatch.setattr(ada.internals.engine.sync.scanner, "scan_all", scan_all := AsyncMock())
+        scan_all.reset_mock()
         await until(lambda: scan_all.called)
         assert scan_all.call_args_list[0].args == ([],)
         live.local = scanned
