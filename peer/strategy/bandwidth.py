@@ -136,10 +136,10 @@ class RateLimiter:
         return max(BURST_BYTES_MIN, self.bytes_per_second * BURST_SECONDS)
 
     def set_rate(self, bytes_per_second: float, now: float) -> None:
-        """Change the limit. A debt remains, and is paid at the new rate."""
+        """Change the limit. A debt is cancelled, because its transfers already wait for it at the old rate."""
         self._refill(now)
         self.bytes_per_second = bytes_per_second
-        self._tokens = min(self._tokens, self._burst())
+        self._tokens = max(self._tokens, 0.0)
 
     def take(self, count: int, now: float) -> float:
         """Take `count` bytes. Return how many seconds to wait before they may be moved."""

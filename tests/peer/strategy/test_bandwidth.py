@@ -23,9 +23,23 @@ def test_several_limits_apply_together_and_change_at_once() -> None:
     assert take_all([slow, fast], 64 * 1024, 0.0) == 0.0
     assert take_all([slow, fast], 100_000, 0.0) == 1.0
     slow.set_rate(1_000_000, 0.0)
-    assert slow.take(0, 0.0) == 0.1
+    assert slow.take(100_000, 0.0) == 0.1
     slow.set_rate(0, 0.0)
     assert slow.take(1 << 40, 0.0) == 0.0
+
+
+def test_a_lower_limit_does_not_apply_to_bytes_that_were_already_taken() -> None:
+    """Otherwise the next transfer would sleep for hours, even if the limit is lifted meanwhile."""
+    limiter = RateLimiter(100_000_000)
+    assert 0 < limiter.take(25_000_000, 0.0) < 1
+    limiter.set_rate(1000, 0.0)
+    assert limiter.take(1000, 0.0) == 1.0
+
+
+def test_a_lower_limit_also_lowers_the_burst() -> None:
+    limiter = RateLimiter(100_000_000)
+    limiter.set_rate(1000, 0.0)
+    assert limiter.take(64 * 1024 + 1000, 0.0) == 1.0
 
 
 def test_rate_meter_is_accurate_from_the_first_sample_and_adapts() -> None:
