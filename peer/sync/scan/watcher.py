@@ -32,9 +32,8 @@ from peer.sync.state.copies import WorkingCopies
 log = logging.getLogger("trimaran.peer.sync")
 logging.getLogger("watchfiles").setLevel(logging.WARNING)
 
-CHECK_SECONDS: Final = (
-    5.0  # Between checks for a directory that was replaced without an event, as by a mount.
-)
+# A mount replaces a directory without an event, so the watched directories are also checked at this interval.
+CHECK_SECONDS: Final = 5.0
 STARTUP_SECONDS: Final = 0.5  # The time that the operating system is given to set up its watches.
 POLL_PAUSE_FACTOR: Final = 50  # Without events, scans pause this many times as long as they ran.
 
