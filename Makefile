@@ -76,7 +76,7 @@ CAMPAIGNS := $(sort $(patsubst campaign.%,%,$(filter campaign.%,$(.VARIABLES))))
 campaign: setup ## Run a long test: make campaign NAME=fuzz ARGS="--seed 13". Without NAME, list the campaigns.
 	$(or $(campaign.$(NAME)),$(error Set NAME to one of: $(CAMPAIGNS))) $(ARGS)
 
-bench: $(VENV)/.test-tools ## Run the benchmarks (about two hours; see docs/benchmarks.md). FULL=1 runs more rounds.
+bench: $(VENV)/.test-tools ## Run the benchmarks (about two hours; see docs/benchmarks.md). FULL=1 adds scenarios and rounds.
 	$(BIN)/python -m benchmarks.goals $(if $(FULL),--rounds 5)
 	$(BIN)/python -m benchmarks.two_way
 	$(BIN)/python -m benchmarks.report
