@@ -38,6 +38,8 @@ def _record_use(call):
 
 
 socket.TCP_KEEPALIVE = socket.TCP_KEEPIDLE
+if hasattr(os, "process_cpu_count"):  # Its Linux version calls sched_getaffinity.
+    os.process_cpu_count = os.cpu_count
 for module, names in MISSING.items():
     for name in names.split():
         if hasattr(module, name):
