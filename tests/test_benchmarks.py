@@ -32,16 +32,12 @@ def output_of(folder: Path, command: str) -> str:
     return benchmark.output()
 
 
-def test_a_download_is_timed_beside_the_other_programs(tmp_path: Path) -> None:
-    output = output_of(tmp_path, "benchmarks.goals --only one-file --scale 0.01 --rounds 1 --keep=")
-    for figure in ("'verdict'", "`share`", "'rsync'", "'scp'", "'libtorrent'", "'Syncthing'"):
-        assert figure in output
-
-
 @pytest.mark.long
 def test_every_goal_gets_a_verdict(tmp_path: Path) -> None:
     output = output_of(tmp_path, "benchmarks.goals --scale 0.001 --rounds 1 --keep=")
     assert output.count("'verdict'") == 11
+    for figure in ("`share`", "'rsync'", "'scp'", "'libtorrent'", "'Syncthing'"):
+        assert figure in output
 
 
 def test_the_report_shows_the_latest_results(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

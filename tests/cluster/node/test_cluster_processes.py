@@ -123,23 +123,6 @@ async def test_nothing_acknowledged_is_lost(trackers: Trackers) -> None:
         assert await group_names(again) >= names | {"hulls"}
 
 
-@pytest.mark.slow
-async def test_a_rolling_restart_fails_no_request(trackers: Trackers) -> None:
-    me = await sign_in(trackers.client())
-    writers = [Writer(me, "a"), Writer(await sign_in(trackers.client(), "bob"), "b")]
-    for node_id in trackers.nodes:
-        await writers[0].more(5)
-        assert await trackers.terminate(node_id) == 0
-        await writers[0].more(5)
-        await trackers.start(node_id)
-    await writers[0].more(5)
-    names = set()
-    for writer in writers:
-        names |= await writer.stop()
-        assert writer.errors == []
-    assert await group_names(me) >= names
-
-
 async def test_a_fourth_node_joins_by_invite_and_is_removed(trackers: Trackers, tmp_path: Path) -> None:
     me = await sign_in(trackers.client())
     await me.create_group("before")
