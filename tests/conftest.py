@@ -51,16 +51,20 @@ QUICK_DIRECTORIES = {
     "trimaran_cli",
 }
 
+# These tests do not depend on the number of trackers, and each tracker costs CPU time.
+SINGLE_TRACKER_DIRECTORIES = {"peer/download", "peer/sharing", "peer/sync"}
+
 # Only `make test-deploy` runs these tests. It names the directory, which overrides this list.
 collect_ignore = ["deploy/hosts"]
 
 
 @pytest.fixture
-async def devices(tmp_path: Path) -> AsyncIterator[Devices]:
-    """Three in-memory trackers, to which a scenario test adds devices."""
+async def devices(tmp_path: Path, request: pytest.FixtureRequest) -> AsyncIterator[Devices]:
+    """In-memory trackers, to which a scenario test adds devices."""
     from testkit.peers.devices import running_devices  # Most tests do not need to import the daemon.
 
-    async with running_devices(tmp_path) as started:
+    nodes = 1 if _is_in(request.path, SINGLE_TRACKER_DIRECTORIES) else 3
+    async with running_devices(tmp_path, nodes) as started:
         yield started
 
 
@@ -91,15 +95,15 @@ def pytest_sessionstart(session: pytest.Session) -> None:
         multiprocessing.forkserver.ensure_running()
 
 
-def _is_in_quick_directory(path: Path) -> bool:
-    return any(path.parent == Path(__file__).parent / name for name in QUICK_DIRECTORIES)
+def _is_in(path: Path, directories: set[str]) -> bool:
+    return any(path.parent == Path(__file__).parent / name for name in directories)
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
     """Save the workers of `make test` from importing the files that have only slow tests."""
     if config.getoption("markexpr") != "not slow and not long" or not collection_path.match("test_*.py"):
         return None
-    if _is_in_quick_directory(collection_path) or b"mark.smoke" in collection_path.read_bytes():
+    if _is_in(collection_path, QUICK_DIRECTORIES) or b"mark.smoke" in collection_path.read_bytes():
         return None
     return True
 
@@ -109,7 +113,7 @@ def pytest_collection_modifyitems(
     config: pytest.Config, items: list[pytest.Item]
 ) -> Generator[None, None, None]:
     """Assign the tiers before `-m` selects by marker, and then order the files for the workers."""
-    quick_files = set(filter(_is_in_quick_directory, {item.path for item in items}))
+    quick_files = {path for path in {item.path for item in items} if _is_in(path, QUICK_DIRECTORIES)}
     for item in items:
         if item.path not in quick_files and not item.get_closest_marker("smoke"):
             item.add_marker(pytest.mark.slow)

@@ -26,9 +26,9 @@ from testkit.waiting import until
 from trimaran.reports import SyncState
 
 MIB = 1 << 20
-# At this rate, the video takes much longer than any wait in a test.
+# At this rate, the video takes longer than any wait in a test.
 SLOW_BYTES_PER_SECOND = 100_000
-VIDEO_BYTES = 24 * MIB
+VIDEO_BYTES = 8 * MIB
 
 
 @dataclass
