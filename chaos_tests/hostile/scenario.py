@@ -28,9 +28,7 @@ from chaos_tests.hostile.attacks import (
     Attack,
     AuditLogFlood,
     ExpandingManifests,
-    FileListFlood,
     IncompressibleManifests,
-    LargeRenames,
     LateRejection,
     Target,
 )
@@ -64,7 +62,7 @@ FULL: Final = Size(
 )
 SHORT: Final = Size(phase_seconds=0, flood_files=200, rename_devices=4, audit_entries=1)
 # The attacks that cost little CPU time. Each of the others also has a regression test of its own.
-SMOKE: Final = replace(SHORT, attacks=(LateRejection, LargeRenames, AuditLogFlood, FileListFlood))
+SMOKE: Final = replace(SHORT, attacks=(LateRejection, AuditLogFlood))
 
 
 class Scenario:

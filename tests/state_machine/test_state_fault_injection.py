@@ -29,6 +29,8 @@ from state_machine.state.undo_log import UndoLog
 from testkit.state_digest import state_digest
 
 Line = tuple[str, int]  # a file of the rules, and a line number
+Fault = tuple[type[Exception], bool]  # an exception, and whether a snapshot has frozen the state
+FAULTS: list[Fault] = [(RuntimeError, True), (RuntimeError, False), (MemoryError, True)]
 SEEDS_MAX = 150
 RULE_FILES = {str(path) for path in Path(rules.__file__).parent.rglob("*.py")}
 
@@ -139,7 +141,7 @@ def fail_at_every_point(
     return True
 
 
-def injections(injector: Injector) -> Iterator[tuple[set[type[c.Command]], set[Line]]]:
+def injections(injector: Injector, faults: list[Fault]) -> Iterator[tuple[set[type[c.Command]], set[Line]]]:
     """Inject faults into each generated command that reaches a new rule or line. Yield all that was reached so far."""
     reached_rules: set[type[c.Command]] = set()
     reached_lines: set[Line] = set()
@@ -157,7 +159,7 @@ def injections(injector: Injector) -> Iterator[tuple[set[type[c.Command]], set[L
                     if (
                         is_effective
                         and is_new
-                        and inject(injector, machine, command, generator.arguments.now_ms)
+                        and inject(injector, machine, command, generator.arguments.now_ms, faults)
                     ):
                         reached_rules.add(type(command))
                         reached_lines |= lines
@@ -165,19 +167,22 @@ def injections(injector: Injector) -> Iterator[tuple[set[type[c.Command]], set[L
                     machine.apply([data])
 
 
-def inject(injector: Injector, machine: StateMachine, command: c.Command, now_ms: int) -> bool:
+def inject(
+    injector: Injector, machine: StateMachine, command: c.Command, now_ms: int, faults: list[Fault]
+) -> bool:
     data = codec.encode(command, caller="test", request_id=request_id(now_ms), request_hash=request_hash(""))
     snapshot = machine.freeze()
     return all(
         fail_at_every_point(injector, snapshot, data, exception, freeze=freeze)
-        for exception, freeze in ((RuntimeError, True), (RuntimeError, False), (MemoryError, True))
+        for exception, freeze in faults
     )
 
 
 @pytest.mark.slow
-def test_every_rule_rolls_back_at_every_point(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("faults", [FAULTS[:1], pytest.param(FAULTS[1:], marks=pytest.mark.long)])
+def test_every_rule_rolls_back_at_every_point(monkeypatch: pytest.MonkeyPatch, faults: list[Fault]) -> None:
     missing = set(RULES)
-    with closing(injections(Injector(monkeypatch))) as progress:
+    with closing(injections(Injector(monkeypatch), faults)) as progress:
         for reached_rules, _ in progress:
             missing -= reached_rules
             if not missing:

@@ -24,6 +24,15 @@ OFFERS = {
     "zsh": """zmodload zsh/zpty; zpty z zsh -f; zpty -w z 'autoload compinit; compinit -u -D; source SCRIPT; echo RE""ADY'
         zpty -r z out '*READY*'; zpty -w z $'TYPED\\t\\C-aecho GO""T \\C-e EN""D'; zpty -r z out '*GOT*END*'; echo ${out##*GOT}""",
 }
+# What is typed, and a word of its completion. The last line completes the hostile name.
+LINES = (
+    ("trimaran unsh", "unshare"),
+    ("trimaran member acc", "accept"),
+    ("trimaran share --excl", "--exclude"),
+    ("trimaran share scr", "script"),
+    ("trimaran get x -g cr", "crew"),
+    ("trimaran get crew/x", "touch"),
+)
 
 
 @pytest.fixture(scope="module")
@@ -39,20 +48,24 @@ def ana(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Person]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("shell", OFFERS)
-def test_a_shell_completes_commands_options_and_names(shell: str, ana: Person, tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    ("shell", "has_all_lines"),
+    [
+        ("bash", True),
+        ("fish", False),
+        ("zsh", False),
+        pytest.param("fish", True, marks=pytest.mark.long),
+        pytest.param("zsh", True, marks=pytest.mark.long),
+    ],
+)
+def test_a_shell_completes_commands_options_and_names(
+    shell: str, has_all_lines: bool, ana: Person, tmp_path: Path
+) -> None:
     if shutil.which(shell) is None:
         pytest.skip(f"{shell} is not installed")
     (script := tmp_path / "script").write_text(installed_script(tmp_path, shell).read_text())
     environment = ana.environment | {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
-    for line, word in (
-        ("trimaran unsh", "unshare"),
-        ("trimaran member acc", "accept"),
-        ("trimaran share --excl", "--exclude"),
-        ("trimaran share scr", "script"),
-        ("trimaran get x -g cr", "crew"),
-        ("trimaran get crew/x", "touch"),
-    ):
+    for line, word in LINES if has_all_lines else LINES[-1:]:
         program = OFFERS[shell].replace("SCRIPT", str(script)).replace("TYPED", line)
         offered = subprocess.run(
             [shell, "-c", program],

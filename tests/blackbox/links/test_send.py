@@ -18,18 +18,16 @@ from testkit.network_namespaces import LOOPBACK, hosts_or_loopback
 from testkit.processes import Process, wait_until
 from testkit.torrents import private_dht
 
-GETTERS = 8
-
 
 @pytest.mark.parametrize("way", ["address", "lan", "dht"])
-@pytest.mark.slow
-def test_eight_recipients_get_a_folder_after_the_sender_leaves(way: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize("recipients", [2, pytest.param(8, marks=pytest.mark.long)])
+def test_recipients_get_a_folder_after_the_sender_leaves(way: str, recipients: int, tmp_path: Path) -> None:
     folder = tmp_path / "Für 100% Elise"
     (folder / "sub").mkdir(parents=True)
     (folder / "ü").write_bytes(b"small")
     (folder / "sub/film.mkv").write_bytes(os.urandom(2 << 20))
     with ExitStack() as stack:
-        anas, attackers, *hosts = stack.enter_context(hosts_or_loopback(GETTERS + 2))
+        anas, attackers, *hosts = stack.enter_context(hosts_or_loopback(recipients + 2))
         options = []
         if way != "address" and anas is LOOPBACK:
             pytest.skip("this needs network namespaces, so that no packet leaves this machine")
@@ -52,10 +50,10 @@ def test_eight_recipients_get_a_folder_after_the_sender_leaves(way: str, tmp_pat
         if flags:  # The other recipients arrive after the sender has left.
             get("--seed")
         else:  # The other recipients are still downloading when the sender leaves.
-            for _ in range(GETTERS - 1):
+            for _ in range(recipients - 1):
                 get("--limit-download", "250K")
             wait_until(
-                lambda: sender.output().count("started downloading") == GETTERS - 1, 60, "all", [sender]
+                lambda: sender.output().count("started downloading") == recipients - 1, 60, "all", [sender]
             )
             get()
             # On a slow machine, the others may finish and exit before this recipient has started.
@@ -70,7 +68,7 @@ def test_eight_recipients_get_a_folder_after_the_sender_leaves(way: str, tmp_pat
             ]
             check_what_an_attacker_learns(dht, secrets, [*attackers.prefix, "curl", "-sk", link.addresses[0]])
         assert sender.stop(20, signal.SIGINT) == 0
-        while len(getters) < GETTERS:
+        while len(getters) < recipients:
             get()
         wait_until(lambda: not any(process.is_alive for process in getters[len(flags) :]), 90, "all copies")
         for number, getter in enumerate(getters):

@@ -15,7 +15,10 @@ FAKETIME = next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"), None)
 
 
 @pytest.mark.skipif(FAKETIME is None, reason="libfaketime is not installed (Debian: faketime)")
-def test_sharing_and_downloading_work_despite_one_wrong_clock(tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    "offsets", [["+2y"], pytest.param(["+5m", "-3h", "+2y", "-2y"], marks=pytest.mark.long)], ids=",".join
+)
+def test_sharing_and_downloading_work_despite_one_wrong_clock(tmp_path: Path, offsets: list[str]) -> None:
     with three_nodes(tmp_path / "trackers") as nodes:
         ana, ben = nodes.person("ana"), nodes.person("ben")
         ana.ok("group", "create", "crew")
@@ -23,7 +26,7 @@ def test_sharing_and_downloading_work_despite_one_wrong_clock(tmp_path: Path) ->
         ana.ok("member", "accept", "crew", "ben")
         ana.start_peer()
         try:
-            for offset in ("+5m", "-3h", "+2y", "-2y"):
+            for offset in offsets:
                 nodes.kill("n1")
                 clock = {"LD_PRELOAD": str(FAKETIME), "FAKETIME": offset, "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
                 nodes.running["n1"] = Process(
