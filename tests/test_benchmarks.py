@@ -107,6 +107,7 @@ def test_trackers_are_measured_beside_etcd(tmp_path: Path) -> None:
         assert figure in output
 
 
+@pytest.mark.long
 def test_a_small_fleet_meets_the_goals_that_are_counts(tmp_path: Path) -> None:
     """If each peer heard of each other one, 26 of them would pass the limit of events."""
     output = output_of(

@@ -109,6 +109,8 @@ def test_a_key_works_on_fresh_devices_until_it_is_revoked(ana: Person, tmp_path:
     ]
 
 
+# CI covers these actions in the access matrix.
+@pytest.mark.long
 def test_a_server_survives_routine_maintenance_but_not_a_reported_theft(ana: Person, tmp_path: Path) -> None:
     laptop = Person(tmp_path / "laptop", variables={"TRIMARAN_MACHINE": "old-laptop"})
     with ExitStack() as stack:

@@ -65,8 +65,8 @@ def test_demo_verifies_the_copy_and_cleans_up(tmp_path: Path) -> None:
     assert source.exists()
 
 
+@pytest.mark.long
 @pytest.mark.timeout(240)
-@pytest.mark.slow
 def test_ctrl_c_stops_everything_it_started(tmp_path: Path) -> None:
     source = tmp_path / "folder"
     source.mkdir()

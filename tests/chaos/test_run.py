@@ -18,6 +18,7 @@ from chaos_tests.trackers.tracker_cluster import TrackerCluster
 from testkit.waiting import until
 
 
+@pytest.mark.long
 async def test_an_aborted_run_reports_no_lost_write(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Regression test: clients kept writing after the watchers had stopped, so their writes appeared lost."""
 

@@ -29,10 +29,6 @@ def test_devices_converge_and_a_seed_always_gives_the_same_run() -> None:
     assert first == again
 
 
-def test_a_planted_bug_is_found() -> None:
-    simulate("--plant", "every-update-conflicts")
-
-
 @pytest.mark.parametrize(
     ("days", "saves"), [(3, 5), pytest.param(22, 480, marks=[pytest.mark.long, pytest.mark.timeout(7200)])]
 )

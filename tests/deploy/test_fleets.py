@@ -120,7 +120,8 @@ def test_github_and_gitlab_jobs_run_the_same_commands() -> None:
     assert repr(github).replace("GITHUB_SHA", "CI_COMMIT_SHA") == repr(gitlab)
 
 
-@pytest.mark.slow
+# CI covers keys and rollouts in test_keys_in_processes.py and test_rollout_processes.py.
+@pytest.mark.long
 def test_version_published_from_ci_reaches_every_kind_of_deployment(tmp_path: Path) -> None:
     trackers = Trackers(tmp_path / "trackers", 1)
     cluster = {"TRIMARAN_TRACKERS": trackers.urls[0], "TRIMARAN_CA": str(trackers.ca)}

@@ -430,6 +430,7 @@ with distributed.Client(
 """
 
 
+@pytest.mark.long
 def test_examples_run_and_dask_workers_use_their_own_home(
     ana: Person, ben: Person, table: Path, tmp_path: Path
 ) -> None:

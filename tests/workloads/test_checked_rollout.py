@@ -126,6 +126,8 @@ def roll_out(deployment: Deployment, config: bytes, weights: bytes) -> None:
     assert seen == {(files["config.json"], zlib.crc32(files[WEIGHTS])) for files in (first, tuned)}
 
 
+# CI covers checks and interrupted switches in tests/peer/sync/test_check.py.
+@pytest.mark.long
 def test_a_generated_model(deployment: Deployment) -> None:
     values = np.random.default_rng(0).standard_normal(100_000).astype("<f4").tobytes()
     header = json.dumps({"weight": {"dtype": "F32", "shape": [100_000], "data_offsets": [0, len(values)]}})

@@ -42,6 +42,8 @@ def two_homes(stack: ExitStack, protocol: str, folder: Path) -> tuple[Host, Host
     return public, routers[0], Person(folder / "ana", host=anas), Person(folder / "ben", host=bens)
 
 
+# CI covers the relay and a forwarded port in the test of two homes without a server.
+@pytest.mark.long
 def test_file_is_transferred_by_relay_and_then_through_a_forwarded_port(
     stack: ExitStack, tmp_path: Path
 ) -> None:

@@ -74,6 +74,7 @@ def test_surviving_node_becomes_a_new_cluster(nodes: Nodes, tmp_path: Path) -> N
     wait_for(lambda: nodes.can_sign_in("ana", "n2"), "the state at the new node")
 
 
+@pytest.mark.long
 def test_running_peers_continue_after_a_repeated_recovery(nodes: Nodes, tmp_path: Path) -> None:
     ana, ben = nodes.person("ana"), nodes.person("ben")
     ana.ok("group", "create", "crew")

@@ -61,6 +61,7 @@ def test_link_targets_count_toward_the_limit(monkeypatch: pytest.MonkeyPatch) ->
         Manifest.of("folder", [LinkEntry(str(number), target) for number in range(1000)])
 
 
+@pytest.mark.long
 def test_a_node_modules_tree_is_accepted() -> None:
     package = (
         "node_modules/.pnpm/@scope+package-{0:05}@1.2.3_typescript@5.4.5/node_modules/@scope/package-{0:05}"

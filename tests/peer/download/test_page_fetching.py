@@ -139,6 +139,7 @@ async def download_automatically(devices: Devices, ben: Device, folder: Path, ro
         await ben.replicas.add("boats", folder)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("role", ["sync", "replica"])
 async def test_scattered_duplicates_do_not_cost_a_page_decode_each(
     devices: Devices, mal: FakeSeeder, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, role: str

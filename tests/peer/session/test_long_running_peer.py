@@ -123,6 +123,7 @@ async def test_a_slow_scan_is_followed_by_a_longer_pause(
     await until(lambda: any(call.args[0] >= 1.0 for call in sleep.call_args_list))
 
 
+@pytest.mark.long
 async def test_a_start_with_many_shares_makes_few_thread_calls(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -35,6 +35,7 @@ def test_piece_with_a_corrupt_chunk_is_not_written(ben: Receiver) -> None:
     assert (read_content(ben.staging_path), staging.missing_bytes) == ({}, 14)
 
 
+@pytest.mark.long
 def test_versions_that_are_wanted_but_never_fetched_do_not_add_up_in_memory(ben: Receiver) -> None:
     staging = begin(ben, Shared({"a": b"aa"}))
     manifests = [

@@ -240,8 +240,9 @@ def test_downloads_complete_beside_peers_that_never_announce_their_pieces() -> N
 TOKEN_SECONDS = 1800.0  # The trackers' token lifetime.
 
 
+# CI covers expiring tokens in test_tracker_outage.py.
+@pytest.mark.long
 @pytest.mark.parametrize("minutes", [10, pytest.param(60, marks=pytest.mark.long)])
-@pytest.mark.slow
 def test_downloads_continue_without_trackers_until_their_tokens_expire(minutes: int) -> None:
     """A peer that knows one other peer finds the rest by PEX, and a ten-minute outage delays no download.
 
@@ -324,6 +325,7 @@ def copies_sent(swarm: Swarm, changed_pieces: int = 256) -> float:
     return len(swarm.peers["seeder"].sent) / changed_pieces
 
 
+@pytest.mark.long
 @pytest.mark.timeout(1200)
 @pytest.mark.parametrize("seed", FLEET_SEEDS)
 def test_fleet_finishes_within_one_and_a_half_times_the_lower_bound(seed: int) -> None:

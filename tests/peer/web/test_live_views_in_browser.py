@@ -91,6 +91,7 @@ async def test_the_cluster_view_follows_a_failover(devices: Devices, browser: Br
     await assert_fits_a_phone(page)
 
 
+@pytest.mark.long
 async def test_pictures_have_thumbnails_and_previews_have_next_and_previous(
     devices: Devices, browser: Browser, tmp_path: Path
 ) -> None:

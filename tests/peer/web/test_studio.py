@@ -125,6 +125,8 @@ def desktops(tmp_path: Path) -> Iterator[list[Desktop]]:
         desktop.power_off()
 
 
+# CI covers most steps in test_welcome.py, test_people.py and test_sync_panel_in_browser.py.
+@pytest.mark.long
 async def test_a_studio_needs_no_terminal(browser: Browser, desktops: list[Desktop]) -> None:
     ana, ben, cho, replacement = desktops
 

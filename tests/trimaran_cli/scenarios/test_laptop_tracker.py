@@ -148,6 +148,8 @@ def test_members_find_the_laptop_again(people: list[Person], tmp_path: Path) -> 
     wait_for("the status says so", has_seen_members)
 
 
+# CI covers new addresses in the test above and in test_moved_nodes.py.
+@pytest.mark.long
 def test_one_of_three_trackers_moves(people: list[Person], tmp_path: Path) -> None:
     ana, ben, cho, dan = people
     ana.answer("start", "--name", "ana")

@@ -16,7 +16,8 @@ from testkit.waiting import until
 from trimaran.reports import OPTION_FLAGS
 
 
-@pytest.mark.slow
+# CI covers these steps without the CLI in tests/peer/sync/.
+@pytest.mark.long
 async def test_synced_folder_survives_updates_restarts_and_removal(
     ana: Person, person: Callable[[str], Person], tmp_path: Path
 ) -> None:
