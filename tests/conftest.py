@@ -51,7 +51,7 @@ QUICK_DIRECTORIES = {
     "trimaran_cli",
 }
 
-# These tests do not depend on the number of trackers, and each tracker costs CPU time.
+# Few of these tests depend on the number of trackers, and each tracker costs CPU time.
 SINGLE_TRACKER_DIRECTORIES = {"peer/download", "peer/sharing", "peer/sync"}
 
 # Only `make test-deploy` runs these tests. It names the directory, which overrides this list.
@@ -60,10 +60,10 @@ collect_ignore = ["deploy/hosts"]
 
 @pytest.fixture
 async def devices(tmp_path: Path, request: pytest.FixtureRequest) -> AsyncIterator[Devices]:
-    """In-memory trackers, to which a scenario test adds devices."""
+    """In-memory trackers, to which a scenario test adds devices. An indirect parameter sets their number."""
     from testkit.peers.devices import running_devices  # Most tests do not need to import the daemon.
 
-    nodes = 1 if _is_in(request.path, SINGLE_TRACKER_DIRECTORIES) else 3
+    nodes = getattr(request, "param", 1 if _is_in(request.path, SINGLE_TRACKER_DIRECTORIES) else 3)
     async with running_devices(tmp_path, nodes) as started:
         yield started
 

@@ -61,7 +61,7 @@ FULL: Final = Size(
     phase_seconds=30, flood_files=5_000, rename_devices=64, audit_entries=AUDIT_LOG_ENTRIES_MAX
 )
 SHORT: Final = Size(phase_seconds=0, flood_files=200, rename_devices=4, audit_entries=1)
-# The attacks that cost little CPU time. Each of the others also has a regression test of its own.
+# The attacks that cost little CPU time. The long tests run all of them.
 SMOKE: Final = replace(SHORT, attacks=(LateRejection, AuditLogFlood))
 
 

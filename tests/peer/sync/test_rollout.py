@@ -186,6 +186,7 @@ async def test_a_partial_selection_counts_as_done(devices: Devices, tmp_path: Pa
     assert (tmp_path / "log").read_text() == "a.txt\n"
 
 
+@pytest.mark.parametrize("devices", [3], indirect=True)
 async def test_neither_waiting_shares_nor_a_lost_leader_disturb_a_rollout(
     devices: Devices, plan: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
