@@ -122,6 +122,19 @@ def pytest_collection_modifyitems(
         _interleave_files(items)
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_pycollect_makeitem() -> Generator[None, object, object]:
+    """Mark the cases of a test as `long` unless its `ci_cases` names them. An unknown id is an error."""
+    collected = yield
+    if isinstance(collected, list) and collected and (marker := collected[0].get_closest_marker("ci_cases")):
+        cases = {item.callspec.id: item for item in collected}
+        if unknown := set(marker.args) - cases.keys():
+            raise ValueError(f"ci_cases names {sorted(unknown)}, but the cases are {sorted(cases)}")
+        for case_id in cases.keys() - set(marker.args):
+            cases[case_id].add_marker(pytest.mark.long)
+    return collected
+
+
 def _interleave_files(items: list[pytest.Item]) -> None:
     """Alternate between the files with the most tests and those with the fewest.
 

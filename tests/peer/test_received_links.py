@@ -34,6 +34,7 @@ async def publish(device: Device, source: Path, content: Content) -> None:
     [{}, {LINK: b"a file"}, {LINK: "other"}, {LINK: None}, {"a": b"a file"}],
     ids=["nothing", "file", "link", "folder", "file-above"],
 )
+@pytest.mark.ci_cases("nothing", "link")
 async def test_a_replaced_link_stays_inside_in_the_trash_and_can_be_restored(
     devices: Devices, tmp_path: Path, successor: Content
 ) -> None:

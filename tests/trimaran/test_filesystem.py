@@ -283,6 +283,7 @@ def test_errors_match_those_of_a_local_file_system(fs: Any) -> None:
 
 
 @pytest.mark.parametrize("code", ["no-peers", "unavailable", "denied"])
+@pytest.mark.ci_cases("no-peers")
 def test_unreachable_content_never_looks_missing(fs: Any, monkeypatch: pytest.MonkeyPatch, code: str) -> None:
     errors = trimaran.errors
     kind = {"no-peers": errors.UnfinishedError, "unavailable": errors.UnavailableError}.get(code)

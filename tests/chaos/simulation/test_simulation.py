@@ -84,6 +84,7 @@ REQUIRED_FAULTS = (
 
 
 @pytest.mark.parametrize("seed", range(len(scenarios.KINDS)), ids=kind_of)
+@pytest.mark.ci_cases("disk", "members", "isolation")
 def test_each_scenario_passes(seed: int) -> None:
     result = run(seed, SECONDS)
     assert not result.violations, f"--seed {seed} --seconds {SECONDS:g}"
@@ -107,6 +108,14 @@ def test_sixty_seeds_pass_and_every_fault_occurs() -> None:
 
 @pytest.mark.parametrize("name", sorted(WITHOUT))
 @pytest.mark.slow
+@pytest.mark.ci_cases(
+    "1-snapshot_never_commits",
+    "22-membership_from_log",
+    "22-one_change_at_a_time",
+    "22-removed_is_told",
+    "4-wait_for_sync",
+    "6-compact_behind_snapshot_only",
+)
 def test_run_fails_without_one_correction(name: str) -> None:
     first = KNOWN_FAILING_SEEDS[name]
     seeds = [first, *(seed for seed in range(60) if kind_of(seed) == kind_of(first)), *range(60)]

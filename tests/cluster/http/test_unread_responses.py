@@ -26,6 +26,7 @@ MIB = 1 << 20
 
 @pytest.mark.parametrize("path", ["/v1/watch?since={since}", "/v1/groups/boats/files"])
 @pytest.mark.slow
+@pytest.mark.ci_cases("/v1/groups/boats/files")
 async def test_unread_responses_use_bounded_memory_and_read_responses_are_complete(
     tmp_path: Path, path: str
 ) -> None:

@@ -97,6 +97,7 @@ def fail_once(size: int, choose: Callable[[str, list[str]], list[str]], *, stopp
         pytest.param(5, lambda leader, followers: followers[:3], 1, id="three of five"),
     ],
 )
+@pytest.mark.ci_cases("the leader", "three of five")
 def test_the_outcome_of_the_majority_wins(size: int, choose: Any, errors: int) -> None:
     assert fail_once(size, choose) == {errors}
 

@@ -116,6 +116,7 @@ async def test_a_new_version_replaces_an_unchanged_previous_version(
 
 
 @pytest.mark.parametrize("touched", ["edited", "edited with its time kept", "added", "linked", "not fetched"])
+@pytest.mark.ci_cases("edited with its time kept", "added")
 async def test_local_changes_are_preserved(devices: Devices, tmp_path: Path, touched: str) -> None:
     source, there = tmp_path / "source/boat", tmp_path / "there/boat"
     source.mkdir(parents=True)
@@ -264,6 +265,7 @@ class Killed(Exception):
 
 @pytest.mark.parametrize("restarted", [False, True])
 @pytest.mark.parametrize("after", ["journal", "first rename", "exchange", "moving aside"])
+@pytest.mark.ci_cases("first rename-True", "moving aside-True")
 async def test_an_interrupted_replacement_is_finished_later(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, after: str, *, restarted: bool
 ) -> None:

@@ -337,6 +337,7 @@ def set_full(database: StateDatabase, is_full: bool) -> None:
 
 
 @pytest.mark.parametrize("then", ["it stays", "it is taken away", "it is changed"])
+@pytest.mark.ci_cases("it is changed")
 async def test_a_complete_download_is_saved_when_the_disk_has_space_again(
     devices: Devices,
     tmp_path: Path,

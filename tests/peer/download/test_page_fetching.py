@@ -160,6 +160,7 @@ async def test_scattered_duplicates_do_not_cost_a_page_decode_each(
 
 
 @pytest.mark.parametrize("role", ["sync", "replica"])
+@pytest.mark.ci_cases("replica")
 async def test_a_download_does_not_decode_its_pages_in_the_event_loop(
     devices: Devices, mal: FakeSeeder, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, role: str
 ) -> None:

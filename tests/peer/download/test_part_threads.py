@@ -21,6 +21,7 @@ from trimaran.reports import State
 
 @pytest.mark.parametrize("method", ["pause", "cancel"])
 @pytest.mark.parametrize("step", ["reuse", "apply_plan"])
+@pytest.mark.ci_cases("apply_plan-pause")
 async def test_staging_is_not_closed_or_deleted_while_a_thread_uses_it(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, step: str, method: str
 ) -> None:

@@ -150,6 +150,7 @@ async def test_an_admin_can_give_up_what_only_a_lost_device_has(crew: Crew) -> N
 
 
 @pytest.mark.parametrize("own", ["ana", "ben"])
+@pytest.mark.ci_cases("ben")
 async def test_with_replication_factor_one_the_copy_is_on_another_device(crew: Crew, own: str) -> None:
     await crew.set_replication_factor(1)
     await crew.add_replica(own, machine="ana")

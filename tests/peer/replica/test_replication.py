@@ -245,6 +245,7 @@ async def test_verify_reads_the_history_too(crew: Crew) -> None:
 
 
 @pytest.mark.parametrize("meanwhile", ["nothing", "the replica is off", "another file has its name"])
+@pytest.mark.ci_cases("another file has its name")
 async def test_an_admin_restores_a_removed_file_with_its_history(crew: Crew, meanwhile: str) -> None:
     folder = await crew.add_replica("ben")
     first, second = await crew.share_two_versions()

@@ -82,6 +82,7 @@ async def test_one_path_is_restored_by_a_device_without_a_working_copy(crew: Cre
 
 
 @pytest.mark.parametrize("is_announced_late", [False, True])
+@pytest.mark.ci_cases("True")
 async def test_a_replica_completes_a_version_with_a_restored_path(
     crew: Crew, monkeypatch: pytest.MonkeyPatch, is_announced_late: bool
 ) -> None:

@@ -33,6 +33,7 @@ async def publish_two_versions(ana: Device, ben: Device, tmp_path: Path, role: s
 
 @pytest.mark.parametrize("name", ["model", "bait"])
 @pytest.mark.parametrize("role", ["download", "synced folder", "replica"])
+@pytest.mark.ci_cases("synced folder-bait", "replica-model")
 async def test_a_withdrawn_version_is_not_served_after_it_is_published_again(
     devices: Devices, tmp_path: Path, role: str, name: str
 ) -> None:
@@ -58,6 +59,7 @@ async def test_a_withdrawn_version_is_not_served_after_it_is_published_again(
 
 
 @pytest.mark.parametrize("is_online", [True, False])
+@pytest.mark.ci_cases("False")
 async def test_a_version_that_never_left_the_history_is_served_after_a_restart(
     devices: Devices, tmp_path: Path, is_online: bool
 ) -> None:

@@ -14,6 +14,7 @@ from testkit.peers.devices import Devices, fails
 
 @pytest.mark.parametrize("is_moved", [False, True])
 @pytest.mark.parametrize("last_author", ["ana", "ben"])
+@pytest.mark.ci_cases("ben-False")
 async def test_a_stale_directory_does_not_replace_the_work_of_another_member(
     devices: Devices, tmp_path: Path, is_moved: bool, last_author: str
 ) -> None:

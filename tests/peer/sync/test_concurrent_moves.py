@@ -73,6 +73,7 @@ async def until_version(device: Device, number: int) -> None:
 
 
 @pytest.mark.parametrize("first", ["mover", "editor"])
+@pytest.mark.ci_cases("editor")
 async def test_changes_follow_a_concurrent_move(devices: Devices, tmp_path: Path, first: str) -> None:
     ana, ben, anas, bens = await devices.add("ana"), await devices.add("ben"), tmp_path / "a", tmp_path / "b"
     files = {path: path for path in ("drafts/one", "drafts/two", "drafts/both", "note", "mixed/x", "mixed/y")}
@@ -183,6 +184,7 @@ async def test_changes_follow_a_move_in_a_version_that_was_skipped(devices: Devi
 
 
 @pytest.mark.parametrize("is_published", [False, True])
+@pytest.mark.ci_cases("False")
 async def test_nobody_waits_for_a_carried_file_that_its_author_has_deleted(
     devices: Devices, tmp_path: Path, is_published: bool
 ) -> None:

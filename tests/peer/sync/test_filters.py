@@ -60,6 +60,7 @@ async def test_deliberate_skips_are_distinguished_from_failures(devices: Devices
 
 
 @pytest.mark.parametrize("change", ["options", "removal", "rename"])
+@pytest.mark.ci_cases("rename")
 async def test_files_that_were_deleted_while_excluded_return_when_the_exclusion_ends(
     devices: Devices, tmp_path: Path, change: str
 ) -> None:

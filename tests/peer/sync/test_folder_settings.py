@@ -36,6 +36,7 @@ async def until_up_to_date(device: Device) -> SyncFolder:
 
 
 @pytest.mark.parametrize("option", OPTIONS)
+@pytest.mark.ci_cases("command", "allow_secrets", "dereference")
 async def test_every_option_lasts_until_it_is_reset(devices: Devices, tmp_path: Path, option: str) -> None:
     ana, path, value = await devices.add("ana"), tmp_path / "first", sample_value(option)
     mode: SyncMode = "mirror"
@@ -124,6 +125,7 @@ async def test_share_and_sync_add_use_the_same_settings(devices: Devices, tmp_pa
     ("mode", "how"),
     [("mirror", "command"), ("two-way", "command"), ("receive-only", "rename"), ("two-way", "copy")],
 )
+@pytest.mark.ci_cases("mirror-command-boats", "two-way-copy-boats/site", "receive-only-rename-boats")
 async def test_a_moved_folder_keeps_its_base_and_its_history(
     devices: Devices, tmp_path: Path, shared: str, mode: SyncMode, how: str
 ) -> None:

@@ -74,6 +74,7 @@ async def test_an_old_version_is_served_from_another_devices_trash(devices: Devi
 
 
 @pytest.mark.parametrize("is_offline", [False, True])
+@pytest.mark.ci_cases("True")
 async def test_a_withdrawn_version_is_neither_served_nor_reused(
     devices: Devices, tmp_path: Path, is_offline: bool
 ) -> None:

@@ -239,6 +239,7 @@ async def test_a_forged_skip_does_not_offer_another_groups_manifest(devices: Dev
 
 
 @pytest.mark.parametrize("mode", ["two-way", "replica", "restricted-replica"])
+@pytest.mark.ci_cases("two-way")
 async def test_a_withdrawn_file_does_not_return_through_a_later_version_of_its_author(
     devices: Devices, tmp_path: Path, mode: str
 ) -> None:

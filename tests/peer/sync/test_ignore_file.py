@@ -47,6 +47,7 @@ async def test_a_project_is_up_to_date_after_one_question(devices: Devices, tmp_
         ("boats", {RULES: "/docs/diary"}, "rename"),
     ],
 )
+@pytest.mark.ci_cases("boats-rules3-change3", "boats-rules4-change4")
 async def test_another_member_cannot_publish_an_ignored_file(
     devices: Devices,
     tmp_path: Path,

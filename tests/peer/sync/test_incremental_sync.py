@@ -25,6 +25,7 @@ async def until_idle(*devices: Device) -> None:
 
 
 @pytest.mark.parametrize("mode", ["two-way", "receive-only"])
+@pytest.mark.ci_cases("two-way")
 async def test_one_change_reads_the_rows_of_few_other_files(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, mode: SyncMode
 ) -> None:

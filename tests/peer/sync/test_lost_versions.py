@@ -84,6 +84,7 @@ async def ana(devices: Devices) -> Device:
 
 
 @pytest.mark.parametrize("is_frozen", [False, True])
+@pytest.mark.ci_cases("False")
 async def test_the_group_continues_without_the_last_editor(
     devices: Devices, ana: Device, is_frozen: bool
 ) -> None:
@@ -220,6 +221,7 @@ async def test_an_unrecorded_version_keeps_the_files_of_its_withdrawn_parent(
 
 
 @pytest.mark.parametrize("retry", ["is answered", "is too old", "has another name"])
+@pytest.mark.ci_cases("has another name")
 async def test_a_version_that_is_withdrawn_before_its_author_has_recorded_it_stays_withdrawn(
     devices: Devices, ana: Device, monkeypatch: pytest.MonkeyPatch, retry: str
 ) -> None:
@@ -633,6 +635,7 @@ async def test_a_lost_base_is_not_republished_after_its_successor_was_withdrawn(
 
 
 @pytest.mark.parametrize("how", ["pruned", "withdrawn"])
+@pytest.mark.ci_cases("pruned")
 async def test_removing_a_version_after_a_restore_does_not_block_lost_work(
     devices: Devices, ana: Device, monkeypatch: pytest.MonkeyPatch, how: str
 ) -> None:
@@ -855,6 +858,7 @@ async def test_a_member_does_not_take_over_the_folders_of_a_lost_restricted_shar
 
 
 @pytest.mark.parametrize("edits", [1, 2])
+@pytest.mark.ci_cases("1")
 async def test_a_lost_base_still_serves_the_files_that_the_head_had_before_a_withdrawal(
     devices: Devices, ana: Device, edits: int
 ) -> None:
@@ -921,6 +925,7 @@ async def test_the_first_version_after_a_restore_gains_no_file_that_was_withdraw
 
 
 @pytest.mark.parametrize("has_caught_up", [False, True])
+@pytest.mark.ci_cases("True")
 async def test_the_files_of_a_version_that_is_withdrawn_before_it_is_recorded_are_not_served(
     devices: Devices, ana: Device, has_caught_up: bool
 ) -> None:

@@ -42,6 +42,7 @@ def incompressible_manifest(directories: int) -> Manifest:
 
 
 @pytest.mark.parametrize("role", ["sync", "replica"])
+@pytest.mark.ci_cases("replica")
 async def test_one_publishers_manifests_are_limited_and_do_not_block_others(
     devices: Devices, mal: FakeSeeder, tmp_path: Path, role: str
 ) -> None:

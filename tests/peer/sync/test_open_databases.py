@@ -62,6 +62,7 @@ async def until_waiting(device: Device) -> None:
 
 
 @pytest.mark.parametrize(("shared", "path"), [("boats/work", ""), ("boats", ""), ("boats/notes", "notes")])
+@pytest.mark.ci_cases("boats-")
 async def test_a_query_elsewhere_removes_no_rows(
     devices: Devices, tmp_path: Path, shared: str, path: str
 ) -> None:
@@ -91,6 +92,7 @@ async def test_a_query_elsewhere_removes_no_rows(
         ("wal", {"mode": "mirror", "check": "true"}),
     ],
 )
+@pytest.mark.ci_cases("delete-options1", "wal-options2")
 async def test_a_database_is_replaced_only_after_it_is_closed(
     devices: Devices, tmp_path: Path, journal_mode: str, options: dict[str, Any]
 ) -> None:

@@ -53,6 +53,7 @@ async def test_a_pause_holds_both_directions_and_survives_a_restart(devices: Dev
 
 @pytest.mark.parametrize(("name", "path"), [("/work", "raw"), ("", "work/raw"), ("", "work")])
 @pytest.mark.parametrize("edits", [{}, {"notes": b"edited", "new": b"added"}], ids=["clean", "edited"])
+@pytest.mark.ci_cases("edited--work/raw", "edited--work")
 async def test_deselecting_deletes_only_published_files_and_only_here(
     devices: Devices, tmp_path: Path, name: str, path: str, edits: dict[str, bytes]
 ) -> None:

@@ -88,6 +88,7 @@ async def test_small_changes_overtake_a_slow_file(team: Team) -> None:
 
 
 @pytest.mark.parametrize("is_sent", [False, True])
+@pytest.mark.ci_cases("True")
 async def test_an_edit_does_not_stop_a_download_while_the_trackers_are_unreachable(
     team: Team, devices: Devices, monkeypatch: pytest.MonkeyPatch, is_sent: bool
 ) -> None:
@@ -169,6 +170,7 @@ async def test_many_small_files_are_fetched_and_placed_in_batches(
 
 
 @pytest.mark.parametrize("has_chunk_list", [True, False])
+@pytest.mark.ci_cases("False")
 async def test_an_absent_device_delays_only_its_own_file(
     team: Team, devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_chunk_list: bool
 ) -> None:
@@ -193,6 +195,7 @@ async def test_an_absent_device_delays_only_its_own_file(
 
 
 @pytest.mark.parametrize(("awaited", "edited"), [("doc1", "doc1"), ("video", "video/notes")])
+@pytest.mark.ci_cases("video-video/notes")
 async def test_an_edit_does_not_wait_for_the_conflicting_file_of_an_absent_device(
     team: Team, devices: Devices, tmp_path: Path, awaited: str, edited: str
 ) -> None:
@@ -234,6 +237,7 @@ async def test_a_conflict_copy_is_named_after_its_author_although_another_member
 
 
 @pytest.mark.parametrize("obstacle", ["slow link", "quota"])
+@pytest.mark.ci_cases("slow link")
 async def test_an_edit_does_not_wait_long_for_a_conflicting_file(team: Team, obstacle: str) -> None:
     await team.ben.restart(timings=fast(conflict_seconds=0.5))
     if obstacle == "quota":
@@ -247,6 +251,7 @@ async def test_an_edit_does_not_wait_long_for_a_conflicting_file(team: Team, obs
 
 
 @pytest.mark.parametrize("obstacle", ["absent author", "later edit", "slow link", "quota"])
+@pytest.mark.ci_cases("absent author")
 async def test_the_edit_of_a_single_file_does_not_wait_for_a_conflicting_version(
     devices: Devices, tmp_path: Path, obstacle: str
 ) -> None:
@@ -328,6 +333,7 @@ async def test_the_files_of_a_withdrawn_base_are_served_again_during_an_interrup
 
 
 @pytest.mark.parametrize("code", ["no-space", "over-quota"])
+@pytest.mark.ci_cases("over-quota")
 async def test_a_file_that_does_not_fit_is_named_and_arrives_later(
     team: Team, monkeypatch: pytest.MonkeyPatch, code: str
 ) -> None:
@@ -486,6 +492,7 @@ async def test_a_change_to_a_file_of_an_interrupted_update_is_noticed(
 
 
 @pytest.mark.parametrize(("old", "new", "path"), [("shoot", "2026", "2026/raw"), ("shoot/raw", "cut", "cut")])
+@pytest.mark.ci_cases("shoot-2026-2026/raw")
 async def test_a_file_that_moves_during_its_update_stays_available(
     team: Team, old: str, new: str, path: str
 ) -> None:

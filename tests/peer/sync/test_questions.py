@@ -38,6 +38,7 @@ async def test_deleting_a_few_files_is_ordinary_work(devices: Devices, tmp_path:
 
 @pytest.mark.parametrize("shared", ["boats", "boats/work"])
 @pytest.mark.parametrize("answer", ["delete", "restore"])
+@pytest.mark.ci_cases("delete-boats", "restore-boats/work")
 async def test_a_mass_deletion_holds_only_its_own_paths(
     devices: Devices, tmp_path: Path, shared: str, answer: Answer
 ) -> None:

@@ -222,6 +222,7 @@ async def test_patterns_apply_inside_directories(devices: Devices, crew: Path, t
 
 
 @pytest.mark.parametrize("history_bytes", [1, None])
+@pytest.mark.ci_cases("1")
 async def test_replaced_and_deleted_files_make_way_under_a_quota(
     devices: Devices, crew: Path, tmp_path: Path, history_bytes: int | None
 ) -> None:
@@ -339,6 +340,7 @@ async def test_nothing_arrives_in_a_home(
 
 
 @pytest.mark.parametrize("seeder", ["stopped", "unreachable"])
+@pytest.mark.ci_cases("unreachable")
 async def test_unavailable_shares_do_not_block_others(
     devices: Devices, plan: Path, crew: Path, tmp_path: Path, seeder: str
 ) -> None:

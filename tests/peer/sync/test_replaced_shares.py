@@ -37,6 +37,7 @@ async def until_blocked(server: Device, served: Path) -> None:
 @pytest.mark.parametrize(
     ("how", "directory"), [("rename", "current"), ("delete", "current"), ("delete", "site")]
 )
+@pytest.mark.ci_cases("rename-current", "delete-site")
 async def test_a_share_of_another_member_is_deployed_only_on_request(
     devices: Devices, tmp_path: Path, how: str, directory: str
 ) -> None:

@@ -59,6 +59,7 @@ async def test_a_local_deletion_is_remembered_across_a_restart(devices: Devices,
         ("boats", "Boats", "Boats/campaign"),
     ],
 )
+@pytest.mark.ci_cases("boats/campaign-Work-Work-two-way", "boats-Boats-Boats/campaign-two-way")
 async def test_a_deleted_working_copy_names_the_command_that_syncs_it_again(
     devices: Devices, tmp_path: Path, mode: SyncMode, target: str, folder: str, working_copy: str
 ) -> None:
@@ -175,6 +176,7 @@ async def test_a_received_link_cannot_point_at_an_unsafe_or_excluded_path(
 
 @pytest.mark.parametrize("first_deleted_by", ["ana", "ben"])
 @pytest.mark.parametrize("deleted", ["app", "app/.vscode"])
+@pytest.mark.ci_cases("app-ben")
 async def test_a_folder_is_not_blocked_by_an_unsafe_path_that_everyone_has_deleted(
     devices: Devices, tmp_path: Path, deleted: str, first_deleted_by: str
 ) -> None:
@@ -199,6 +201,7 @@ async def test_a_folder_is_not_blocked_by_an_unsafe_path_that_everyone_has_delet
 
 @pytest.mark.parametrize("mode", ["two-way", "receive-only"])
 @pytest.mark.parametrize("deleted", ["app", "app/.vscode"])
+@pytest.mark.ci_cases("app-two-way")
 async def test_deleting_an_unsafe_path_by_hand_resolves_its_skipped_deletion(
     devices: Devices, tmp_path: Path, deleted: str, mode: SyncMode
 ) -> None:

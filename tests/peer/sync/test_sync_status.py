@@ -58,6 +58,7 @@ async def test_a_device_that_wakes_is_offline_until_the_next_heartbeat(
 
 
 @pytest.mark.parametrize("name", ["/work", ""], ids=["share", "group"])
+@pytest.mark.ci_cases("group")
 async def test_both_ends_of_an_unfinished_transfer_name_each_other(
     devices: Devices, tmp_path: Path, name: str
 ) -> None:

@@ -96,6 +96,7 @@ async def test_any_member_replaces_a_file_with_a_directory_and_the_reverse(team:
 
 
 @pytest.mark.parametrize("first", ["edit", "deletion"])
+@pytest.mark.ci_cases("edit")
 async def test_an_edit_beats_the_deletion_of_its_share(team: Team, first: str) -> None:
     late, edits = team.ben if first == "edit" else team.ana, {"offer": "edited", "trip/plan": "edited too"}
     await late.stop()

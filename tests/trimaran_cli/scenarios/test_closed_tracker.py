@@ -116,6 +116,9 @@ async def test_taken_name_does_not_consume_the_tracker_invite_or_leave_a_key(
         (["--tracker"], "join_node", None),
     ],
 )
+@pytest.mark.ci_cases(
+    "words1-register_with_invite-asker", "words2-join_node-teammate", "words3-redeem_device_invite-None"
+)
 async def test_invite_can_be_retried_after_a_lost_response(
     ana: Person,
     tmp_path: Path,

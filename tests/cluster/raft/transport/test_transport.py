@@ -447,6 +447,7 @@ PEER = textwrap.dedent(
 
 
 @pytest.mark.parametrize("who_dials", ["dial", "wait"])
+@pytest.mark.ci_cases("wait")
 async def test_killed_process_is_detected_and_reconnected(world: World, who_dials: str) -> None:
     one = await world.node("n1")
     credentials = world.credentials("n2")
