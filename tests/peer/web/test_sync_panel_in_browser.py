@@ -119,7 +119,10 @@ async def test_answer_questions_and_change_files(
     await ben.sync.add("boats/Campaign", bens)
     page = await browser.open(await ben.ui())
     await ben.until_sync(lambda report: report.present and report.sync_state == "up-to-date")
+    # The navigation moves until the groups have loaded.
+    await page.get_by_role("link", name="Campaign").wait_for()
     await page.get_by_role("link", name="Synced folders").click()
+    await page.get_by_role("heading", name="Synced folders").wait_for()
 
     # A rename removes all files at once, so that the question cannot change under the click.
     (bens / "photos").rename(home_folder / "by accident")
@@ -181,5 +184,6 @@ async def test_a_conflict_between_divergent_versions_names_both_authors(
     await ana.start()
 
     page = await browser.open(await ben.ui())
+    await page.get_by_role("link", name="boats").first.wait_for()
     await page.get_by_role("link", name="Synced folders").click()
     await page.get_by_text("Ana and Ben both changed it").wait_for()
