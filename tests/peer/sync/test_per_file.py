@@ -142,8 +142,9 @@ async def test_a_first_sync_places_the_smaller_files_first(
     team: Team, devices: Devices, tmp_path: Path
 ) -> None:
     await team.ben.stop()
-    write(team.anas, film=os.urandom(VIDEO_BYTES), photo=(photo := os.urandom(MIB + 1)))
-    await team.ana.until_transfers(lambda rows: rows[0].size_bytes > VIDEO_BYTES + MIB)
+    film_bytes = 3 * VIDEO_BYTES  # The link is faster here, and the film must still outlast the wait.
+    write(team.anas, film=os.urandom(film_bytes), photo=(photo := os.urandom(MIB + 1)))
+    await team.ana.until_transfers(lambda rows: rows[0].size_bytes > film_bytes + MIB)
     await team.ana.limit(upload=5 * SLOW_BYTES_PER_SECOND)
     await (await devices.add("cy")).sync.add("boats/work", cys := tmp_path / "cys/work")
     await arrives(cys / "photo", photo)
