@@ -15,15 +15,17 @@ import pytest
 from cluster.client.client import TrackerClient
 from cluster.client.errors import UnknownOutcome
 from peer.chunks import chunk_file
+from peer.manifest import FileEntry
 from peer.storage import update
 from peer.storage.atomic import DirEntryRef, rename_new
 from peer.storage.index import Index
 from peer.strategy import file_order
+from peer.swarm.pieces import _encoded_list
 from testkit.files import arrives, paths_below, write
 from testkit.peers.devices import Device, Devices, fails, fast
 from testkit.trackers.in_memory import reachable, unreachable
 from testkit.waiting import until
-from trimaran.reports import SyncState
+from trimaran.reports import State, SyncState
 
 MIB = 1 << 20
 # At this rate, the video takes longer than any wait in a test.
@@ -193,6 +195,28 @@ async def test_an_absent_device_delays_only_its_own_file(
     await arrives(team.bens / "photo", photo)
     await cy.start(up_bytes_per_second=0)
     await arrives(team.bens / "video", video)
+
+
+async def test_a_file_that_becomes_available_does_not_wait_for_the_chunk_list_of_another(
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ana, ben = await devices.add("ana"), await devices.add("ben")
+    anas, bens = tmp_path / "anas/work", tmp_path / "bens/work"
+    photo, video = os.urandom(MIB), os.urandom(2 * MIB)
+    withheld_sizes = {len(photo), len(video)}
+
+    def encoded_list(store: Any, group: Any, entry: FileEntry, short: Any) -> bytes:
+        return b"" if entry.size_bytes in withheld_sizes else _encoded_list(store, group, entry, short)
+
+    monkeypatch.setattr("peer.swarm.pieces._encoded_list", encoded_list)
+    write(anas, photo=photo, video=video)
+    await ana.sync.add("boats/work", anas)
+    await ben.sync.add("boats/work", bens)
+    await ben.until_transfers(lambda rows: any(row.state is State.WAITING for row in rows))
+    withheld_sizes.remove(len(video))
+    await arrives(bens / "video", video)
+    withheld_sizes.clear()
+    await arrives(bens / "photo", photo)
 
 
 @pytest.mark.parametrize(("awaited", "edited"), [("doc1", "doc1"), ("video", "video/notes")])
