@@ -14,6 +14,7 @@ import signal
 import sys
 import traceback
 from contextlib import suppress
+from functools import cache
 from typing import NoReturn
 
 import msgspec
@@ -40,8 +41,9 @@ def main() -> NoReturn:
 async def _run(options: HomeOptions) -> None:
     task = asyncio.current_task()
     assert task is not None
-    for number in (signal.SIGTERM, signal.SIGINT):  # A repeated signal must not interrupt the shutdown.
-        asyncio.get_running_loop().add_signal_handler(number, lambda: task.cancelling() or task.cancel())
+    cancel_once = cache(task.cancel)  # A repeated signal must not interrupt the shutdown.
+    for number in (signal.SIGTERM, signal.SIGINT):
+        asyncio.get_running_loop().add_signal_handler(number, cancel_once)
     try:
         async with running_daemon(options, is_on_demand=True) as daemon:
             _report(Result(None))

@@ -268,7 +268,7 @@ class Reconciler:
             or live.outcome is not None
             or not isinstance(wanted, s.Get | s.Update | s.RunHook)
         ):
-            live.step, live.started_at = wanted, now
+            live.step, live.started_at, live.is_step_cancelled = wanted, now, False
             live.task = self._tasks.start(self._run_step(live, wanted))
             live.task.add_done_callback(lambda _: self._step_ended(live))
             self._copies.running.add(live)
@@ -306,7 +306,7 @@ class Reconciler:
         active download first gets some time to finish.
         """
         step = live.step
-        if not isinstance(step, s.Get | s.Update) or live.task is None or live.task.cancelling():
+        if not isinstance(step, s.Get | s.Update) or live.is_step_cancelled:
             return
         if isinstance(step, s.Get) and live.copy.request is None:
             return  # It is about to finish.
@@ -323,7 +323,7 @@ class Reconciler:
         if can_wait and not self._try_end_time_slice(live):
             self._wake_after(live, TIME_SLICE_SECONDS / 5)
         else:
-            live.task.cancel()
+            live.cancel_step()
 
     def _try_end_time_slice(self, live: LiveCopy) -> bool:
         """Return whether the running download may be interrupted now. If so, adjust its next time slice.

@@ -81,6 +81,7 @@ class LiveCopy:
 
     step: Step | None = None  # The step that `task` runs.
     task: asyncio.Task[None] | None = None
+    is_step_cancelled: bool = False  # Unlike `task.cancelling()`, this is false while a timeout expires.
     started_at: float = 0.0  # The monotonic time at which `step` started.
     download: Download | None = None  # The download of the running step, if it has one.
     claimed_bytes: int = 0  # The part of the folder's quota that the running download will use.
@@ -148,6 +149,11 @@ class LiveCopy:
         if self.outcome is None or self.outcome.done():
             self.outcome = asyncio.get_running_loop().create_future()
         return self.outcome
+
+    def cancel_step(self) -> None:
+        """Cancel the running step, but only once, because a second cancellation would cut off its cleanup."""
+        if self.task and not self.is_step_cancelled:
+            self.is_step_cancelled = self.task.cancel()
 
     def finish_request(self, outcome: object) -> None:
         """Wake the waiting commands with a result or a `TrimaranError`. `copy.request` stays set."""
@@ -374,10 +380,9 @@ class WorkingCopies:
         live.holds += 1
         try:
             if cancels:
-                if (task := live.task) is not None:
-                    if not task.cancelling():  # A second cancellation would cut off the step's cleanup.
-                        task.cancel()
-                    await asyncio.wait({task})
+                if live.task:
+                    live.cancel_step()
+                    await asyncio.wait({live.task})
                 await self.close_staging(live)
             yield
         finally:

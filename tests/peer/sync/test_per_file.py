@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
 import errno
 import os
 import shutil
+from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -12,6 +15,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from cluster.api.tasks import finish_even_if_cancelled
 from cluster.client.client import TrackerClient
 from cluster.client.errors import UnknownOutcome
 from peer.chunks import chunk_file
@@ -21,6 +25,7 @@ from peer.storage.atomic import DirEntryRef, rename_new
 from peer.storage.index import Index
 from peer.strategy import file_order
 from peer.swarm.pieces import _encoded_list
+from peer.sync.state.copies import LiveCopy
 from testkit.files import arrives, paths_below, write
 from testkit.peers.devices import Device, Devices, fails, fast
 from testkit.trackers.in_memory import reachable, unreachable
@@ -217,6 +222,43 @@ async def test_a_file_that_becomes_available_does_not_wait_for_the_chunk_list_of
     await arrives(bens / "video", video)
     withheld_sizes.clear()
     await arrives(bens / "photo", photo)
+
+
+async def hold_download_in_expiring_timeout(
+    team: Team, monkeypatch: pytest.MonkeyPatch, ends_when: Callable[[LiveCopy], object]
+) -> None:
+    """Prolong the moment in which an expiring `asyncio.timeout` makes Ben's download look cancelled."""
+    [live] = team.ben.internals.engine.sync.copies
+    is_expiring = asyncio.Event()
+
+    async def expire_slowly(*_: object) -> None:
+        if is_expiring.is_set():
+            return
+        with suppress(TimeoutError):
+            async with asyncio.timeout(0):
+                is_expiring.set()
+                await finish_even_if_cancelled(until(lambda: ends_when(live)))
+
+    monkeypatch.setattr("peer.swarm.pieces._encoded_list", lambda *_: b"")
+    monkeypatch.setattr("peer.sharing.fetcher.wait_for_event", expire_slowly)
+    write(team.anas, video=os.urandom(MIB))
+    await until(is_expiring.is_set)
+
+
+async def test_an_edit_interrupts_a_download_in_which_a_timeout_is_expiring(
+    team: Team, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await hold_download_in_expiring_timeout(team, monkeypatch, lambda live: live.local.disk.changes)
+    write(team.bens, doc1="by ben")
+    await arrives(team.anas / "doc1", "by ben")
+
+
+async def test_a_command_interrupts_a_download_in_which_a_timeout_is_expiring(
+    team: Team, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await hold_download_in_expiring_timeout(team, monkeypatch, lambda live: live.holds)
+    async with asyncio.timeout(30):
+        await team.ben.sync.remove("boats/work")
 
 
 @pytest.mark.parametrize(("awaited", "edited"), [("doc1", "doc1"), ("video", "video/notes")])
