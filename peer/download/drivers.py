@@ -75,7 +75,7 @@ class Drivers:
             driver.feed(ev.TrackersUnreachable())
         driver.start()
         self.update_budgets()
-        driver.ask_first(answered.seeders())
+        driver.ask_first([peer for peer in answered.all() if peer.complete])
         self._peer_discovery.add_peers(driver, answered.peers)
         self._peer_discovery.find(driver)
         return driver

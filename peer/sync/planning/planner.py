@@ -585,9 +585,8 @@ def _exchange(situation: Situation, folder: FolderConfig, target: t.FileView, he
     if copy.selection.has_patterns and copy.selection != folder.selection:
         is_current = False
     is_mirror = folder.mode == "mirror"
-    must_revert = is_mirror and bool(
-        disk.changes or disk.presence is Presence.DELETED or _keeps_changing(copy)
-    )
+    keeps_changing = is_mirror and any(issue.code == "keeps-changing" for issue in copy.issues.values())
+    must_revert = keeps_changing or (is_mirror and (disk.changes or disk.presence is Presence.DELETED))
     if folder.receives and (must_revert or _has_changed_unsafe_path(situation) or not is_current):
         if base is not None and copy.is_pinned and not has_version(copy, target):
             yield Status(
@@ -675,10 +674,6 @@ def _issue_status(issues: Mapping[str, PathIssue]) -> Status | None:
 def has_version(copy: WorkingCopy, version: t.FileView) -> bool:
     """Whether a version is the working copy's base. Some of its files may have yet to arrive."""
     return copy.base is not None and position_of(copy.base) == position_of(version)
-
-
-def _keeps_changing(copy: WorkingCopy) -> bool:
-    return any(issue.code == "keeps-changing" for issue in copy.issues.values())
 
 
 def _has_changed_unsafe_path(situation: Situation) -> bool:
