@@ -218,7 +218,8 @@ class Offers:
         """
         budget = FILES_MEASURED_AT_ONCE
         for held in reversed(self._of_share(group, share_id)):
-            if held.state is not OfferState.LISTED:
+            # A version counts as orphaned too while this peer has not yet heard of the restore that preceded it.
+            if held.state is OfferState.REMOVED:
                 continue
             if budget <= 0 and not is_thorough:
                 self._measure_later(group, [share_id])

@@ -16,6 +16,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from cluster.client.client import TrackerClient
+from cluster.client.errors import HistoryGone
 from peer.chunks import blake3_digest
 from peer.download.downloads import Downloads
 from peer.manifest import FileEntry, Manifest
@@ -538,6 +539,29 @@ async def test_a_lost_version_that_could_not_be_recorded_does_not_conflict_with_
         await eventually(lambda: ana.log(SHARE), lambda versions: versions[-1].shared_by == "ben")
     await until_current(ana, ben)
     assert read(directory_of(ben)) == {"plan": b"wednesday"}
+
+
+async def test_a_share_is_served_although_its_author_learns_of_the_restore_only_afterwards(
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    watch, has_published = TrackerClient.watch, asyncio.Event()
+
+    async def report_restore_late(*arguments: Any) -> AsyncIterator[object]:
+        try:
+            async for message in watch(*arguments):
+                yield message
+        except HistoryGone:
+            await has_published.wait()
+            raise
+
+    monkeypatch.setattr(TrackerClient, "watch", report_restore_late)
+    ana, ben = await devices.add("ana"), await devices.add("ben")
+    await ana.share(write(tmp_path / "earlier", plan="monday"), "boats")
+    devices.trackers.restore(devices.trackers.snapshot())
+    await ana.share(write(directory_of(ana), plan="tuesday"), "boats")
+    has_published.set()
+    await ben.sync.add(SHARE, directory_of(ben))
+    await arrives(directory_of(ben) / "plan", "tuesday")
 
 
 async def test_a_version_whose_response_arrives_after_a_restore_is_lost_and_not_withdrawn(
