@@ -4,6 +4,8 @@ PYTHON ?= python3
 PYTHONS ?= $(PYTHON)
 VENV := .venv
 BIN := $(VENV)/bin
+# The command that installs packages into the environment. `uv pip install --python .venv` is faster.
+INSTALL_PACKAGES ?= $(BIN)/python -m pip install --quiet --disable-pip-version-check
 # Tests spend more than half of their time waiting, so five workers suit two cores.
 JOBS ?= 5
 PYTEST := $(BIN)/python -m pytest -n $(JOBS)
@@ -93,17 +95,17 @@ clean: ## Delete .venv and the caches.
 $(VENV)/.installed: requirements.lock pyproject.toml
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { echo "Trimaran needs Python 3.11 or newer; found $$($(PYTHON) --version). Try: make PYTHON=python3.11"; exit 2; }
 	@test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
-	@$(BIN)/python -m pip install --quiet --disable-pip-version-check -r requirements.lock
-	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-deps --no-build-isolation -e .
+	@$(INSTALL_PACKAGES) -r requirements.lock
+	@$(INSTALL_PACKAGES) --no-deps --no-build-isolation -e .
 	@touch $@
 
 # Playwright, libtorrent, pandas, pyarrow and Dask. If they cannot be installed, their tests are skipped.
 $(VENV)/.test-tools: requirements-test-tools.lock $(VENV)/.installed
-	@$(BIN)/python -m pip install --quiet --disable-pip-version-check -r $< && touch $@ || \
+	@$(INSTALL_PACKAGES) -r $< && touch $@ || \
 		echo "The test tools cannot be installed, so the web UI, BitTorrent, pandas and Dask are not tested."
 
 $(VENV)/.docs: requirements-docs.lock $(VENV)/.installed
-	@$(BIN)/python -m pip install --quiet --disable-pip-version-check -r $<
+	@$(INSTALL_PACKAGES) -r $<
 	@touch $@
 
 # The system that the hosts of `make test-deploy` boot, and the wheels that they install. The hosts have no Internet.
