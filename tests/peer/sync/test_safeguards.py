@@ -214,6 +214,8 @@ async def test_deleting_an_unsafe_path_by_hand_resolves_its_skipped_deletion(
     await ana.sync.add("boats/campaign", anas, mode=mode)
     await ben.sync.add("boats/campaign", bens, allow_unsafe=[".vscode"])
     await arrives(bens / "app/.vscode/tasks", "tasks")
+    # A file that is deleted between its rename and the update's next system call is placed again.
+    await ben.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
     shutil.rmtree(bens / deleted)
     await ana.until_left_out("unsafe-path")
     shutil.rmtree(anas / deleted)
