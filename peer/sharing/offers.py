@@ -218,8 +218,7 @@ class Offers:
         """
         budget = FILES_MEASURED_AT_ONCE
         for held in reversed(self._of_share(group, share_id)):
-            # A version counts as orphaned too while this peer has not yet heard of the restore that preceded it.
-            if held.state is OfferState.REMOVED:
+            if held.state is not OfferState.LISTED:
                 continue
             if budget <= 0 and not is_thorough:
                 self._measure_later(group, [share_id])
@@ -406,7 +405,7 @@ class Offers:
                 self._save(saved, deleted)
 
         task = self._write_later(group, share_id, write)
-        if relisted:
+        if saved:  # `refresh` has skipped these rows if they were removed or orphaned until now.
             task.add_done_callback(lambda _: self._measure_later(group, [share_id]))
 
     # --- rows -----------------------------------------------------------------------------------

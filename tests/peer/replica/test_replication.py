@@ -426,6 +426,22 @@ async def orphans(crew: Crew, user: str) -> list[tuple[str, list[int]]]:
     return [(share.name, share.versions) for share in (await crew.report(user)).orphaned]
 
 
+async def test_a_republished_version_stays_whole_when_its_lost_share_is_announced(
+    crew: Crew, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A starting replica announces every share that it knows, while it may not be able to locate its objects."""
+    await crew.add_replica("ben")
+    await forget_what_follows_version_1(crew, "ben")
+    await crew.devices.promote("ben")
+    inventory = crew.internals("ben").inventory
+    [lost] = [share for share in inventory.shares.values() if share.record.is_orphaned]
+    lost_id, manifest_id = lost.id, lost.record.versions[0].manifest_id
+    await crew["ben"].restore("boats/later", orphaned=True)
+    monkeypatch.setattr(inventory, "locate", lambda *_, **__: ())
+    await inventory.announce([lost_id])
+    assert crew["ben"].internals.engine.offers.is_whole((inventory.group, manifest_id))
+
+
 async def test_a_version_republished_by_one_replica_is_not_orphaned_at_another(crew: Crew) -> None:
     await crew.add_replica("ben")
     folder = await crew.add_replica("cho")
