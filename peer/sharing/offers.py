@@ -524,7 +524,7 @@ class Offers:
             return (0, False) if manifest is None else store.available_pieces(held.group, manifest)
 
         async with self._lock(("measure", held.swarm_key)):
-            if self._is_replicated(held):
+            if any(map(self._is_replicated, [held, *self._listed(held.swarm_key)])):
                 have, is_whole = full_mask(pieces), True
             else:
                 have, is_whole = await asyncio.to_thread(look_up)

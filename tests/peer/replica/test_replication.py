@@ -442,6 +442,24 @@ async def test_a_republished_version_stays_whole_when_its_lost_share_is_announce
     assert crew["ben"].internals.engine.offers.is_whole((inventory.group, manifest_id))
 
 
+async def test_a_replicated_version_stays_whole_when_an_identical_share_is_announced(
+    crew: Crew, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The quota admits only the first share. As above, the replica cannot locate its objects yet."""
+    await crew.add_replica("ben", quota_bytes=len(BIG) * 3 // 2)
+    await crew.share(write(crew.directory / "model", weights=BIG))
+    await crew.share(shutil.copytree(crew.directory / "model", crew.directory / "twin"), wait=False)
+    await crew["ben"].get("boats/twin", crew.directory / "copy")
+    shutil.rmtree(crew.directory / "copy")
+    engine, inventory = crew["ben"].internals.engine, crew.internals("ben").inventory
+    [twin] = [head for head in engine.agent.views.get(inventory.group).shares.values() if head.name == "twin"]
+    monkeypatch.setattr(inventory, "locate", lambda *_, **__: ())
+    with pytest.raises(TrimaranError, match="is gone"):
+        await crew["ben"].verify("boats/twin")
+    await inventory.announce([twin.file_id])
+    assert engine.offers.is_whole((inventory.group, twin.manifest_id))
+
+
 async def test_a_version_republished_by_one_replica_is_not_orphaned_at_another(crew: Crew) -> None:
     await crew.add_replica("ben")
     folder = await crew.add_replica("cho")
