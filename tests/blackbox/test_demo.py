@@ -42,6 +42,7 @@ def test_demos_that_start_together_prefer_different_ports() -> None:
 
 
 @pytest.mark.timeout(240)
+@pytest.mark.long  # `make test-wheel` runs the demo in CI.
 def test_demo_verifies_the_copy_and_cleans_up(tmp_path: Path) -> None:
     source = tmp_path / "source.bin"
     source.write_bytes(os.urandom(24 << 20))

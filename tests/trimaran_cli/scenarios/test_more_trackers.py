@@ -16,6 +16,7 @@ from testkit.processes import wait_until
 
 
 @pytest.mark.slow
+@pytest.mark.long  # test_replicas.py adds two trackers and loses the first in CI.
 def test_three_machines_get_a_tracker_each(ana: Person, person: Callable[[str], Person]) -> None:
     ben, cho = person("ben"), person("cho")
     for user in (ben, cho):
