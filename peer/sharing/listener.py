@@ -92,7 +92,8 @@ class LimitedServer(web.Server):
         connection = connection_of(request)
         # User names cannot contain "/", so a network never collides with a user.
         owner = self._users.owner_of(connection) or f"/{connection.network}"
-        return await self._time_slices.run(owner, self._handler(request))
+        response: web.StreamResponse = await self._time_slices.run(owner, self._handler(request))
+        return response
 
     async def listen(self, host: str, port: int) -> tuple[str, int]:
         """Start accepting connections, and return the bound host and port. Raises `OSError`."""

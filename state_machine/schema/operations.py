@@ -219,7 +219,9 @@ class Route:
             body: type[Body]
             _name, body, _options = self._fields["body"][0]  # The field `body` is the only one located there.
             return body
-        return self._derive("Body", Body, self._fields["body"]) if self._fields["body"] else None
+        if not self._fields["body"]:
+            return None
+        return self._derive("Body", Body, self._fields["body"])
 
     @property
     def has_body_field(self) -> bool:
