@@ -140,14 +140,20 @@ def _identities(root: str) -> set[tuple[str, int]]:
     return {(entry.path, 0 if entry.is_dir() else entry.inode()) for entry in walk(root)}
 
 
-async def _watch(root: str, *, debounce: int, **_: object) -> AsyncIterator[list[tuple[None, str]]]:
+async def _watch(
+    root: str, *, debounce: int, stop_event: asyncio.Event, **_: object
+) -> AsyncIterator[list[tuple[None, str]]]:
     """Replace `watchfiles.awatch`. Like inotify, this also reports the daemon's own changes."""
     disk = DISKS[current_process.get()]
     disk.touched.clear()
     before = _identities(root)
+    stopped = asyncio.create_task(stop_event.wait())
+    stopped.add_done_callback(lambda _: disk.changed.set())
     while True:
         await disk.changed.wait()
         await asyncio.sleep(debounce / 1000)
+        if stop_event.is_set():
+            return
         disk.changed.clear()
         after = _identities(root)
         paths = disk.touched | {path for path, _ in before ^ after}

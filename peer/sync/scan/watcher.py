@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 
 from watchfiles import Change, awatch
 
-from cluster.api.tasks import TaskSet, cancel_and_wait, wait_for_event
+from cluster.api.tasks import TaskSet, cancel_and_wait, finish_even_if_cancelled, wait_for_event
 from peer.home.records import FolderConfig, WorkingCopy
 from peer.paths import covering_path, is_internal_name, parent_of
 from peer.settings import Timings
@@ -75,7 +75,9 @@ class Watcher:
                     tasks = [
                         asyncio.create_task(self._watch(found, is_recursive=flag)) for flag in (True, False)
                     ]
-                    await asyncio.sleep(0)  # The tasks set up their watches in their first step.
+                    # The tasks set up their watches in their second step.
+                    await asyncio.sleep(0)
+                    await asyncio.sleep(0)
                     # No events were reported while the watches were being replaced.
                     self._tasks.start(self._catch_up(watched, STARTUP_SECONDS))
                 if not self._copies.folders_changed.is_set():
@@ -89,18 +91,23 @@ class Watcher:
         if not paths:
             return
         timings, watched_since = self._timings, self._copies.watched_since
-        debounce_ms = max(1, int(timings.debounce_seconds * 1000))
         watched_since.update({folder: time.monotonic() for folder in paths if roots[folder].is_reliable})
+        stop = asyncio.Event()
+        debounce_ms = max(1, int(timings.debounce_seconds * 1000))
+        stream = awatch(
+            *set(paths.values()),
+            watch_filter=None,
+            recursive=is_recursive,
+            debounce=debounce_ms,
+            step=debounce_ms,  # The library polls at this interval, even while nothing changes.
+            rust_timeout=0,  # Otherwise the library wakes the event loop every five seconds.
+            ignore_permission_denied=True,
+            stop_event=stop,
+        )
         try:
-            async for events in awatch(
-                *set(paths.values()),
-                watch_filter=None,
-                recursive=is_recursive,
-                debounce=debounce_ms,
-                step=debounce_ms,  # The library polls at this interval, even while nothing changes.
-                rust_timeout=0,  # Otherwise the library wakes the event loop every five seconds.
-                ignore_permission_denied=True,
-            ):
+            # The stream is stopped and never cancelled, because whether a cancellation reaches its thread depends
+            # on the version of anyio.
+            while events := await finish_even_if_cancelled(anext(stream, None), stop.set):
                 # A watch ends with its directory, and a new directory at that path may get the same inode.
                 if any((Change.deleted, path) in events for path in paths.values()):
                     self._roots = None
@@ -112,6 +119,8 @@ class Watcher:
                 await self._dispatch(paths, changed)
         except (OSError, RuntimeError) as error:  # There are too many directories, or a name is not UTF-8.
             log.warning("file system notifications are unavailable, so watched folders are polled: %s", error)
+        finally:
+            await stream.aclose()
         for folder in paths:
             watched_since.pop(folder, None)
         while True:
