@@ -45,7 +45,7 @@ test-tools: $(VENV)/.test-tools $(VENV)/axe/.installed ## Install the Python and
 test-slow: test-tools ## Run the remaining tests. Some need root, npm or Chromium.
 	$(PYTEST) -m "slow and not long"
 
-test-wheel: setup ## Install the wheel in a new environment and run it. PYTHONS="python3.12 python3.14" tests others.
+test-wheel: setup ## Run the wheel with the newest and the oldest dependencies. PYTHONS="python3.12 python3.14" tests others.
 	$(BIN)/python -m testkit.wheel_smoke_test $(PYTHONS)
 
 test-deploy: $(VENV)/hosts/.root $(VENV)/hosts/.wheels ## Run the deployment guides under real systemd, Docker and Podman (needs root).
