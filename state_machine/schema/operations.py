@@ -221,7 +221,8 @@ class Route:
             return body
         if not self._fields["body"]:
             return None
-        return self._derive("Body", Body, self._fields["body"])
+        derived: type[Body] = self._derive("Body", Body, self._fields["body"])
+        return derived
 
     @property
     def has_body_field(self) -> bool:
