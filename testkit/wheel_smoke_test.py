@@ -183,7 +183,9 @@ def _check_sync(trimaran: Path, folder: Path) -> None:
 
 
 def _read_logs(folder: Path) -> str:
-    return "\n".join(log.read_text(errors="replace") for log in sorted(folder.glob("**/*.log")))
+    contents = [log.read_bytes() for log in sorted(folder.glob("**/*.log"))]
+    # The segments of the Raft log have the same suffix, but are binary.
+    return "\n".join(content.decode(errors="replace") for content in contents if b"\0" not in content)
 
 
 def _run(*command: str | Path, cwd: Path, variables: dict[str, str] | None = None) -> str:
