@@ -30,6 +30,7 @@ from typing import (
     Generic,
     Literal,
     TypeVar,
+    cast,
     dataclass_transform,
     get_args,
 )
@@ -216,13 +217,9 @@ class Route:
     def body(self) -> type[Body] | None:
         """The type of the JSON body, or None if the request has none."""
         if self.has_body_field:
-            body: type[Body]
             _name, body, _options = self._fields["body"][0]  # The field `body` is the only one located there.
-            return body
-        if not self._fields["body"]:
-            return None
-        derived: type[Body] = self._derive("Body", Body, self._fields["body"])
-        return derived
+            return cast("type[Body]", body)
+        return self._derive("Body", Body, self._fields["body"]) if self._fields["body"] else None
 
     @property
     def has_body_field(self) -> bool:
