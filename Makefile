@@ -13,13 +13,19 @@ PYTEST := $(BIN)/python -m pytest -n $(JOBS)
 # Tests start thousands of Python processes. With this variable set, each would recompile the product.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help setup demo lint lint-web docs test test-tools test-slow test-wheel test-deploy test-all chaos campaign bench clean
+.PHONY: help setup lock demo lint lint-web docs test test-tools test-slow test-long test-wheel test-deploy test-all chaos campaign bench clean
 .NOTPARALLEL:
 
 help: ## List the targets.
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-11s %s\n", $$1, $$2 }' Makefile
 
 setup: $(VENV)/.installed ## Create .venv from the locked dependencies. The other targets do this when needed.
+
+LOCK := uv pip compile --quiet --universal --generate-hashes --no-header
+lock: ## Update the lock files after a change of the dependencies (needs uv). ARGS=--upgrade takes the newest versions.
+	$(LOCK) $(ARGS) --group dev pyproject.toml requirements.in -o requirements.lock
+	$(LOCK) $(ARGS) --group test-tools -c requirements.lock -o requirements-test-tools.lock
+	$(LOCK) $(ARGS) --group docs -c requirements.lock -o requirements-docs.lock
 
 demo: setup ## Share a file locally while the Raft leader is killed. FILE=path uses your own file.
 	@$(BIN)/trimaran demo $(if $(FILE),--file "$(FILE)")
@@ -40,10 +46,13 @@ docs: $(VENV)/.docs ## Build the manual, build/manual/index.html. A broken link 
 test: setup ## Run the quick tests, including a real failover and a real transfer (about 3 minutes).
 	$(PYTEST) -m "not slow and not long"
 
-test-tools: $(VENV)/.test-tools $(VENV)/axe/.installed ## Install the Python and npm packages that only `make test-slow` needs.
+test-tools: $(VENV)/.test-tools $(VENV)/axe/.installed ## Install the Python and npm packages that only the slow and long tests need.
 
 test-slow: test-tools ## Run the remaining tests. Some need root, npm or Chromium.
 	$(PYTEST) -m "slow and not long"
+
+test-long: test-tools ## Run the tests that are too expensive for CI (about an hour). Some need root and other programs.
+	$(PYTEST) -m long $(ARGS)
 
 test-wheel: setup ## Run the wheel with the newest and the oldest dependencies. PYTHONS="python3.12 python3.14" tests others.
 	$(BIN)/python -m testkit.wheel_smoke_test $(PYTHONS)
@@ -60,6 +69,7 @@ test-all: lint lint-web docs test test-slow test-wheel chaos ## Run everything t
 campaign.fuzz = $(BIN)/python -m chaos_tests.fuzz
 campaign.simulation = $(BIN)/python -m chaos_tests.simulation
 campaign.sync = $(BIN)/python -m chaos_tests.sync_simulation
+campaign.stalls = $(BIN)/python -m chaos_tests.stalls
 campaign.hostile = $(BIN)/python -m chaos_tests.hostile
 campaign.nightly = $(BIN)/python -m chaos_tests.run canary && $(BIN)/python -m chaos_tests.run nightly
 campaign.soak = $(BIN)/python -m chaos_tests.run long --seconds 3600
@@ -72,7 +82,6 @@ campaign.fleet-rollout = $(BIN)/python -m chaos_tests.fleet_rollout
 campaign.revocation = TRIMARAN_FULL=1 $(PYTEST) tests/access && $(BIN)/python -m chaos_tests.revocation --keep revocation
 campaign.swarm = TRIMARAN_SWARM=long $(BIN)/python -m pytest -rPxf tests/peer/strategy/test_simulated_swarms.py
 campaign.kubernetes = $(BIN)/python -m pytest --no-skips tests/deploy/test_kubernetes.py
-campaign.long-tests = $(MAKE) $(VENV)/.test-tools && $(PYTEST) -m long
 CAMPAIGNS := $(sort $(patsubst campaign.%,%,$(filter campaign.%,$(.VARIABLES))))
 
 campaign: setup ## Run a long test: make campaign NAME=fuzz ARGS="--seed 13". Without NAME, list the campaigns.

@@ -1,0 +1,61 @@
+# Runs what CI cannot: the long tests, the deployment guides, and a check against dependencies that were released since the last commit.
+# After editing this file, check it with actionlint.
+name: Scheduled
+
+on:
+  schedule:
+    - cron: "23 3 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  long:
+    name: Long tests (Debian)
+    runs-on: ubuntu-latest
+    timeout-minutes: 300
+    # The container is the same as in ci.yml, for the same reasons.
+    container:
+      image: python:3.11-bookworm
+      options: --privileged --init
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: mamba-org/setup-micromamba@v2
+      - run: .ci/run-long
+
+  deployment:
+    name: Deployment guides (Debian)
+    runs-on: ubuntu-latest
+    timeout-minutes: 120
+    container:
+      image: python:3.11-bookworm
+      options: --privileged --init
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: apt-get update && apt-get install -y debootstrap systemd-container iproute2 procps
+      - run: make test-deploy
+
+  fresh-dependencies:
+    name: Newest dependencies, Python ${{ matrix.python }}
+    runs-on: ubuntu-latest
+    timeout-minutes: 45
+    strategy:
+      fail-fast: false
+      matrix:
+        python: ["3.11", "3.14"]
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: ${{ matrix.python }}
+      - run: make test-wheel
+      - run: pip install uv
+      - run: make lock ARGS=--upgrade
+      - run: make test
