@@ -11,11 +11,6 @@ from chaos_tests.replication.disasters import SHORT, Run, Violation, run
 pytestmark = pytest.mark.slow
 
 
-async def test_replicated_versions_survive_the_loss_of_a_device(tmp_path: Path) -> None:
-    await run(tmp_path.resolve(), 1, [Run.share_two_versions, Run.destroy_a_replica_and_its_tracker])
-
-
-@pytest.mark.long
 async def test_replicated_versions_survive_all_disasters(tmp_path: Path) -> None:
     await run(tmp_path.resolve(), 1, SHORT)
 

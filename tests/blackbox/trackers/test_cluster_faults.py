@@ -22,7 +22,6 @@ def fresh(tmp_path: Path) -> Iterator[Cluster]:
 
 
 @pytest.mark.slow
-@pytest.mark.long  # test_cluster_processes.py and `make chaos` inject these faults in CI.
 def test_the_leader_dies_then_all_and_nothing_acknowledged_is_lost(fresh: Cluster, tmp_path: Path) -> None:
     ana = Person(fresh.options, tmp_path / "ana", "ana")
     ana.ok("register", "ana")

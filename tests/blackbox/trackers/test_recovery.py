@@ -24,7 +24,6 @@ def nodes(tmp_path: Path) -> Iterator[Nodes]:
         yield running
 
 
-@pytest.mark.long  # test_operator_manual.py restores a surviving node in CI.
 def test_surviving_node_becomes_a_new_cluster(nodes: Nodes, tmp_path: Path) -> None:
     ana = nodes.person("ana")
     ana.ok("group", "create", "crew")
@@ -75,7 +74,6 @@ def test_surviving_node_becomes_a_new_cluster(nodes: Nodes, tmp_path: Path) -> N
     wait_for(lambda: nodes.can_sign_in("ana", "n2"), "the state at the new node")
 
 
-@pytest.mark.long
 def test_running_peers_continue_after_a_repeated_recovery(nodes: Nodes, tmp_path: Path) -> None:
     ana, ben = nodes.person("ana"), nodes.person("ben")
     ana.ok("group", "create", "crew")
@@ -106,7 +104,6 @@ def test_running_peers_continue_after_a_repeated_recovery(nodes: Nodes, tmp_path
         ben.stop_peer()
 
 
-@pytest.mark.long  # test_operator_manual.py restores a snapshot in CI.
 def test_a_saved_snapshot_becomes_a_new_cluster(nodes: Nodes, tmp_path: Path) -> None:
     ana = nodes.person("ana")
     file = tmp_path / "night.snapshot"

@@ -13,7 +13,7 @@ from testkit.network.ports import free_base_port, free_ports
 from testkit.processes import wait_until
 from trimaran.errors import Exit
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture

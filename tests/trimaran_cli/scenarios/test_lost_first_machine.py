@@ -47,9 +47,7 @@ async def test_surviving_home_restores_the_cluster_and_members_continue(
         assert parse_invite_link(member.answer("invite", "create", group)["link"]).tracker == left
 
 
-@pytest.mark.parametrize(
-    "options", [pytest.param(["--new-ca"], marks=pytest.mark.long), ["--revoke", "user:ana"]]
-)
+@pytest.mark.parametrize("options", [["--new-ca"], ["--revoke", "user:ana"]])
 def test_a_snapshot_is_restored_into_a_home(
     person: Callable[[str], Person], tmp_path: Path, options: list[str]
 ) -> None:
