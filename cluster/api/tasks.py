@@ -44,8 +44,8 @@ async def finish_in_thread(function: Callable[P, T], *args: P.args, **kwargs: P.
     return await finish_even_if_cancelled(asyncio.to_thread(function, *args, **kwargs))
 
 
-async def wait_for_event(event: asyncio.Event, timeout_seconds: float | None) -> None:
-    """Wait until an event is set or the timeout has passed."""
+async def wait_for_event(event: asyncio.Event, timeout_seconds: float | None = None) -> None:
+    """Wait until an event is set or the timeout has passed. The daemon's watchdog counts this wait as idle time."""
     with suppress(TimeoutError):
         async with asyncio.timeout(timeout_seconds):
             await event.wait()

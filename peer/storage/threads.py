@@ -5,12 +5,12 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Callable, Hashable
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack
 from typing import Final, NamedTuple, TypeAlias, TypeVar
 from weakref import WeakValueDictionary
 
 from cluster.api.tasks import finish_even_if_cancelled
+from peer.supervision.jobs import JobPool, note_progress
 
 T = TypeVar("T")
 OnRead: TypeAlias = Callable[[int], object]  # Takes the number of bytes that were just read.
@@ -37,7 +37,7 @@ class FileThreads:
 
     def __init__(self, quota: int) -> None:
         self._quota = quota
-        self._executor = ThreadPoolExecutor(_THREADS_MAX, thread_name_prefix="files")
+        self._executor = JobPool(_THREADS_MAX, thread_name_prefix="files")
         # A semaphore exists only while a job holds it or waits for it.
         self._semaphores: WeakValueDictionary[Hashable, asyncio.Semaphore] = WeakValueDictionary()
 
@@ -53,6 +53,7 @@ class FileThreads:
         def report(size_bytes: int) -> None:
             if is_stopped.is_set():
                 raise _StoppedError
+            note_progress()
             on_read(size_bytes)
 
         limits: dict[Hashable, int] = (
