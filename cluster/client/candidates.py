@@ -91,6 +91,15 @@ class Candidates:
     def urls(self) -> list[str]:
         return list(self._by_url)
 
+    def add_configured(self, urls: Iterable[str]) -> None:
+        """Put these trackers first, and keep them. A tracker that is already known keeps its circuit breaker."""
+        first = {url: self._by_url.get(url) or Candidate(url, is_configured=True) for url in urls}
+        for candidate in first.values():
+            candidate.is_configured = True
+        self._by_url = first | self._by_url
+        if self._is_spread:
+            self.shuffle()
+
     def set_discovered(self, urls: Iterable[str]) -> None:
         """Replace the discovered trackers with the first `DISCOVERED_MAX` distinct `urls`.
 
