@@ -3,7 +3,8 @@
 Each message is a 4-byte big-endian length followed by msgpack. A connection carries one call: the client sends
 `Call`, and the daemon responds with `Accepted`, an `Event` for each callback invocation, and finally `Result` or
 `Failure`. A client cancels the call by closing its side. The callback `on_data` gets `Data` messages instead of
-events; they are never dropped, so a slow client applies backpressure.
+events; they are never dropped, so a slow client applies backpressure. While a call runs, the daemon also sends
+`Waiting` at regular intervals, so that the client can tell a slow call from a daemon that has frozen.
 
 Client and daemon must be the same build. Only the call `EXIT` and the `Failure` with the code `other-version` must
 stay compatible across builds.
@@ -31,6 +32,7 @@ from trimaran.errors import ConflictError, ErrorDocument, Exit, TrimaranError, U
 EXIT: Final = "exit"
 LENGTH: Final = struct.Struct(">I")
 MESSAGE_BYTES_MAX: Final = 256 << 20
+WAITING_SECONDS: Final = 2.5  # The interval between `Waiting` messages.
 _PATH_BYTES_MAX: Final = 100  # Linux limits a socket's path to 107 bytes, and macOS to 103.
 
 
@@ -48,6 +50,12 @@ class Accepted(Struct, frozen=True, tag="accepted"):
 class Event(Struct, frozen=True, tag="event"):
     callback: str  # The name of the callback parameter.
     value: Any
+
+
+class Waiting(Struct, frozen=True, tag="waiting"):
+    """The call is still running."""
+
+    explanation: str  # A sentence that says what it waits for, or "" if the user needs none.
 
 
 class Data(Struct, frozen=True, tag="data"):

@@ -39,7 +39,7 @@ class CommonOptions(HomeOptions):
     @property
     def client(self) -> CommandClient:
         """A new client. It holds no resources between calls, so it needs no `close`."""
-        return CommandClient(self)
+        return CommandClient(self, self.output.text_note)
 
 
 DEFAULTS = CommonOptions()

@@ -17,6 +17,7 @@ from msgspec import Struct
 from msgspec.structs import asdict
 
 from cluster.api.tasks import TaskSet, cancel_and_wait
+from peer.daemon.slow_calls import WaitSampler
 from peer.rpc.dispatch import dispatch
 from peer.rpc.errors import user_error
 from peer.rpc.host import Host
@@ -25,18 +26,21 @@ from trimaran.protocol import (
     EXIT,
     LENGTH,
     MESSAGE_BYTES_MAX,
+    WAITING_SECONDS,
     Accepted,
     Call,
     Data,
     Event,
     Failure,
     Result,
+    Waiting,
     build_id,
     daemon_stopped_error,
     encode_message,
     short_path,
     version_mismatch_error,
 )
+from trimaran.rpc.method import RPC_METHODS
 from trimaran.settings import HomeOptions
 
 UNSENT_BYTES_MAX: Final = 1 << 20  # Progress events are dropped while a client has this much unread.
@@ -103,17 +107,44 @@ class ControlServer:
             if call.method == EXIT:
                 writer.write(encode_message(Result(self._on_exit_request(call.arguments["if_idle"]))))
                 return
-            handling = self.calls.start(self._handle(call, writer))
+            has_reported = asyncio.Event()  # Set whenever the call sends an event or data.
+            handling = self.calls.start(self._handle(call, writer, has_reported))
             self.count += 1
             closed_by_client = asyncio.create_task(_wait_for_end(reader))
             try:
-                await asyncio.wait({handling, closed_by_client}, return_when=asyncio.FIRST_COMPLETED)
+                await self._wait_for_call(call, handling, closed_by_client, writer, has_reported)
                 await cancel_and_wait(handling)
             finally:
                 closed_by_client.cancel()
 
-    async def _handle(self, call: Call, writer: asyncio.StreamWriter) -> None:
+    async def _wait_for_call(
+        self,
+        call: Call,
+        handling: asyncio.Task[None],
+        closed_by_client: asyncio.Task[None],
+        writer: asyncio.StreamWriter,
+        has_reported: asyncio.Event,
+    ) -> None:
+        """Wait until either task ends, and meanwhile tell the client what the call is waiting for."""
+        method = RPC_METHODS.get(call.method)
+        reports_progress = method is not None and method.reports_progress
+        sampler = WaitSampler(handling, self._host.watchdog, reports_progress=reports_progress)
+        while True:
+            done, _ = await asyncio.wait(
+                {handling, closed_by_client}, timeout=WAITING_SECONDS, return_when=asyncio.FIRST_COMPLETED
+            )
+            if done:
+                return
+            explanation = "" if has_reported.is_set() else sampler.sample()
+            has_reported.clear()
+            # A client that has unread messages is not waiting.
+            if not writer.is_closing() and not writer.transport.get_write_buffer_size():
+                writer.write(encode_message(Waiting(explanation)))
+
+    async def _handle(self, call: Call, writer: asyncio.StreamWriter, has_reported: asyncio.Event) -> None:
         def send(message: Struct) -> None:
+            if isinstance(message, Event | Data):
+                has_reported.set()
             if not writer.is_closing():
                 writer.write(encode_message(message))
 

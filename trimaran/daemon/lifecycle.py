@@ -7,6 +7,7 @@ import os
 import signal
 import subprocess
 import sys
+import threading
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
@@ -28,22 +29,26 @@ from trimaran.home import (
 )
 from trimaran.key_directories import make_key_directory
 from trimaran.protocol import Failure, Result
+from trimaran.reports import OnNote
 from trimaran.settings import HomeOptions
 
 READY_SECONDS_MAX: Final = 60.0
 STOP_SECONDS_MAX: Final = 20.0
+NOTE_SECONDS: Final = 5.0  # A command then says what it is waiting for.
 # The time that a starting daemon gets to write its pid, and an exiting daemon to release the lock.
 LOCK_SETTLE_SECONDS: Final = 0.5
 POLL_SECONDS: Final = 0.005
 
 
-def start_daemon(options: HomeOptions, environment: Mapping[str, str] | None = None) -> None:
+def start_daemon(
+    options: HomeOptions, environment: Mapping[str, str] | None = None, *, on_wait: OnNote = lambda _: None
+) -> None:
     """Start an on-demand daemon unless the home is locked, and wait until it accepts calls. Raises `TrimaranError`.
 
     The daemon is not a child of this process. Of the `TRIMARAN_` variables, it gets only those in `environment`.
     """
     home = options.home_folder
-    with _starting(home) as log:
+    with _noted_if_slow("Waiting for the daemon to start...", on_wait), _starting(home) as log:
         if lock_holder(home) is not None:
             return
         try:
@@ -57,6 +62,18 @@ def start_daemon(options: HomeOptions, environment: Mapping[str, str] | None = N
             ) from error
     if isinstance(outcome, Failure):
         raise outcome.to_error(outcome.exit_code)
+
+
+@contextmanager
+def _noted_if_slow(note: str, on_wait: OnNote) -> Iterator[None]:
+    """Call `on_wait` in another thread if the block takes long."""
+    timer = threading.Timer(NOTE_SECONDS, on_wait, [note])
+    timer.start()
+    try:
+        yield
+    finally:
+        timer.cancel()
+        timer.join()
 
 
 def _launch(options: bytes, log: BinaryIO, environment: Mapping[str, str] | None) -> bytes:
@@ -115,7 +132,7 @@ def require_local_daemon(home: Path) -> int | None:
     return None
 
 
-def stop_daemon(home: Path) -> bool:
+def stop_daemon(home: Path, on_wait: OnNote = lambda _: None) -> bool:
     """Stop the daemon of any build, so that the next one resumes nothing. Return whether a daemon was running.
 
     Raises `ConflictError`, and changes nothing, if the daemon runs elsewhere.
@@ -126,7 +143,10 @@ def stop_daemon(home: Path) -> bool:
     if pid is not None:
         with suppress(ProcessLookupError):
             os.kill(pid, signal.SIGTERM)
-        wait_for_exit(pid)
+        with _noted_if_slow(
+            f"Waiting up to {STOP_SECONDS_MAX:.0f} seconds for the daemon to stop...", on_wait
+        ):
+            wait_for_exit(pid)
     return pid is not None
 
 

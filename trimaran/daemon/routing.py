@@ -39,7 +39,10 @@ class Clusters:
         if self._has_others and self.first.follows_home:
             homes = nested_homes(self.first.options.home_folder)
         # The homes are listed on each call, because `join` adds them. Their connections are kept for `close`.
-        others = [self._others.setdefault(home, Connection(load_home_options(home))) for home in homes]
+        others = [
+            self._others.setdefault(home, Connection(load_home_options(home), self.first.on_wait))
+            for home in homes
+        ]
         if self.first.is_closed:  # Connections that were created after `close` must be closed too.
             self.close()
         return others

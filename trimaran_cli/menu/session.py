@@ -14,11 +14,12 @@ from trimaran.formatting import format_count
 from trimaran.home import expand_path, has_tracker
 from trimaran.settings import HomeOptions
 from trimaran_cli.client import CommandClient
+from trimaran_cli.output import Output
 
 
 def current_client() -> CommandClient:
     """Return a client with the current settings, which the last command may have changed."""
-    return CommandClient(HomeOptions().resolved())
+    return CommandClient(HomeOptions().resolved(), Output().note)
 
 
 class MenuSession:
