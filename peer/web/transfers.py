@@ -15,9 +15,11 @@ from __future__ import annotations
 import asyncio
 import os
 import time
-from collections.abc import AsyncIterator
 from typing import Final
 
+import msgspec
+
+from cluster.api.tasks import AsyncCallback
 from peer.rpc.host import Host
 from peer.rpc.shares import files, sync, working_copies
 from peer.rpc.shares.range_reads import read_bytes_per_second
@@ -30,7 +32,7 @@ PAUSE_SECONDS_MAX = 30.0  # One stalled poll must not stop the updates for minut
 
 
 async def poll_transfers(store: DocumentStore, host: Host) -> None:
-    async for _ in _ticks(TRANSFERS_SECONDS):
+    async def update() -> None:
         rows = await files.list_transfers(host)
         store.replace_all(
             "transfer/",
@@ -46,18 +48,29 @@ async def poll_transfers(store: DocumentStore, host: Host) -> None:
         store.put("speed", {"down": round(down), "up": sum(up.values())})
         store.put("limits", host.settings.limits)
 
+    await _repeat(update, TRANSFERS_SECONDS)
+
 
 async def poll_synced_folders(store: DocumentStore, host: Host) -> None:
     store.put("user_home", os.environ.get("HOME"))
-    async for _ in _ticks(SYNCED_SECONDS):
-        store.put("synced", await sync.list_folders(host))
+
+    async def update() -> None:
+        try:
+            store.put("synced", await sync.list_folders(host))
+        except BaseException:
+            # The states are no longer kept current, so neither this tab nor the next one may trust them.
+            folders = msgspec.to_builtins(store["synced"] or [])
+            store.put("synced", [folder | {"sync_state": "unknown"} for folder in folders])
+            raise
+
+    await _repeat(update, SYNCED_SECONDS)
 
 
-async def _ticks(seconds_min: float) -> AsyncIterator[None]:
-    """Yield at most once every `seconds_min`, and less often if the caller's loop body is slow."""
+async def _repeat(update: AsyncCallback, seconds_min: float) -> None:
+    """Call `update` at most once every `seconds_min`, and less often if it is slow."""
     while True:
         started_at, cpu_before = time.monotonic(), time.process_time()
-        yield
+        await update()
         body_seconds = time.monotonic() - started_at
         rest_of_interval = seconds_min - body_seconds
         # Waiting for a tracker is not load.

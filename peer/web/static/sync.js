@@ -27,6 +27,8 @@ const REPLACEABLE = ["pinned", "unsafe-path", "target-exists"];
 
 /** The display of each state. Several folders are summarized by the first state that any of them has. */
 const STATES = {
+  unknown: { tone: "", icon: "warning", text: "Unknown" }, // The daemon is not responding.
+  stalled: { tone: "bad", icon: "warning", text: "Stalled" },
   blocked: { tone: "bad", icon: "warning", text: "Blocked" },
   offline: { tone: "waiting", icon: "warning", text: "Offline" },
   "needs-answer": { tone: "waiting", icon: "warning", text: "Needs an answer" },
@@ -182,6 +184,9 @@ function Items({ folder, members }) {
     .map((share) => ({ ...share, title: share.name }));
   if (folder.sync_state === "blocked" && !shares.length) {
     shares.push({ title: "Nothing can be synced", reason: folder.reason });
+  }
+  if (folder.sync_state === "stalled") {
+    shares.unshift({ title: "Syncing has stalled", reason: folder.reason });
   }
   const items = [
     ...folder.questions.map(
