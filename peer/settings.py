@@ -1,4 +1,7 @@
-"""The typed settings of the daemon. It applies new ones, other than rate limits, by restarting its engine."""
+"""The typed settings of the daemon.
+
+It applies new ones by restarting its engine, except for rate limits and additional trackers.
+"""
 
 from __future__ import annotations
 
@@ -57,6 +60,11 @@ class Timings(FrozenStruct):
     shutdown_report_seconds: float = 2.0  # How long a stopping daemon waits to report faulty peers.
     tracker_check_seconds: float = 1.0  # Between checks of expiring tokens and of the trackers' health.
     tracker_probe_seconds: float = 3.0  # A command then works offline. It must outlast an election.
+    watchdog_seconds: float = 5.0  # Between the samples that find stalled tasks.
+    disk_probe_seconds: float = 3.0  # A status report then says that a folder's disk does not respond.
+    exit_seconds: float = (
+        15.0  # A daemon then exits without finishing its shutdown. `stop` kills it after 20.
+    )
 
 
 DEFAULT_TIMINGS = Timings()  # Chaos tests replace it in the daemons that they start.

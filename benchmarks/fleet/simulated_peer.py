@@ -33,6 +33,7 @@ from peer.session.accounts import AccountSession
 from peer.settings import DEFAULT_TIMINGS, PeerSettings, Timings
 from peer.sharing.listener import LimitedServer
 from peer.sharing.server import IDLE_SECONDS_MAX
+from peer.supervision.watchdog import Watchdog
 from peer.swarm.authorization import Authorizer
 from peer.swarm.cluster_clock import ClusterClock
 from peer.sync.status.reporter import GroupSyncStatus, Reporter, ShareStatus
@@ -151,6 +152,7 @@ class SimulatedPeer:
             user=identity.sign_in.user,
             # These local checks would otherwise take a quarter of the CPU time of thousands of idle peers.
             timings=Timings(tracker_check_seconds=10.0),
+            watchdog=Watchdog(interval_seconds=60.0),
         )
         agent.views.subscribe(self._view_changed)
         self._discovery = PeerDiscovery(agent, self._run_in_background)

@@ -10,6 +10,7 @@ The daemon and the node communicate through files in the node's data folder (`Da
 from __future__ import annotations
 
 import asyncio
+import errno
 import logging
 import re
 from collections.abc import AsyncIterator, Mapping
@@ -30,7 +31,7 @@ from cluster.api.network.ports import free_port
 from cluster.api.tasks import cancel_and_wait
 from cluster.node.config import NodeConfig, http_address, load_config, parse_config
 from cluster.node.data_folder import ClusterIdentity, DataFolder
-from cluster.node.errors import NodeConflictError, NodeError
+from cluster.node.errors import NodeConflictError
 from cluster.node.init import create_cluster, join_cluster
 from cluster.node.local_cluster import RAFT_PORT_OFFSET, LocalCluster, log_file
 from peer.embedded_tracker.clones import disable_if_running_elsewhere
@@ -38,6 +39,8 @@ from peer.errors import not_signed_in_error
 from peer.home.home import KEY_FILE, last_signed_in_user
 from peer.home.saved_login import saved_login
 from peer.router.port_mapping import PortMapping
+from peer.supervision.stacks import idle
+from peer.supervision.supervisor import Supervisor
 from state_machine.commands import ClaimTracker
 from trimaran.errors import ConflictError, UsageError
 from trimaran.formatting import format_time
@@ -50,7 +53,6 @@ log = logging.getLogger("trimaran.background")
 
 FIRST_PORT = 7000
 FOLDER_NOTE = "tracker-folder"  # A file in the home that contains the path of a node's data folder.
-RESTART_SECONDS = 1.0
 ORPHAN_SECONDS_MAX = 10.0  # How long to wait for the tracker of a killed daemon to release its lock.
 SILENCE = timedelta(minutes=2)  # An online peer contacts its tracker several times a minute.
 
@@ -249,7 +251,7 @@ async def _start(home: Path) -> LocalCluster:
 
 
 @asynccontextmanager
-async def running_tracker(home: Path, *, map_port: bool) -> AsyncIterator[None]:
+async def running_tracker(home: Path, tasks: Supervisor, *, map_port: bool) -> AsyncIterator[None]:
     """Run the home's tracker, if it has one, inside the `async with` block."""
     await disable_if_running_elsewhere(home)
     if not has_tracker(home):
@@ -257,12 +259,12 @@ async def running_tracker(home: Path, *, map_port: bool) -> AsyncIterator[None]:
         return
     # A killed daemon leaves this file behind.
     DataFolder(tracker_folder(home)).external_url_file.unlink(missing_ok=True)
-    async with _forwarded_port(home) if map_port else nullcontext(), _supervised_tracker(home):
+    async with _forwarded_port(home, tasks) if map_port else nullcontext(), _supervised_tracker(home, tasks):
         yield
 
 
 @asynccontextmanager
-async def _forwarded_port(home: Path) -> AsyncIterator[None]:
+async def _forwarded_port(home: Path, tasks: Supervisor) -> AsyncIterator[None]:
     """Keep a port mapping to the home's tracker on the router, and give the tracker its external address."""
     config = load_config(tracker_folder(home))
 
@@ -274,7 +276,7 @@ async def _forwarded_port(home: Path) -> AsyncIterator[None]:
 
     mapping = PortMapping(config.http_listen.port, note, "the tracker")
     await mapping.renew()
-    renewing = asyncio.create_task(mapping.run())
+    renewing = tasks.supervise("the tracker's port mapping", mapping.run)
     try:
         yield
     finally:
@@ -284,26 +286,24 @@ async def _forwarded_port(home: Path) -> AsyncIterator[None]:
 
 
 @asynccontextmanager
-async def _supervised_tracker(home: Path) -> AsyncIterator[None]:
-    cluster = await _start(home)
+async def _supervised_tracker(home: Path, tasks: Supervisor) -> AsyncIterator[None]:
+    cluster: LocalCluster | None = await _start(home)
 
-    async def keep_running() -> None:
+    async def run() -> None:
         nonlocal cluster
-        while True:
-            await cluster.wait()
-            log.warning("the home's tracker has exited")
-            await cluster.stop()
-            await asyncio.sleep(RESTART_SECONDS)
-            if not has_tracker(home):  # The tracker was a clone, and has been set aside.
-                return
-            try:
-                cluster = await _start(home)
-            except NodeError as error:
-                log.warning("the home's tracker failed to start: %s", error)
+        if not has_tracker(home):  # The tracker was a clone, and has been set aside.
+            return
+        # Starting and stopping the process have their own timeouts, which may be longer than the watchdog's.
+        cluster = cluster or await idle(_start(home))
+        await idle(cluster.wait())
+        await idle(cluster.stop())
+        cluster = None
+        raise ChildProcessError(errno.ESRCH, "its process has exited")
 
-    supervisor = asyncio.create_task(keep_running())
+    service = tasks.supervise("this home's tracker", run)
     try:
         yield
     finally:
-        await cancel_and_wait(supervisor)
-        await cluster.stop()
+        await cancel_and_wait(service)
+        if cluster is not None:
+            await cluster.stop()

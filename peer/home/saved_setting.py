@@ -14,7 +14,7 @@ from typing import Final, TypeVar
 
 import msgspec
 
-from cluster.api.tasks import finish_in_thread
+from cluster.api.tasks import finish_in_thread, wait_for_event
 from peer.home.state_db import StateDatabase
 
 log = logging.getLogger("trimaran.peer.home")
@@ -57,7 +57,7 @@ class SavedSetting:
 
     async def run_autosave(self) -> None:
         while True:
-            await self._changed.wait()
+            await wait_for_event(self._changed)
             size_bytes = await self.save()
             await asyncio.sleep(RETRY_SECONDS if size_bytes is None else self.pause_seconds(size_bytes))
 
@@ -66,8 +66,8 @@ class SavedSetting:
         async with self._saving:
             if not self._changed.is_set():
                 return 0
-            self._changed.clear()
             body = self._encode()
+            self._changed.clear()
             try:
                 # Shutdown cancels the autosave, and its final `save` finds nothing marked as changed.
                 await finish_in_thread(self._database.put_setting, self._name, body)

@@ -21,13 +21,14 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from concurrent.futures import Executor, ThreadPoolExecutor
 from dataclasses import dataclass
+from functools import partial
 from typing import Final, TypeVar
 from urllib.parse import quote, unquote, urlsplit
 
 from aiohttp import web
 from msgspec.structs import replace
 
-from cluster.api.tasks import KeyedLocks, TaskSet, finish_even_if_cancelled
+from cluster.api.tasks import KeyedLocks, finish_even_if_cancelled
 from peer.errors import cannot_listen_error
 from peer.home.records import GroupKey
 from peer.manifest import FileEntry, FolderEntry, LinkEntry, Manifest
@@ -39,6 +40,7 @@ from peer.settings import PublicLinkAddress
 from peer.sharing.listener import SERVER_NAME, LimitedServer, connection_of
 from peer.sharing.uploads import Uploads, reset
 from peer.storage.store import Store
+from peer.supervision.supervisor import Supervisor
 from peer.swarm.swarm import Swarms
 from peer.tracker.local_addresses import LocalAddresses
 from trimaran.errors import TrimaranError, UsageError
@@ -70,7 +72,7 @@ class PublicLinkServer:
     _swarms: Swarms
     _uploads: Uploads
     _piece_threads: Executor
-    _tasks: TaskSet
+    _tasks: Supervisor
     _advertise: Sequence[str]  # The peer's configured public addresses.
 
     def __post_init__(self) -> None:
@@ -125,7 +127,9 @@ class PublicLinkServer:
             ) from error
         self._http = http
         if tls is not None:
-            self._tasks.start(_reload_certificate(http, address))
+            self._tasks.supervise(
+                "the reloading of the links' certificate", partial(_reload_certificate, http, address)
+            )
 
     async def _save_address(self) -> None:
         """Save the port, which must stay stable, and the base URL, which depends on the current network."""

@@ -17,7 +17,7 @@ from msgspec import Struct
 
 from cluster.api import types as t
 from cluster.api.batching import batched
-from cluster.api.tasks import cancel_and_wait, wait_for_event
+from cluster.api.tasks import wait_for_event
 from cluster.client.errors import TrackerError
 from peer.download.downloads import Downloads
 from peer.download.space import DiskSpace
@@ -147,11 +147,7 @@ class Replica:
     # --- Rounds ---
 
     async def run(self) -> None:
-        """Reconcile, check and scrub until cancelled."""
-        helpers = [
-            asyncio.create_task(self.scrubber.run_checks()),
-            asyncio.create_task(self.scrubber.run_scrubs()),
-        ]
+        """Reconcile until cancelled."""
         try:
             while True:
                 self._woken.clear()
@@ -160,7 +156,6 @@ class Replica:
                 await asyncio.sleep(DEBOUNCE_SECONDS)
         finally:
             self.inventory.is_reconciling = False
-            await cancel_and_wait(*helpers)
             await self.downloads.cancel(list(self.downloads.jobs.values()))
 
     async def run_round(self, *, is_full: bool = False) -> float:
@@ -469,6 +464,9 @@ class Replica:
         }
         skipped |= downloads.too_large
         pending = {job.version.name for job in downloads.jobs.values()}.union(*downloads.backlog.values())
+        problem = self._problem
+        if stalls := self._agent.watchdog.problems(self.config.folder):
+            problem = Problem("stalled", stalls[0])
         return LocalReplica(
             group=self._group_name,
             folder=self.config.folder,
@@ -489,6 +487,6 @@ class Replica:
                 for record in records
                 if record.orphaned_versions() and record.share_id not in inventory.republished
             ],
-            reason_code=self._problem.code if self._problem else "",
-            reason=self._problem.message if self._problem else "",
+            reason_code=problem.code if problem else "",
+            reason=problem.message if problem else "",
         )

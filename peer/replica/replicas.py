@@ -12,7 +12,7 @@ from typing import Final
 import msgspec
 
 from cluster.api import types as t
-from cluster.api.tasks import TaskSet, cancel_and_wait
+from cluster.api.tasks import cancel_and_wait
 from peer.errors import path_as_utf8, translated_errors
 from peer.home.records import GroupKey
 from peer.home.state_db import StateDatabase
@@ -25,6 +25,7 @@ from peer.sharing.offers import Offers
 from peer.sharing.publish import publish_manifest
 from peer.storage.store import Store
 from peer.storage.unsafe_paths import reject_group_folder, reject_homes
+from peer.supervision.supervisor import Supervisor
 from peer.tracker.agent import TrackerAgent
 from peer.tracker.group_view import GroupView
 from trimaran.errors import ConflictError, IntegrityError, NotFoundError
@@ -66,13 +67,13 @@ class Replicas:
     _agent: TrackerAgent
     _store: Store
     _offers: Offers
-    _tasks: TaskSet
+    _tasks: Supervisor
     _new_replica: Callable[[ReplicaConfig], Replica]
 
     def __post_init__(self) -> None:
         # All replicas, including removed ones, which still serve their files.
         self._all: dict[GroupKey, Replica] = {}
-        self._loops: dict[str, asyncio.Task[None]] = {}  # The reconciliation loops, by group name.
+        self._loops: dict[str, list[asyncio.Task[None]]] = {}  # The services of each replica, by group name.
         self._offers.is_replicated = self._is_replicated
         self._agent.views.subscribe(self._view_changed)
 
@@ -99,10 +100,18 @@ class Replicas:
         for name, replica in self.by_group.items():
             if name not in self._loops:
                 self._agent.join_group(name)
-                self._loops[name] = self._tasks.start(replica.run())
+                services = {
+                    "replication": replica.run,
+                    "check": replica.scrubber.run_checks,
+                    "scrub": replica.scrubber.run_scrubs,
+                }
+                self._loops[name] = [
+                    self._tasks.supervise(f"the {work} of {name}", service, scope=replica.config.folder)
+                    for work, service in services.items()
+                ]
 
     async def stop(self) -> None:
-        await cancel_and_wait(*self._loops.values())
+        await cancel_and_wait(*(task for tasks in self._loops.values() for task in tasks))
 
     def contains(self, path: Path) -> bool:
         """Whether a resolved path is in the directory of a replica."""
@@ -173,7 +182,7 @@ class Replicas:
     async def add(self, group: GroupKey, folder: Path, quota_bytes: int) -> LocalReplica:
         """Start a replica that the trackers already know, in a directory that `check_folder` has accepted."""
         previous = self._all.get(group)
-        await cancel_and_wait(self._loops.pop(group.name, None))
+        await cancel_and_wait(*self._loops.pop(group.name, ()))
         if (namesake := self.by_group.get(group.name)) is not None and namesake is not previous:
             namesake.config.is_removed = True  # It belongs to a deleted group of this name.
         await asyncio.to_thread(directory.take_ownership, folder, group, self._agent.peer_id)
@@ -195,7 +204,7 @@ class Replicas:
     async def remove(self, group: str) -> None:
         """Stop a replica. Its files stay on disk, and are served so that other replicas can take over."""
         replica = self.by_group[group]
-        await cancel_and_wait(self._loops.pop(group, None))
+        await cancel_and_wait(*self._loops.pop(group, ()))
         replica.config.is_removed = True
         await self._save()
         await replica.inventory.announce(replica.inventory.shares)

@@ -20,6 +20,7 @@ from typing import Annotated, Any, Final, Self, TypeVar
 
 from msgspec import Meta
 
+from cluster.api.tasks import finish_even_if_cancelled
 from cluster.client.client import TrackerClient
 from peer.errors import translated_errors
 from peer.home.account import Account, signed_in, tracker_client
@@ -27,7 +28,8 @@ from peer.home.home import Home
 from peer.session.engine import Engine
 from peer.session.events import SessionEvents
 from peer.session.local import LocalSession
-from peer.settings import PeerSettings, peer_settings
+from peer.settings import PeerSettings, Timings, peer_settings
+from peer.supervision.watchdog import Watchdog
 from state_machine.schema.operations import Operation
 from trimaran.client import Client
 from trimaran.daemon.connection import Connection
@@ -67,8 +69,11 @@ class Host(SessionEvents, ABC):
         self.options = options
         self.is_on_demand = is_on_demand
         # The host of a send link replaces this factory before its session opens.
-        self.make_session: Callable[[PeerSettings, Home, SessionEvents], LocalSession] = LocalSession
+        self.make_session: Callable[[PeerSettings, Home, SessionEvents, Watchdog], LocalSession] = (
+            LocalSession
+        )
         self.open_session: LocalSession | None = None  # None until `session` is first called.
+        self.watchdog = Watchdog(Timings().watchdog_seconds)  # The engine sets its own interval.
         self.needed_until = 0.0  # The daemon is not idle before this `time.monotonic()`.
         self.key_sign_in_lock = asyncio.Lock()  # Serializes logins with an access key.
         self._opening = asyncio.Lock()
@@ -102,11 +107,22 @@ class Host(SessionEvents, ABC):
             if self.open_session is None:
                 self.home.lock()
                 try:
-                    self.open_session = await asyncio.to_thread(self.make_session, settings, self.home, self)
+                    self.open_session = await asyncio.to_thread(
+                        self.make_session, settings, self.home, self, self.watchdog
+                    )
                 except BaseException:
                     self.home.unlock()
                     raise
             return self.open_session
+
+    async def current_session(self) -> LocalSession:
+        """Like `session`, but without waiting for a change of settings. Status reports use this."""
+        return self.open_session or await self.session()
+
+    @property
+    def is_resuming(self) -> bool:
+        """Whether the daemon already accepts calls, but is still starting the work of its predecessor."""
+        return False
 
     @property
     def running_engine(self) -> Engine | None:
@@ -121,6 +137,10 @@ class Host(SessionEvents, ABC):
 
         If the new options fail, the previous settings are restored and `TrimaranError` is raised.
         """
+        # Ctrl-C must not leave a serving daemon with its engine stopped.
+        await finish_even_if_cancelled(self._reconfigure(options))
+
+    async def _reconfigure(self, options: HomeOptions) -> None:
         async with self._opening:
             if self.open_session is not None and (options.trackers or self.running_engine):
                 await self.open_session.reconfigure(peer_settings(options))
@@ -164,8 +184,9 @@ class Host(SessionEvents, ABC):
     @asynccontextmanager
     async def trackers(self) -> AsyncIterator[TrackerClient]:
         """Yield an unauthenticated tracker client, without locking the home."""
-        if self.open_session is not None:
-            yield (await self.session()).tracker_client()
+        # While the settings change, the session's client is about to be closed.
+        if self.open_session is not None and not self._opening.locked():
+            yield self.open_session.tracker_client()
         else:
             async with tracker_client(self.options) as client:
                 yield client

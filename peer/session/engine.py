@@ -10,16 +10,15 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
-from collections.abc import Coroutine, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import partial
-from typing import Any
 
 from cluster.api import types as t
 from cluster.api.network.addresses import join_host_port
 from cluster.api.network.ports import free_port
-from cluster.api.tasks import KeyedLocks, TaskSet, cancel_and_wait
+from cluster.api.tasks import KeyedLocks, cancel_and_wait
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
 from peer.download.downloads import Downloads
@@ -53,6 +52,8 @@ from peer.storage.store import Store
 from peer.storage.threads import FileThreads
 from peer.storage.trash import Trash
 from peer.strategy import events as ev
+from peer.supervision.supervisor import Supervisor
+from peer.supervision.watchdog import Watchdog
 from peer.swarm.authorization import Authorizer
 from peer.swarm.client import PeerClient
 from peer.swarm.cluster_clock import ClusterClock
@@ -81,12 +82,15 @@ class Engine:
     identity: Identity
     client: TrackerClient
     _events: SessionEvents
+    _watchdog: Watchdog
 
     def __post_init__(self) -> None:
         settings, database, identity = self.settings, self.database, self.identity
         if identity.sign_in is None:
             raise not_signed_in_error()
         self.timings = settings.timings
+        self._watchdog.interval_seconds = self.timings.watchdog_seconds
+        self.tasks = tasks = Supervisor(self._watchdog)  # They are cancelled when the engine stops.
         self.signed_in_as = identity.sign_in.user
         self.peer_id = identity.peer_id
         self.swarms = Swarms()
@@ -106,8 +110,8 @@ class Engine:
             addresses=lambda: self.agent.announcer.addresses,
             tls=identity.client_context,
             publisher=self._publisher,
+            tasks=tasks,
         )
-        self._tasks = tasks = TaskSet()
         self.lock = KeyedLocks()
         self.agent: TrackerAgent = TrackerAgent(
             client=self.client,
@@ -118,6 +122,7 @@ class Engine:
             events=self,
             user=self.signed_in_as,
             timings=self.timings,
+            watchdog=self._watchdog,
         )
         records: dict[int, WorkingCopy] = {}
         soon = asyncio.get_running_loop().call_soon_threadsafe
@@ -219,7 +224,7 @@ class Engine:
         self.set_limits(self.settings.limits)
         if self.identity.has_certificate:
             # Renew it in the background, because the CA may have been rotated in the meantime.
-            self.run_in_background(self.agent.credentials.try_to_certify())
+            self.tasks.start(self.agent.credentials.try_to_certify())
         else:
             await self._certify()
         host, port = await self._listen()
@@ -230,11 +235,11 @@ class Engine:
         await self.replicas.load()
         await self.offers.load()
         await self.sync.watch(self.timings.first_scan_wait_seconds)
-        self.run_in_background(self.cleaner.run())
-        self.run_in_background(self.cleaner.keep_absorbing())
-        self.run_in_background(self.readings.run_cleanup())
-        self.run_in_background(self.public_links.run_revalidation())
-        self.run_in_background(self.public_links.setting.run_autosave())
+        self.tasks.supervise("the cleanup of unused data", self.cleaner.run)
+        self.tasks.supervise("the upkeep of the history store", self.cleaner.keep_absorbing)
+        self.tasks.supervise("the cleanup of streaming reads", self.readings.run_cleanup)
+        self.tasks.supervise("the check of public links", self.public_links.run_revalidation)
+        self.tasks.supervise("the saving of public links", self.public_links.setting.run_autosave)
         await self.agent.start()
         self.sync.reconciler.start()
         if resume:
@@ -246,7 +251,7 @@ class Engine:
             self._is_resumed = True
             self.sync.resume()
             self.replicas.start()
-            self.run_in_background(self.public_link_server.run())
+            self.tasks.supervise("the start of the public link server", self.public_link_server.run)
 
     async def _find_addresses(self, host: str, port: int) -> None:
         announcer = self.agent.announcer
@@ -261,7 +266,7 @@ class Engine:
                 port, lambda address: announcer.set_mapped_address(address and f"https://{address}")
             )
             await self.port_mapping.renew()
-            self.run_in_background(self.port_mapping.run())
+            self.tasks.supervise("the port mapping", self.port_mapping.run)
 
     async def _certify(self) -> None:
         """Get the first certificate of this peer from the trackers. Raises TrimaranError."""
@@ -300,7 +305,7 @@ class Engine:
         await self.sync.reconciler.stop()
         await self.replicas.stop()
         await self.peer_discovery.finish_reports()
-        await cancel_and_wait(*self._tasks)
+        await cancel_and_wait(*self.tasks)
         await self.public_link_server.stop()
         await self.agent.stop(leaving=True)
         await self.connections.stop()
@@ -313,10 +318,6 @@ class Engine:
         self.piece_threads.shutdown(wait=False, cancel_futures=True)
         self.file_threads.close()
         self.scan_threads.close()
-
-    def run_in_background(self, work: Coroutine[Any, Any, object]) -> None:
-        """Start a task that is cancelled when the engine stops."""
-        self._tasks.start(work)
 
     # --- callbacks of the components ------------------------------------------------------------
 
@@ -333,7 +334,7 @@ class Engine:
 
     def _trash_deleted(self, rows: Sequence[TrashRow]) -> None:
         for group, share_id in {(row.group, row.share_id) for row in rows}:
-            self.run_in_background(self.offers.refresh(group, share_id))
+            self.tasks.start(self.offers.refresh(group, share_id))
 
     def serving_report(self) -> str:
         """Describe whether other peers can download from this device, for the Network row of `status`."""
@@ -403,7 +404,7 @@ class Engine:
         self.permissions_changed()
 
     def group_deleted(self, group: str, group_id: int) -> None:
-        self.run_in_background(self.sync.forget(group, lambda known_id: known_id == group_id))
+        self.tasks.start(self.sync.forget(group, lambda known_id: known_id == group_id))
 
     def share_rejected(self, key: ShareKey, reason: str) -> None:
         self.offers.reject(key, reason)

@@ -11,9 +11,10 @@ from typing import NamedTuple
 
 from msgspec.structs import asdict, replace
 
+from cluster.api.tasks import finish_even_if_cancelled
 from cluster.client.address_updates import TRACKERS_PATH
 from cluster.client.client import TrackerClient
-from peer.errors import not_signed_in_error
+from peer.errors import not_signed_in_error, translated_errors
 from peer.home.account import Account
 from peer.home.home import Home, record_owner_name
 from peer.home.identity import Identity, SignIn, adopt_next_identity
@@ -23,6 +24,7 @@ from peer.session.accounts import AccountSession
 from peer.session.engine import Engine
 from peer.session.events import SessionEvents
 from peer.settings import PeerSettings
+from peer.supervision.watchdog import Watchdog
 from peer.sync.status.folders import saved_folder_reports
 from peer.sync.status.transfers import saved_transfer_rows
 from peer.tracker.saved_permissions import clear_saved_permissions
@@ -51,9 +53,10 @@ class PeerStatus(NamedTuple):
 class LocalSession(AccountSession):
     """An open home. The caller locks the home, and `close` unlocks it. For the event loop only."""
 
-    def __init__(self, settings: PeerSettings, home: Home, events: SessionEvents) -> None:
+    def __init__(self, settings: PeerSettings, home: Home, events: SessionEvents, watchdog: Watchdog) -> None:
         super().__init__(settings, home)
         self.events = events
+        self._watchdog = watchdog
         self._user_client: TrackerClient | None = None  # The authenticated client of the running engine.
         self.engine: Engine | None = None  # None while stopped. Changed only under `_engine_lock`.
         self._engine_lock = asyncio.Lock()
@@ -81,12 +84,19 @@ class LocalSession(AccountSession):
             if self.engine is None:
                 trackers = self._trackers_for_engine()
                 engine = Engine(
-                    self._settings, self._home, self.database, self.identity, trackers, self.events
+                    self._settings,
+                    self._home,
+                    self.database,
+                    self.identity,
+                    trackers,
+                    self.events,
+                    self._watchdog,
                 )
                 try:
-                    await engine.start(resume=resume)
+                    with self._watchdog.watching("the start of the engine"):
+                        await engine.start(resume=resume)
                 except BaseException:
-                    await engine.stop()
+                    await self._stop(engine)
                     raise
                 self.engine = engine
                 self._search_for_trackers(engine)
@@ -97,7 +107,14 @@ class LocalSession(AccountSession):
         """The caller holds `_engine_lock`."""
         stopped, self.engine = self.engine, None
         if stopped is not None:
-            await stopped.stop()
+            await self._stop(stopped)
+
+    async def _stop(self, engine: Engine) -> None:
+        async def stop() -> None:
+            with self._watchdog.watching("the shutdown of the engine", is_stop=True):
+                await engine.stop()
+
+        await finish_even_if_cancelled(stop())  # A half-stopped engine would keep its tasks and its port.
 
     async def _set_sign_in(self, sign_in: SignIn | None) -> None:
         """Save the login, or None for a logout. The engine and the web UI's tokens last for only one login."""
@@ -114,9 +131,16 @@ class LocalSession(AccountSession):
             await self.start_engine(resume=True)
 
     async def reconfigure(self, settings: PeerSettings) -> None:
-        """Switch to new settings, and restart a running engine. On `TrimaranError`, restore the previous settings."""
+        """Switch to new settings, and restart a running engine if necessary. On `TrimaranError`, restore the previous settings."""
         previous, was_running = self._settings, self.engine is not None
         if settings == previous:
+            return
+        only_trackers_differ = replace(previous, trackers=settings.trackers) == settings
+        if only_trackers_differ and set(previous.trackers) <= set(settings.trackers):
+            # More addresses of the same cluster are no reason to interrupt transfers.
+            with translated_errors():
+                self.tracker_client().add_trackers(settings.trackers)
+            self._settings = settings
             return
         try:
             await self._use_settings(settings, starts_engine=was_running)
@@ -160,7 +184,7 @@ class LocalSession(AccountSession):
         )
         engine.server.routes_without_token["GET", TRACKERS_PATH] = search.handle_get
         engine.server.routes_without_token["PUT", TRACKERS_PATH] = search.receive_addresses
-        engine.run_in_background(search.run())
+        engine.tasks.supervise("the search for moved trackers", search.run)
 
     async def account(self) -> Account:
         """Return the account with the engine's client, starting the engine if necessary. Raises `TrimaranError`."""
@@ -195,11 +219,13 @@ class LocalSession(AccountSession):
 
     async def synced_folders(self) -> list[SyncFolder]:
         if (engine := self.engine) is not None:
-            return [
-                await engine.sync.reports.folder_report(folder) for folder in engine.sync.copies.all_folders()
-            ]
+            # The reports are made concurrently, so that several hung disks cause only one delay.
+            return await asyncio.gather(
+                *map(engine.sync.reports.folder_report, engine.sync.copies.all_folders())
+            )
         user = record_owner_name(self._require_sign_in().user)
-        return await asyncio.to_thread(saved_folder_reports, self.database, user)
+        reason = "the engine is starting" if self._engine_lock.locked() else "the daemon is not running"
+        return await asyncio.to_thread(saved_folder_reports, self.database, user, reason)
 
     async def replica_reports(self) -> list[LocalReplica]:
         if self.engine is not None:

@@ -27,6 +27,7 @@ from peer.session.engine import Engine
 from peer.session.events import SessionEvents
 from peer.session.local import LocalSession
 from peer.settings import PeerSettings
+from peer.supervision.watchdog import Watchdog
 from peer.swarm.connection import SwarmConnection
 from peer.tracker.saved_permissions import clear_saved_permissions
 from trimaran.structs import FrozenStruct
@@ -52,6 +53,7 @@ class LinkSession(LocalSession):
         settings: PeerSettings,
         home: Home,
         events: SessionEvents,
+        watchdog: Watchdog,
         *,
         secret: bytes,
         link: SendLink | None,
@@ -62,7 +64,7 @@ class LinkSession(LocalSession):
         write_durably(ca, keys.authority.pem.encode())
         # The home may have had another secret. Its certificate chain and signing key must not stay trusted.
         home.certificate_file.unlink(missing_ok=True)
-        super().__init__(replace(settings, ca=ca, is_send_link=True), home, events)
+        super().__init__(replace(settings, ca=ca, is_send_link=True), home, events, watchdog)
         clear_saved_permissions(self.database)
         # The engine requires a login. This one exists only in memory and is never sent.
         self.identity.sign_in = SignIn(token_user_name(self.identity.peer_id))

@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from cluster.api import types as t
-from cluster.api.tasks import KeyedLocks, TaskSet, finish_in_thread
+from cluster.api.tasks import KeyedLocks, finish_in_thread, wait_for_event
 from cluster.client.errors import TrackerError
 from peer.bitfield import PieceSet, from_wire, full_mask, to_wire, without
 from peer.errors import is_unreachable_or_unknown, translate_tracker_error
@@ -42,6 +42,7 @@ from peer.sharing.offer_rules import (
 )
 from peer.storage.index import ContentScope
 from peer.storage.store import Store
+from peer.supervision.supervisor import Supervisor
 from peer.swarm.authorization import Authorizer
 from peer.swarm.connections import SwarmConnections
 from peer.swarm.swarm import Swarm, SwarmKey, Swarms
@@ -68,7 +69,7 @@ class Offers:
     _swarms: Swarms
     _connections: SwarmConnections
     _authorizer: Authorizer
-    _tasks: TaskSet
+    _tasks: Supervisor
     _on_withdrawn: Callable[[], None]  # Called when a version is no longer served under some name.
 
     def __post_init__(self) -> None:
@@ -98,8 +99,8 @@ class Offers:
             self._add(held)
         for key in list(self._by_swarm):
             self._sync_swarm(key)
-        self._tasks.start(self._keep_measuring())
-        self._tasks.start(self._keep_expiring())
+        self._tasks.supervise("the check of offered files", self._keep_measuring)
+        self._tasks.supervise("the expiry of old offers", self._keep_expiring)
 
     # --- queries --------------------------------------------------------------------------------
 
@@ -547,13 +548,18 @@ class Offers:
     async def _keep_measuring(self) -> None:
         pause_seconds = MEASURE_PAUSE_SECONDS
         while True:
-            await self._has_unmeasured.wait()
+            await wait_for_event(self._has_unmeasured)
             await asyncio.sleep(pause_seconds)
             self._has_unmeasured.clear()
             shares, self._unmeasured = self._unmeasured, set()
             started_at = time.monotonic()
-            for group, share_id in shares:
-                await self.refresh(group, share_id, is_thorough=True)
+            try:
+                for group, share_id in shares:
+                    await self.refresh(group, share_id, is_thorough=True)
+            except BaseException:
+                self._unmeasured |= shares  # A restart measures them.
+                self._has_unmeasured.set()
+                raise
             pause_seconds = max(MEASURE_PAUSE_SECONDS, MEASURE_PAUSE_FACTOR * (time.monotonic() - started_at))
 
     # --- swarms ---------------------------------------------------------------------------------

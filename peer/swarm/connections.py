@@ -26,6 +26,7 @@ from cluster.api.tasks import TaskSet, cancel_and_wait
 from cluster.api.tokens import Claims
 from peer.bitfield import BitfieldError, PieceSet, from_wire, to_wire, without
 from peer.strategy import events as ev
+from peer.supervision.supervisor import Supervisor
 from peer.swarm.address_order import answering_first
 from peer.swarm.authorization import Authorizer, RequestRejectedError
 from peer.swarm.client import Endpoint
@@ -79,6 +80,7 @@ class SwarmConnections:
     addresses: Callable[[], Iterable[str]]  # Returns the addresses to advertise.
     tls: Callable[[], ssl.SSLContext]  # Returns the client's TLS context.
     publisher: Callable[[Swarm], str]  # Returns the user who published the swarm's share.
+    tasks: Supervisor
 
     def __post_init__(self) -> None:
         # A publisher's semaphore exists only while an attempt holds it or waits for it.
@@ -98,18 +100,15 @@ class SwarmConnections:
         # Pairs of swarm and delay in seconds.
         self._scheduled_announcements: set[tuple[Swarm, float]] = set()
         self._http: aiohttp.ClientSession | None = None
-        self._maintenance: asyncio.Task[None] | None = None
 
     async def start(self) -> None:
         self._http = peer_session(
             timeout=aiohttp.ClientTimeout(total=None, connect=CONNECT_SECONDS, sock_connect=CONNECT_SECONDS),
             middlewares=(_reject_redirects,),
         )
-        self._maintenance = asyncio.create_task(self._maintain())
+        self.tasks.supervise("the upkeep of peer connections", self._maintain)
 
     async def stop(self) -> None:
-        if self._maintenance is not None:
-            self._maintenance.cancel()
         for swarm in self._connected_swarms():
             self.leave_swarm(swarm)
         await cancel_and_wait(*self._opening.values())

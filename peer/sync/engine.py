@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
-from cluster.api.tasks import KeyedLocks, TaskSet, wait_for_event
+from cluster.api.tasks import KeyedLocks, wait_for_event
 from peer.download.downloads import Downloads
 from peer.download.space import DiskSpace
 from peer.home.records import GroupKey, WorkingCopy
@@ -16,6 +17,8 @@ from peer.storage.history import History
 from peer.storage.store import Store
 from peer.storage.threads import FileThreads
 from peer.storage.trash import Trash
+from peer.supervision.supervisor import Supervisor
+from peer.supervision.watchdog import ALL_FOLDERS
 from peer.swarm.swarm import Swarms
 from peer.sync.binding import Binder
 from peer.sync.commands.answers import Answers
@@ -76,7 +79,7 @@ class SyncEngine:
         is_in_replica: Callable[[Path], bool],
         file_threads: FileThreads,
         scan_threads: FileThreads,
-        tasks: TaskSet,
+        tasks: Supervisor,
     ) -> None:
         self._tasks, self._forgetting = tasks, KeyedLocks()
         self._history = history
@@ -145,7 +148,7 @@ class SyncEngine:
 
         reporter = Reporter(agent.client, store.database, agent.peer_id, agent.records_owner, agent.timings)
         self.transfers = TransferReports(agent, offers, swarms, downloads, copies, self.reconciler)
-        self.reports = FolderReports(agent, copies, hooks, top_level, self.reconciler, reporter)
+        self.reports = FolderReports(agent, copies, hooks, top_level, self.reconciler, reporter, scan_threads)
         self.rollout = Rollout(agent, copies, hooks, top_level, self.reports, reporter, tasks)
         self.reconciler.on_planned = self.rollout.mark_dirty
         agent.announcer.on_forgotten = reporter.repeat
@@ -153,15 +156,16 @@ class SyncEngine:
     async def watch(self, wait_seconds: float) -> None:
         """Load the synced folders, start watching them, and wait up to `wait_seconds` for the first scan."""
         await self.folders.load()
-        self._tasks.start(self._watcher.run())
-        self._tasks.start(self.scanner.run(self._top_level.scan_all))
+        self._tasks.supervise("the file watcher", self._watcher.run, scope=ALL_FOLDERS)
+        periodic_scan = partial(self.scanner.run, self._top_level.scan_all)
+        self._tasks.supervise("the periodic scan", periodic_scan, scope=ALL_FOLDERS)
         await wait_for_event(self.scanner.first_scan_done, wait_seconds)
-        self._tasks.start(self.folders.follow_links())
+        self._tasks.supervise("the check of linked folders", self.folders.follow_links)
 
     def resume(self) -> None:
         """Start the downloads, hooks and reports that no command is waiting for."""
         self.reconciler.resume()
-        self._tasks.start(self.rollout.run())
+        self.rollout.start()
 
     async def forget(self, group: str, is_lost: Callable[[int | None], bool]) -> int:
         """Delete the records of the groups with this name whose id satisfies `is_lost`, and return how many.

@@ -17,12 +17,14 @@ from typing import Any, Final, TypeAlias
 
 from cluster.api import types as t
 from cluster.api.network.backoff import backoff_seconds
-from cluster.api.tasks import TaskSet, cancel_and_wait
+from cluster.api.tasks import cancel_and_wait, wait_for_event
 from peer.home.home import Home
 from peer.home.records import FolderConfig, GetRequest, GroupKey, ShareRequest
 from peer.patterns import Patterns
 from peer.sharing.fetcher import NO_PEER_ONLINE
 from peer.sharing.offers import Offers
+from peer.supervision.supervisor import Supervisor
+from peer.supervision.watchdog import ALL_FOLDERS
 from peer.sync import errors
 from peer.sync.failures import as_trimaran_error, status_after
 from peer.sync.planning import situation as s
@@ -68,7 +70,7 @@ class Reconciler:
     _copies: WorkingCopies
     _manifests: ManifestSearch
     _steps: StepFunctions
-    _tasks: TaskSet
+    _tasks: Supervisor
 
     def __post_init__(self) -> None:
         self._is_resumed = False
@@ -80,8 +82,8 @@ class Reconciler:
 
     def start(self) -> None:
         """Start the loop. Until `resume`, it runs no hook, and only the downloads that a command asks for."""
-        self._loop_task = self._tasks.start(self._run())
-        self._tasks.start(self._retry_when_peers_appear())
+        self._loop_task = self._tasks.supervise("the sync loop", self._run, scope=ALL_FOLDERS)
+        self._tasks.supervise("the retrying of downloads", self._retry_when_peers_appear)
 
     def resume(self) -> None:
         """Allow the downloads and hooks that no command is waiting for."""
@@ -214,7 +216,7 @@ class Reconciler:
     async def _retry_when_peers_appear(self) -> None:
         """Retry downloads after swarms have changed, at a limited rate, because any member can change a swarm."""
         while True:
-            await self._has_new_peers.wait()
+            await wait_for_event(self._has_new_peers)
             self._has_new_peers.clear()
             groups, self._groups_with_new_peers = self._groups_with_new_peers, set()
             count = self.retry_waiting(
@@ -227,7 +229,7 @@ class Reconciler:
     async def _run(self) -> None:
         copies = self._copies
         while True:
-            await copies.has_dirty.wait()
+            await wait_for_event(copies.has_dirty)
             copies.has_dirty.clear()
             batch, copies.dirty = copies.dirty, {}
             for number, live in enumerate(batch, 1):
@@ -358,7 +360,8 @@ class Reconciler:
         before = copy.path, copy.share_id, copy.has_own_name
         log.debug("%s: starting %s", copy.label, step)
         try:
-            await self._steps[type(step)](live, situation, step)
+            with self._tasks.watchdog.watching(f"the sync of {copy.path}", scope=copy.path):
+                await self._steps[type(step)](live, situation, step)
         except (TrimaranError, OSError) as error:
             self._step_failed(live, step, as_trimaran_error(error))
         except Exception as error:

@@ -9,10 +9,11 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Awaitable
+from functools import partial
 from typing import Final, TypeVar
 
 from cluster.api import types as t
-from cluster.api.tasks import TaskSet, cancel_and_wait
+from cluster.api.tasks import cancel_and_wait
 from cluster.client.client import TrackerClient
 from cluster.client.errors import Unavailable
 from peer.home.home import record_owner_name
@@ -20,6 +21,8 @@ from peer.home.identity import Identity
 from peer.home.records import GroupKey
 from peer.home.state_db import StateDatabase
 from peer.settings import Timings
+from peer.supervision.supervisor import Supervisor
+from peer.supervision.watchdog import ALL_FOLDERS, Watchdog
 from peer.swarm.authorization import Authorizer
 from peer.swarm.cluster_clock import ClusterClock
 from peer.tracker.announcer import Announcer
@@ -56,6 +59,7 @@ class TrackerAgent:
         events: TrackerEvents,
         user: str,
         timings: Timings,
+        watchdog: Watchdog,
     ) -> None:
         self.client = client
         self.peer_id = identity.peer_id
@@ -66,7 +70,8 @@ class TrackerAgent:
         self.timings = timings
         self._events = events
         self._authorizer = authorizer
-        self._tasks = TaskSet()
+        self.watchdog = watchdog
+        self._tasks = Supervisor(watchdog)
         self._last_contact = float("-inf")  # On the monotonic clock.
         self._last_contact_ms = 0  # The same moment on the cluster clock.
         self.trackers_unreachable = False
@@ -82,7 +87,7 @@ class TrackerAgent:
         self.announcer = Announcer(
             client, identity.peer_id, self.credentials, events, self._on_tracker_response
         )
-        self._relay = RelayClient(client, identity.peer_id, self.announcer, events)
+        self._relay = RelayClient(client, identity.peer_id, self.announcer, events, self._tasks)
         self.reachability = Reachability(client, identity.peer_id, self.announcer, clock, self._relay)
         self._watch = GroupWatch(
             client,
@@ -99,26 +104,29 @@ class TrackerAgent:
             self._on_tracker_response,
             self._tasks,
         )
-        self._saved_settings = (rights.setting, self.cache.setting, self.views.setting)
+        self._saved_settings = {
+            "permissions": rights.setting,
+            "the tracker cache": self.cache.setting,
+            "the lists of shares": self.views.setting,
+        }
         for group in rights.tokens:
             self._identify_by_token(group)
 
     async def start(self) -> None:
-        self.announcer.start()
-        for work in (
-            self._watch.run(),
-            self._watch.run_key_refresh(),
-            self.reachability.run(self.timings),
-            self._run_checks(),
-            *(setting.run_autosave() for setting in self._saved_settings),
-        ):
-            self._tasks.start(work)
+        supervise = self._tasks.supervise
+        self.announcer.start(self._tasks)
+        supervise("the watch of the groups", self._watch.run, scope=ALL_FOLDERS)
+        supervise("the refresh of the signing keys", self._watch.run_key_refresh)
+        supervise("the reachability check", partial(self.reachability.run, self.timings))
+        supervise("the renewal of credentials", self._run_checks, scope=ALL_FOLDERS)
+        for name, setting in self._saved_settings.items():
+            supervise(f"the saving of {name}", setting.run_autosave)
 
     async def stop(self, *, leaving: bool) -> None:
         """Stop all components and save their state. With `leaving`, also withdraw this peer from all swarms."""
         await cancel_and_wait(*self._tasks)
         await self._relay.stop()
-        for setting in self._saved_settings:
+        for setting in self._saved_settings.values():
             await setting.save()
         await self.announcer.stop(leaving=leaving)
 

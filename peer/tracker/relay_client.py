@@ -23,6 +23,8 @@ from cluster.api.network.backoff import backoff_seconds
 from cluster.api.tasks import TaskSet, cancel_and_wait
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
+from peer.supervision.stacks import idle
+from peer.supervision.supervisor import Supervisor
 from peer.tracker.announcer import Announcer
 from peer.tracker.events import TrackerEvents
 
@@ -48,6 +50,7 @@ class RelayClient:
     _peer_id: str
     _announcer: Announcer
     _events: TrackerEvents
+    _tasks: Supervisor
 
     def __post_init__(self) -> None:
         self._relay_task: asyncio.Task[None] | None = None
@@ -63,7 +66,7 @@ class RelayClient:
 
     def set_enabled(self, is_wanted: bool) -> None:
         if is_wanted and self._relay_task is None:
-            self._relay_task = asyncio.create_task(self._maintain_relay())
+            self._relay_task = self._tasks.supervise("the relay connection", self._maintain_relay)
         elif not is_wanted and self._relay_task is not None:
             self._relay_task.cancel()
             self._relay_task = None
@@ -80,7 +83,8 @@ class RelayClient:
             trackers = self._client.trackers
             random.shuffle(trackers)
             for tracker in sorted(trackers, key=lambda url: url == last):
-                if await self._use_tracker(tracker):
+                # The stream ends by itself when the tracker falls silent.
+                if await idle(self._use_tracker(tracker)):
                     failures, last = 0, tracker
                     break
             else:

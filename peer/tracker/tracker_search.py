@@ -62,12 +62,9 @@ class TrackerSearch:
                 await asyncio.gather(*(self._ask(*peer) for peer in asked))
 
     async def _ask(self, peer_id: str, addresses: list[str]) -> None:
-        try:
-            urls = await call_daemon(self._identity.client_context(), peer_id, addresses) or []
-            if new := [url for url in urls if url not in self._client.trackers]:
-                await self._verify_and_adopt(new)
-        except Exception:  # Nothing restarts the search, so one peer's response must not end it.
-            log.exception("asking peer %s for the trackers' addresses failed", peer_id)
+        urls = await call_daemon(self._identity.client_context(), peer_id, addresses) or []
+        if new := [url for url in urls if url not in self._client.trackers]:
+            await self._verify_and_adopt(new)
 
     async def handle_get(self, _: web.BaseRequest) -> web.Response:
         """Handle GET: return the known tracker URLs.

@@ -17,7 +17,6 @@ token. `Actions` limits what a token may do.
 from __future__ import annotations
 
 import asyncio
-import logging
 from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
@@ -32,6 +31,8 @@ from peer.rpc.errors import user_error
 from peer.rpc.folders import default_parent
 from peer.rpc.host import Host
 from peer.rpc.shares.spooling import group_folder, publishing_copy, save_copy, save_into
+from peer.supervision.stacks import idle
+from peer.supervision.supervisor import Supervisor
 from peer.web.access import WebUiAuth
 from peer.web.actions import Actions
 from peer.web.clusters import ClusterDocuments
@@ -45,19 +46,17 @@ from peer.web.transfers import poll_synced_folders, poll_transfers
 from peer.web.write_locations import check_directory
 from trimaran.hints import command_line
 
-log = logging.getLogger("trimaran.peer.web")
-
 PORT_FIRST: Final = 7080
 PORTS: Final = 20  # The number of preferred ports, starting at PORT_FIRST.
 HEARTBEAT_SECONDS: Final = 5.0  # The browser reconnects if the event stream stays silent.
-RETRY_SECONDS: Final = 5.0  # The delay before a crashed reader is restarted.
 
 
 class WebUiServer:
     """Owns the listener, the document store and the tasks that update it. Use it only on the event loop."""
 
-    def __init__(self, host: Host) -> None:
+    def __init__(self, host: Host, tasks: Supervisor) -> None:
         self._host = host
+        self._tasks = tasks
         self._access = WebUiAuth()
         self._streams: set[web.RequestHandler] = set()  # The connections of the event streams.
         self._origin = ""  # Empty while the server is not running.
@@ -69,12 +68,13 @@ class WebUiServer:
             Downloads(self._store, host), host, other_clusters, self._previews, self._access
         )
         # Each reader keeps some documents current until it is cancelled.
-        self._readers: tuple[AsyncCallback, ...] = (
-            partial(poll_transfers, self._store, host),
-            GroupDocuments(self._store, host).run_updates,
-            partial(poll_synced_folders, self._store, host),
-            other_clusters.run_updates,
-        )
+        groups = GroupDocuments(self._store, host)
+        self._readers: dict[str, AsyncCallback] = {
+            "transfers": partial(poll_transfers, self._store, host),
+            "groups": lambda: idle(groups.run_updates()),  # It only waits for its own tasks.
+            "synced folders": partial(poll_synced_folders, self._store, host),
+            "other clusters": other_clusters.run_updates,
+        }
         self._reader_tasks: list[asyncio.Task[None]] = []  # Empty unless a tab is open.
         self._serving = AsyncExitStack()
 
@@ -155,7 +155,10 @@ class WebUiServer:
         response = web.StreamResponse(headers=HEADERS | {"Content-Type": "text/event-stream; charset=utf-8"})
         await response.prepare(request)
         if not self._reader_tasks:
-            self._reader_tasks = [asyncio.create_task(_run_reader(reader)) for reader in self._readers]
+            self._reader_tasks = [
+                self._tasks.supervise(f"the web UI's list of {name}", reader)
+                for name, reader in self._readers.items()
+            ]
         tab = self._store.open_tab()
         self._streams.add(request.protocol)
         try:
@@ -176,12 +179,3 @@ class WebUiServer:
                 for task in self._reader_tasks:
                     task.cancel()
                 self._reader_tasks.clear()
-
-
-async def _run_reader(reader: AsyncCallback) -> None:
-    while True:
-        try:
-            await reader()
-        except Exception:  # One unexpected error must not freeze the web UI.
-            log.exception("failed to update the web UI")
-            await asyncio.sleep(RETRY_SECONDS)

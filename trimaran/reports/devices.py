@@ -132,6 +132,7 @@ class Status(FrozenStruct):
     tracker_reached_at: str | None = None  # When another member last reached this home's tracker.
     own_tracker: str = ""  # Describes whether members can reach this home's tracker.
     synced_folders: list[SyncFolder] = []  # The synced folders, with their failed hooks and skipped shares.
+    daemon_problems: list[str] = []  # Describes the parts of the daemon that are failing or stalled now.
 
 
 class StartResult(FrozenStruct):

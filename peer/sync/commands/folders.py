@@ -13,7 +13,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from cluster.api.durable_files import sync_folder
-from cluster.api.tasks import finish_even_if_cancelled
+from cluster.api.tasks import finish_even_if_cancelled, wait_for_event
 from peer.errors import path_as_utf8
 from peer.home.records import FolderConfig, GroupKey, WorkingCopy
 from peer.paths import METADATA_FOLDER, is_housekeeping, may_overlap
@@ -374,7 +374,7 @@ class Folders:
                 with suppress(OSError, TrimaranError):  # The folder's status reports it.
                     await self.follow_link(folder)
             if not linked:
-                await self._copies.folders_changed.wait()
+                await wait_for_event(self._copies.folders_changed)
             await asyncio.sleep(LINK_POLL_SECONDS)
 
     async def _relocate(

@@ -13,9 +13,10 @@ import time
 from collections.abc import Collection, Container, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Final
 
-from cluster.api.tasks import AsyncCallback, TaskSet, finish_in_thread, wait_for_event
+from cluster.api.tasks import AsyncCallback, finish_in_thread, wait_for_event
 from peer.home.records import LocalDeletion, WorkingCopy
 from peer.paths import outermost_paths, parent_of
 from peer.settings import Timings
@@ -25,6 +26,7 @@ from peer.storage.index import Index, Row
 from peer.storage.store import Store
 from peer.storage.threads import Author, FileThreads, OnRead
 from peer.storage.update import unchanged_entries
+from peer.supervision.supervisor import Supervisor
 from peer.sync.planning.situation import Presence
 from peer.sync.scan.comparison import Comparison
 from peer.sync.state.copies import LiveCopy, WorkingCopies
@@ -36,7 +38,7 @@ log = logging.getLogger("trimaran.peer.sync")
 PAUSE_SECONDS_MAX: Final = 3600.0
 COPIES_PER_JOB: Final = 100  # Handing a job to a thread costs more than scanning a small working copy.
 PATHS_MAX: Final = 2_000  # With more changed paths, one full scan is cheaper.
-RETRY_SECONDS: Final = 10.0
+SCHEDULED_PAUSE_SECONDS_MAX: Final = 10.0  # The longest pause after a scheduled scan.
 # A scan waits at most this long for the watcher, which a hung disk can delay.
 WATCHER_WAIT_SECONDS: Final = 1.0
 
@@ -58,7 +60,7 @@ class Scanner:
     _offers: Offers
     _copies: WorkingCopies
     _scan_threads: FileThreads
-    _tasks: TaskSet
+    _tasks: Supervisor
     _timings: Timings
     _scheduled: dict[LiveCopy, _ScheduledScan] = field(default_factory=dict)  # Present while the task runs.
     first_scan_done: asyncio.Event = field(default_factory=asyncio.Event)
@@ -72,8 +74,8 @@ class Scanner:
         checks again what is already known to have changed.
         """
         if live not in self._scheduled:
-            self._scheduled[live] = _ScheduledScan()
-            self._tasks.start(self._run_scheduled_scans(live, self._scheduled[live]))
+            self._scheduled[live], path = _ScheduledScan(), live.copy.path
+            self._tasks.supervise(f"the scan of {path}", partial(self._run_scheduled_scans, live), scope=path)
         request = self._scheduled[live]
         request.due_at = min(request.due_at, time.monotonic() + delay_seconds)
         request.paths.update(paths)
@@ -86,27 +88,29 @@ class Scanner:
         if (live := self._copies.by_id.get(copy_id)) is not None:
             self.schedule(live, [path], suspect=path)
 
-    async def _run_scheduled_scans(self, live: LiveCopy, request: _ScheduledScan) -> None:
+    async def _run_scheduled_scans(self, live: LiveCopy) -> None:
         """Run the scans of one working copy, until none is scheduled or the working copy is removed."""
-        try:
-            while request.due_at < math.inf and live in self._copies:
-                request.changed.clear()
-                if (seconds := request.due_at - time.monotonic()) > 0:
-                    await wait_for_event(request.changed, seconds)
-                    continue
-                # Take the pending work. What is scheduled during the scan is left for the next iteration.
-                paths, suspect, started_at = request.paths, request.suspect, time.monotonic()
-                request.due_at, request.paths, request.suspect = math.inf, set(), set()
-                try:
-                    await self.scan(live, paths, suspect)
-                except OSError as error:  # Too many files are open, or the home's disk is full.
-                    log.warning("cannot scan %s: %s", live.copy.path, error.strerror)
-                    self.schedule(live, paths, RETRY_SECONDS)
+        request = self._scheduled[live]
+        while request.due_at < math.inf and live in self._copies:
+            request.changed.clear()
+            if (seconds := request.due_at - time.monotonic()) > 0:
+                await wait_for_event(request.changed, seconds)
+                continue
+            # Take the pending work. What is scheduled during the scan is left for the next iteration.
+            paths, suspect, started_at = request.paths, request.suspect, time.monotonic()
+            request.due_at, request.paths, request.suspect = math.inf, set(), set()
+            try:
+                await self.scan(live, paths, suspect)
+            except BaseException:
+                # The supervisor retries the scan, for example when the home's disk has space again.
+                self.schedule(live, paths)
+                request.suspect |= suspect
+                raise
+            finally:
                 request.has_run.set()
-                # A program that keeps writing must not keep the daemon scanning all the time.
-                await asyncio.sleep(min(2 * (time.monotonic() - started_at), RETRY_SECONDS))
-        finally:
-            self._scheduled.pop(live).has_run.set()
+            # A program that keeps writing must not keep the daemon scanning all the time.
+            await asyncio.sleep(min(2 * (time.monotonic() - started_at), SCHEDULED_PAUSE_SECONDS_MAX))
+        self._scheduled.pop(live).has_run.set()
 
     async def scan(
         self,
@@ -229,7 +233,7 @@ class Scanner:
         """Scan the working copies that may have changed without an event."""
         for live in copies:
             if live.local.disk.presence is Presence.UNKNOWN and live in self._scheduled:
-                await self._scheduled[live].has_run.wait()
+                await wait_for_event(self._scheduled[live].has_run)
         await self.scan_all([live for live in copies if not self._is_watched(live)])
 
     async def scan_all(self, copies: Iterable[LiveCopy], *, skips_locked: bool = False) -> None:
@@ -250,15 +254,18 @@ class Scanner:
                 elif live.lock.locked() and skips_locked:
                     self.schedule(live, [live.copy.top])
                 else:
-                    with suppress(OSError):  # The next round tries again.
+                    try:
                         await self.scan(live, may_hash=False)
+                    except Exception:
+                        # The scheduled scan retries and reports the failure, so the other working copies go on.
+                        self.schedule(live, [live.copy.top])
 
     async def _compare_without_locks(self, batch: Sequence[LiveCopy]) -> list[Observation | None]:
         """Compare many working copies in one job. The results only show which ones need a real scan."""
         comparisons = [self._comparison(live) for live in batch]
 
         def compare(comparison: Comparison) -> Observation | None:
-            with suppress(OSError):
+            with suppress(Exception):  # The real scan meets the same error, and reports it.
                 return comparison.run()
             return None
 
@@ -270,9 +277,10 @@ class Scanner:
         A watched working copy is scanned only hourly while it is quiet. A burst of events can overflow the kernel's
         queue, so any activity is followed by a scan in the next round.
         """
-        await wait_for_event(self._copies.watcher_ready, WATCHER_WAIT_SECONDS)
-        await self.scan_all(self._copies, skips_locked=True)
-        self.first_scan_done.set()
+        if not self.first_scan_done.is_set():  # A restart must not repeat the scan of every folder.
+            await wait_for_event(self._copies.watcher_ready, WATCHER_WAIT_SECONDS)
+            await self.scan_all(self._copies, skips_locked=True)
+            self.first_scan_done.set()
         pause_seconds = pause_seconds_min = self._timings.rescan_seconds
         while True:
             await asyncio.sleep(pause_seconds)

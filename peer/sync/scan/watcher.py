@@ -10,15 +10,17 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeAlias
 
 from watchfiles import Change, awatch
 
-from cluster.api.tasks import TaskSet, cancel_and_wait, finish_even_if_cancelled, wait_for_event
+from cluster.api.network.backoff import backoff_seconds
+from cluster.api.tasks import cancel_and_wait, finish_even_if_cancelled, wait_for_event
 from peer.home.records import FolderConfig, WorkingCopy
 from peer.paths import covering_path, is_internal_name, parent_of
 from peer.settings import Timings
@@ -26,6 +28,9 @@ from peer.storage import sqlite_files
 from peer.storage.atomic import reports_all_changes
 from peer.storage.ignores import is_rule_file
 from peer.storage.plan import Selector
+from peer.supervision.stacks import idle
+from peer.supervision.supervisor import Supervisor
+from peer.supervision.watchdog import ALL_FOLDERS
 from peer.sync.scan.scanner import Scanner
 from peer.sync.state.copies import WorkingCopies
 
@@ -36,6 +41,11 @@ logging.getLogger("watchfiles").setLevel(logging.WARNING)
 CHECK_SECONDS: Final = 5.0
 STARTUP_SECONDS: Final = 0.5  # The time that the operating system is given to set up its watches.
 POLL_PAUSE_FACTOR: Final = 50  # Without events, scans pause this many times as long as they ran.
+# After an error, the watches are set up again with this backoff, because that walks all watched directories.
+RETRY_SECONDS: Final = 1.0
+RETRY_SECONDS_MAX: Final = 600.0
+
+_FolderScan: TypeAlias = Callable[[FolderConfig], Awaitable[None]]
 
 
 class _Root(NamedTuple):
@@ -53,84 +63,120 @@ class Watcher:
 
     _copies: WorkingCopies
     _scanner: Scanner
-    _scan_top_level: Callable[[FolderConfig], Awaitable[None]]
-    _tasks: TaskSet
+    _scan_top_level: _FolderScan
+    _tasks: Supervisor
     _timings: Timings
     _roots: dict[FolderConfig, _Root] | None = field(default_factory=dict)  # None forces new watches.
+    # The scans that are running in the background, and whether each has been requested again since it began.
+    _scans: dict[tuple[_FolderScan, FolderConfig], bool] = field(default_factory=dict)
 
     async def run(self) -> None:
         """Watch until cancelled."""
         tasks: list[asyncio.Task[None]] = []
+        self._roots = None
         try:
             while True:
                 self._copies.folders_changed.clear()
                 watched = [folder for folder in self._copies.all_folders() if folder.mode != "receive-only"]
                 found = await asyncio.to_thread(_find_roots, watched) if watched else {}
                 if found != self._roots:
-                    self._copies.watched_since.clear()
                     await cancel_and_wait(*tasks)
                     self._roots = found
-                    # `awatch` is either recursive or not for all of its paths, so each kind gets its own
-                    # task.
-                    tasks = [
-                        asyncio.create_task(self._watch(found, is_recursive=flag)) for flag in (True, False)
-                    ]
-                    # The tasks set up their watches in their second step.
-                    await asyncio.sleep(0)
-                    await asyncio.sleep(0)
-                    # No events were reported while the watches were being replaced.
-                    self._tasks.start(self._catch_up(watched, STARTUP_SECONDS))
+                    tasks = await self._start_watches(found)
+                    for folder in watched:
+                        if folder not in found:  # Its directory has disappeared.
+                            self._scan_in_background(self._catch_up_soon, folder)
                 if not self._copies.folders_changed.is_set():
                     self._copies.watcher_ready.set()
                 await wait_for_event(self._copies.folders_changed, CHECK_SECONDS if watched else None)
         finally:
             await cancel_and_wait(*tasks)
 
-    async def _watch(self, roots: dict[FolderConfig, _Root], *, is_recursive: bool) -> None:
-        paths = {folder: root.path for folder, root in roots.items() if root.is_recursive == is_recursive}
-        if not paths:
-            return
-        timings, watched_since = self._timings, self._copies.watched_since
-        watched_since.update({folder: time.monotonic() for folder in paths if roots[folder].is_reliable})
-        stop = asyncio.Event()
-        debounce_ms = max(1, int(timings.debounce_seconds * 1000))
-        stream = awatch(
-            *set(paths.values()),
-            watch_filter=None,
-            recursive=is_recursive,
-            debounce=debounce_ms,
-            step=debounce_ms,  # The library polls at this interval, even while nothing changes.
-            rust_timeout=0,  # Otherwise the library wakes the event loop every five seconds.
-            ignore_permission_denied=True,
-            stop_event=stop,
-        )
+    async def _start_watches(self, roots: Mapping[FolderConfig, _Root]) -> list[asyncio.Task[None]]:
+        """Start a task for each kind of root, because `awatch` is either recursive or not for all of its paths."""
+        tasks = []
+        for is_recursive in (True, False):
+            if selected := {
+                folder: root for folder, root in roots.items() if root.is_recursive == is_recursive
+            }:
+                has_started = asyncio.Event()
+                watch = partial(self._watch, selected, has_started, is_recursive=is_recursive)
+                tasks.append(self._tasks.supervise("the file watcher", watch, scope=ALL_FOLDERS))
+                await wait_for_event(has_started, CHECK_SECONDS)
+        return tasks
+
+    async def _watch(
+        self, roots: Mapping[FolderConfig, _Root], has_started: asyncio.Event, *, is_recursive: bool
+    ) -> None:
+        """Follow the events in these folders until cancelled, and poll them while that is impossible."""
+        failures = 0
+        while True:
+            started_at, stop = time.monotonic(), asyncio.Event()
+            following = self._follow_events(roots, has_started, stop, is_recursive=is_recursive)
+            try:
+                # `awatch` is stopped and never cancelled, because whether a cancellation reaches its thread depends
+                # on the version of anyio.
+                await idle(finish_even_if_cancelled(following, stop.set))
+            except* (OSError, RuntimeError) as errors:
+                # There are too many directories, or an event has a name that is not UTF-8. anyio wraps the error
+                # in a group.
+                log.warning(
+                    "file system notifications are unavailable, so folders are polled: %s",
+                    errors.exceptions[0],
+                )
+            failures = failures + 1 if time.monotonic() - started_at < CHECK_SECONDS else 1
+            await self._poll(list(roots), backoff_seconds(failures, RETRY_SECONDS, RETRY_SECONDS_MAX))
+
+    async def _follow_events(
+        self,
+        roots: Mapping[FolderConfig, _Root],
+        has_started: asyncio.Event,
+        stop: asyncio.Event,
+        *,
+        is_recursive: bool,
+    ) -> None:
+        """Set up the watches, and dispatch their events until `stop` is set. This waits for nothing else."""
+        watched_since, directories = self._copies.watched_since, {root.path for root in roots.values()}
+        debounce_ms = max(1, int(self._timings.debounce_seconds * 1000))
+        # No other task runs between here and the setup of the watches.
+        watched_since.update({folder: time.monotonic() for folder, root in roots.items() if root.is_reliable})
+        has_started.set()
+        for folder in roots:  # Earlier changes have caused no event.
+            self._scan_in_background(self._catch_up_soon, folder)
         try:
-            # The stream is stopped and never cancelled, because whether a cancellation reaches its thread depends
-            # on the version of anyio.
-            while events := await finish_even_if_cancelled(anext(stream, None), stop.set):
+            async for events in awatch(
+                *directories,
+                watch_filter=None,
+                recursive=is_recursive,
+                debounce=debounce_ms,
+                step=debounce_ms,  # The library polls at this interval, even while nothing changes.
+                rust_timeout=0,  # Otherwise the library wakes the event loop every five seconds.
+                ignore_permission_denied=True,
+                stop_event=stop,
+            ):
                 # A watch ends with its directory, and a new directory at that path may get the same inode.
-                if any((Change.deleted, path) in events for path in paths.values()):
+                if any((Change.deleted, path) in events for path in directories):
                     self._roots = None
                 changed = {path for _, path in events}
-                if self._roots is None or any(folder.path in changed for folder in paths):
+                if self._roots is None or any(folder.path in changed for folder in roots):
                     self._copies.folders_changed.set()
                 # A database is free again when its side files disappear.
                 changed |= {sqlite_files.database_of(path) for path in changed}
-                await self._dispatch(paths, changed)
-        except (OSError, RuntimeError) as error:  # There are too many directories, or a name is not UTF-8.
-            log.warning("file system notifications are unavailable, so watched folders are polled: %s", error)
+                self._dispatch(roots, changed)
         finally:
-            await stream.aclose()
-        for folder in paths:
-            watched_since.pop(folder, None)
-        while True:
-            started_at = time.monotonic()
-            await self._catch_up(paths)
-            await asyncio.sleep(
-                max(timings.settle_seconds / 2, POLL_PAUSE_FACTOR * min(time.monotonic() - started_at, 1))
-            )
+            for folder in roots:
+                watched_since.pop(folder, None)
 
-    async def _dispatch(self, folders: Iterable[FolderConfig], paths: set[str]) -> None:
+    async def _poll(self, folders: Sequence[FolderConfig], seconds: float) -> None:
+        """Scan folders again and again for at least this long."""
+        ends_at = time.monotonic() + seconds
+        while (started_at := time.monotonic()) < ends_at:
+            for folder in folders:
+                await self._catch_up(folder)
+            pause_seconds = POLL_PAUSE_FACTOR * min(time.monotonic() - started_at, 1)
+            await asyncio.sleep(max(self._timings.settle_seconds / 2, pause_seconds))
+
+    def _dispatch(self, folders: Iterable[FolderConfig], paths: set[str]) -> None:
         """Schedule scans for the changed absolute `paths`, in the working copies that contain them."""
         copies = self._copies
         for folder in folders:
@@ -156,19 +202,40 @@ class Watcher:
                     elif _may_need_repair(live.copy, folder, changed):
                         # A mirror is always scanned completely, so one scan should cover a burst of changes.
                         self._scanner.schedule(live, changed, self._timings.settle_seconds)
-            has_new_rules = any(map(is_rule_file, by_top))
-            if needs_top_level or has_new_rules:
-                await self._scan_top_level(folder)
-            if has_new_rules:
-                await self._scanner.scan_all(copies.in_folder(folder))
+            if any(map(is_rule_file, by_top)):
+                self._scan_in_background(self._scan_completely, folder)
+            elif needs_top_level:
+                self._scan_in_background(self._scan_top_level, folder)
 
-    async def _catch_up(self, folders: Iterable[FolderConfig], delay_seconds: float = 0.0) -> None:
-        """Find the changes in these folders that no event has reported."""
-        await asyncio.sleep(delay_seconds)
-        await self._scanner.first_scan_done.wait()  # Until then, every working copy looks unwatched.
-        for folder in folders:
-            await self._scan_top_level(folder)
-            await self._scanner.catch_up(self._copies.in_folder(folder))
+    def _scan_in_background(self, scan: _FolderScan, folder: FolderConfig) -> None:
+        """Run a scan in a task of its own, so that a slow or failing folder delays no other. Requests are merged."""
+        key = scan, folder
+
+        async def run() -> None:
+            while folder in self._copies.folders.values():
+                self._scans[key] = False
+                await scan(folder)
+                if not self._scans[key]:
+                    break
+            del self._scans[key]
+
+        if key not in self._scans:
+            self._tasks.supervise(f"the scan of {folder.path}", run, scope=folder.path)
+        self._scans[key] = True
+
+    async def _scan_completely(self, folder: FolderConfig) -> None:
+        await self._scan_top_level(folder)
+        await self._scanner.scan_all(self._copies.in_folder(folder))
+
+    async def _catch_up_soon(self, folder: FolderConfig) -> None:
+        await asyncio.sleep(STARTUP_SECONDS)
+        await self._catch_up(folder)
+
+    async def _catch_up(self, folder: FolderConfig) -> None:
+        """Find the changes in a folder that no event has reported."""
+        await wait_for_event(self._scanner.first_scan_done)  # Until then, every working copy looks unwatched.
+        await self._scan_top_level(folder)
+        await self._scanner.catch_up(self._copies.in_folder(folder))
 
 
 def _may_need_repair(copy: WorkingCopy, folder: FolderConfig, paths: Iterable[str]) -> bool:

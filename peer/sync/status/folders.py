@@ -9,7 +9,7 @@ import asyncio
 import os
 from collections.abc import Iterator
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import islice
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -17,9 +17,11 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from cluster.api import types as t
+from cluster.api.tasks import TaskSet
 from peer.home.records import FolderConfig, PathIssue
 from peer.home.state_db import StateDatabase
 from peer.paths import METADATA_FOLDER, base_name, conflict_original_path
+from peer.storage.threads import Author, FileThreads
 from peer.sync.exec_hooks.hooks import Hooks
 from peer.sync.planning.planner import FOLDER_PAUSED, STARTING, SYNCING, has_version
 from peer.sync.planning.situation import Presence, Status
@@ -68,6 +70,8 @@ class FolderReports:
     _top_level: TopLevel
     _reconciler: Reconciler
     _reporter: Reporter
+    _scan_threads: FileThreads
+    _probes: TaskSet = field(default_factory=TaskSet)  # Nothing waits for these tasks when the engine stops.
 
     def folder_shares(self, folder: FolderConfig) -> Iterator[FolderShare]:
         """Yield the status of each share in a folder. `sync list` and `rollout` both render this."""
@@ -98,8 +102,14 @@ class FolderReports:
 
         `present` counts the shares that are on this device, and `pending` counts those that are on their way.
         """
-        unavailable = await _unavailable_reason(folder)
-        top_conflicts = await asyncio.to_thread(_top_level_conflicts, folder)
+        if (probed := await self._probe_disk(folder)) is None:
+            return replace(
+                _empty_report(folder),
+                sync_state=SyncState.STALLED,
+                reason_code="disk-stalled",
+                reason="its disk does not respond",
+            )
+        unavailable, top_conflicts = probed
         # A command may have changed the settings meanwhile, and the old ones have no working copies.
         folder = self._copies.folders.get((folder.group, folder.path), folder)
         mirrored = {live.copy.path for live in self._copies.in_folder(folder) if self._is_mirrored(live)}
@@ -165,9 +175,9 @@ class FolderReports:
             worst = SyncState.PAUSED
         elif report.questions:
             worst = SyncState.NEEDS_ANSWER
-        return replace(
+        report = replace(
             report,
-            sync_state=known_state(self._agent, worst),
+            sync_state=worst,
             present=present,
             pending=pending,
             skipped=sorted(report.skipped, key=lambda skipped: skipped.name),
@@ -176,6 +186,29 @@ class FolderReports:
             unpublished=sorted(report.unpublished)[:PATHS_MAX],
             missing=sorted(report.missing)[:PATHS_MAX],
         )
+        return self.with_known_state(report)
+
+    def with_known_state(self, report: SyncFolder) -> SyncFolder:
+        """Return a report with the state that `known_state` gives, and with the reason for a stall."""
+        state = known_state(self._agent, report.sync_state, report.folder)
+        if state is SyncState.STALLED and report.sync_state is not state:
+            reason = self._agent.watchdog.problems(report.folder)[0]
+            report = replace(report, reason_code="daemon-stalled", reason=reason)
+        return replace(report, sync_state=state)
+
+    async def _probe_disk(self, folder: FolderConfig) -> tuple[str, list[Conflict]] | None:
+        """Return a folder's `_unavailable_reason` and `_top_level_conflicts`, or None if its disk does not respond."""
+
+        def probe(_: object) -> tuple[str, list[Conflict]]:
+            return _unavailable_reason(folder), _top_level_conflicts(folder)
+
+        # With a quota of its own, a folder's probes neither wait for scans nor fill the pool while they hang.
+        task = self._probes.start(self._scan_threads.run(probe, author=Author(folder.path, "status")))
+        try:
+            await asyncio.wait({task}, timeout=self._agent.timings.disk_probe_seconds)
+            return task.result() if task.done() else None
+        finally:
+            task.cancel()
 
     def _folder_problem(self, folder: FolderConfig, unavailable: str) -> Status | None:
         """Return why nothing in a folder can be synced, or None. `unavailable` comes from `_unavailable_reason`."""
@@ -230,8 +263,8 @@ def _effect_on_folder(status: Status, report: SyncFolder) -> SyncState:
     return status.state
 
 
-def saved_folder_reports(database: StateDatabase, user: str) -> list[SyncFolder]:
-    """Return the synced folders of a home whose daemon is not running. Blocks."""
+def saved_folder_reports(database: StateDatabase, user: str, reason: str) -> list[SyncFolder]:
+    """Return the synced folders of a home whose engine is not running, each waiting for `reason`. Blocks."""
     copies = [
         copy
         for copy in database.copies()
@@ -243,7 +276,7 @@ def saved_folder_reports(database: StateDatabase, user: str) -> list[SyncFolder]
             copy.path if folder.name else str(copy.folder) for copy in copies if copy.group == folder.group
         )
         present = sum(path == folder.path for path in paths)
-        reports.append(replace(_empty_report(folder), present=present, reason="the daemon is not running"))
+        reports.append(replace(_empty_report(folder), present=present, reason=reason))
     return reports
 
 
@@ -279,16 +312,16 @@ def _conflict_copy(path: Path, original: str) -> Conflict:
     )
 
 
-async def _unavailable_reason(folder: FolderConfig) -> str:
-    """Return why a folder is not where it is expected, or "". This changes nothing."""
-    if folder.link and (target := await asyncio.to_thread(os.path.realpath, folder.link)) != folder.path:
+def _unavailable_reason(folder: FolderConfig) -> str:
+    """Return why a folder is not where it is expected, or "". Blocks."""
+    if folder.link and (target := os.path.realpath(folder.link)) != folder.path:
         retry = command_line("sync add", folder.target)
         return (
             f"{folder.link} now leads to {target}, which is not published yet; if this lasts, run `{retry}`"
         )
     try:
         if not folder.name:
-            await asyncio.to_thread(Path(folder.path, METADATA_FOLDER).stat)
+            Path(folder.path, METADATA_FOLDER).stat()
     except OSError as error:
         return (
             f"{folder.path} is gone, or its disk is not connected ({error.strerror}). If you deleted {METADATA_FOLDER} "

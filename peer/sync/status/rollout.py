@@ -11,8 +11,9 @@ from typing import Final
 from msgspec import Struct
 
 from cluster.api import types as t
-from cluster.api.tasks import TaskSet, wait_for_event
+from cluster.api.tasks import wait_for_event
 from peer.home.records import FolderConfig, GroupKey
+from peer.supervision.supervisor import Supervisor
 from peer.sync.exec_hooks.hooks import Hooks
 from peer.sync.planning.situation import Publish, RunHook
 from peer.sync.state.copies import WorkingCopies
@@ -58,7 +59,7 @@ class Rollout:
     _top_level: TopLevel
     _folder_reports: FolderReports
     _reporter: Reporter
-    _tasks: TaskSet
+    _tasks: Supervisor
 
     def __post_init__(self) -> None:
         # The debouncers of the versions that are being fetched, by group name and version id. These groups
@@ -84,11 +85,18 @@ class Rollout:
         self._update(group)
         await self._reporter.flush(group)
 
-    async def run(self) -> None:
-        """Keep the reports current until cancelled."""
-        groups = {folder.group.name for folder in self._copies.all_folders() if folder.receives}
-        self._tasks.start(self._reporter.run_report_loop(groups))
-        self._dirty |= groups
+    def start(self) -> None:
+        """Keep the reports current, and send them, until the engine stops."""
+        self._tasks.supervise("the rollout status", self._run)
+        self._tasks.supervise(
+            "the sending of the rollout status", lambda: self._reporter.run_report_loop(self._synced_groups())
+        )
+
+    def _synced_groups(self) -> set[str]:
+        return {folder.group.name for folder in self._copies.all_folders() if folder.receives}
+
+    async def _run(self) -> None:
+        self._dirty |= self._synced_groups()
         timings = self._agent.timings
         while True:
             self._has_dirty.clear()

@@ -100,7 +100,7 @@ class TransferReports:
             has_new_version=is_behind,
             is_source=copy.is_source,
             is_removed=copy.is_removed,
-            sync_state=known_state(self._agent, status.state) if folder is not None else None,
+            sync_state=known_state(self._agent, status.state, copy.path) if folder is not None else None,
             is_auto_published=is_auto_published,
             is_group_lost=bool(live.view.lost_reason),
         )
@@ -121,9 +121,13 @@ class TransferReports:
         return None
 
 
-def known_state(agent: TrackerAgent, state: SyncState) -> SyncState:
-    """Return `state`, or OFFLINE if it rests on a group view that may be out of date."""
-    if agent.has_current_views or state in (SyncState.PAUSED, SyncState.SKIPPED):
+def known_state(agent: TrackerAgent, state: SyncState, path: str) -> SyncState:
+    """Return `state`, unless it rests on a task that is not working, or on a group view that may be out of date."""
+    if state in (SyncState.PAUSED, SyncState.SKIPPED, SyncState.STALLED):
+        return state
+    if state is not SyncState.BLOCKED and agent.watchdog.problems(path):
+        return SyncState.STALLED
+    if agent.has_current_views:
         return state
     return SyncState.OFFLINE
 

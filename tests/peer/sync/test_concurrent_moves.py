@@ -5,7 +5,7 @@ from __future__ import annotations
 import errno
 from pathlib import Path
 from typing import Any
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from hypothesis import given
@@ -122,7 +122,7 @@ async def test_changes_follow_a_move_before_any_event_has_reported_them(
     await ben.sync.add("boats/work", bens)
     await ben.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
     # After a laptop wakes, the group's new version can arrive before its own file system events.
-    monkeypatch.setattr(ben.internals.engine.sync._watcher, "_dispatch", AsyncMock())
+    monkeypatch.setattr(ben.internals.engine.sync._watcher, "_dispatch", Mock())
     monkeypatch.setattr(ben.internals.engine.sync.scanner, "catch_up", AsyncMock())
     write(bens, {"drafts/new": "ben's", "note": "ben's"})
     (anas / "drafts").rename(anas / "final")

@@ -8,6 +8,8 @@ from collections.abc import AsyncIterator
 from unittest.mock import Mock
 
 from cluster.api import types as t
+from peer.supervision.supervisor import Supervisor
+from peer.supervision.watchdog import Watchdog
 from peer.tracker.relay_client import RelayClient
 from testkit.waiting import until
 
@@ -29,7 +31,7 @@ async def test_a_flood_of_tickets_takes_no_threads_and_few_tasks() -> None:
     with socket.create_server(("127.0.0.1", 0), backlog=1) as listener:
         client = Mock(trackers=[f"https://127.0.0.1:{listener.getsockname()[1]}"], relay_peer=relay_peer)
         events = Mock(relayed=lambda opened, caller: opened.close())
-        relay = RelayClient(client, "peer", Mock(), events)
+        relay = RelayClient(client, "peer", Mock(), events, Supervisor(Watchdog(5.0)))
         relay.set_enabled(True)
         try:
             await is_sent.wait()

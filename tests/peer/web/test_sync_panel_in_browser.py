@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -187,3 +188,27 @@ async def test_a_conflict_between_divergent_versions_names_both_authors(
     await page.get_by_role("link", name="boats").first.wait_for()
     await page.get_by_role("link", name="Synced folders").click()
     await page.get_by_text("Ana and Ben both changed it").wait_for()
+
+
+async def test_a_stalled_or_stopped_daemon_is_not_up_to_date(
+    devices: Devices, browser: Browser, home_folder: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ana = await devices.add("Ana")
+    await ana.sync.add("boats/Campaign", anas := write(home_folder / "anas", brief="first"))
+    page = await browser.open(await ana.ui())
+    await page.get_by_role("link", name="Synced folders").click()
+    up_to_date = page.get_by_text("Up to date", exact=True)
+    await up_to_date.wait_for()
+
+    with monkeypatch.context() as patch:
+        patch.setattr("peer.sync.scan.comparison.Comparison.run", Mock(side_effect=KeyError))
+        write(anas, brief="second")
+        await page.get_by_text("Stalled", exact=True).wait_for()
+        await page.get_by_text("has failed, and is being restarted").wait_for()
+        await assert_accessible(page)
+    await up_to_date.wait_for()
+
+    await ana.stop()
+    await page.get_by_text("The daemon is not responding").wait_for()
+    await page.get_by_text("Unknown", exact=True).wait_for()
+    assert await up_to_date.count() == 0

@@ -14,6 +14,8 @@ from peer.embedded_tracker.node import create_tracker, running_tracker, tracker_
 from peer.home.account import tracker_client
 from peer.home.saved_login import save_pending_login
 from peer.router.protocols import Mapping
+from peer.supervision.supervisor import Supervisor
+from peer.supervision.watchdog import Watchdog
 from testkit.network.ports import free_base_port
 from testkit.waiting import until
 from trimaran_cli.common_options import CommonOptions
@@ -39,7 +41,10 @@ async def test_invites_track_the_external_address_of_the_router(
     common = create_tracker(CommonOptions(home=tmp_path), free_base_port(1))
     save_pending_login(tmp_path, "ana", new_login(new_key(), "pc"))
 
-    async with running_tracker(tmp_path, map_port=True), tracker_client(common) as client:
+    async with (
+        running_tracker(tmp_path, Supervisor(Watchdog(5.0)), map_port=True),
+        tracker_client(common) as client,
+    ):
 
         async def is_in_links() -> bool:
             return (await addresses_for_link(client))[0] == f"https://{host}:7000"
