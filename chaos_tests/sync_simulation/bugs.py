@@ -73,5 +73,6 @@ BUGS: Final = {
     "waits-for-the-head": Bug("next_step", _wait_for_the_head, "no liveness", 5),
     "merge-drops-a-side": Bug("surviving_entries", _ignore_our_side, "lost edit", 11),
     "withdrawn-base-is-merged": Bug("_may_be_withdrawn", lambda *_: False, "withdrawn content returned", 41),
+    "hangs-go-unnoticed": Bug("_is_idle", lambda *_: True, "false health"),
     "mirror-rolls-back": Bug("_is_rollback", lambda *_: False, "bad deployment", 80),
 }

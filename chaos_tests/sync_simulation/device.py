@@ -14,6 +14,7 @@ from peer.daemon.lifecycle import Daemon
 from peer.paths import path_in_share
 from peer.rpc.dispatch import dispatch
 from peer.settings import Timings
+from peer.supervision.watchdog import Watchdog
 from peer.sync.planning.situation import RunHook, Update
 from peer.sync.state.copies import LiveCopy
 from trimaran.errors import TrimaranError
@@ -75,6 +76,10 @@ class Device:
     @property
     def is_online(self) -> bool:
         return self.is_running and self.address not in NETWORK.offline
+
+    @property
+    def watchdog(self) -> Watchdog:
+        return self._daemon.watchdog
 
     @property
     def is_deploying(self) -> bool:

@@ -11,12 +11,14 @@ from typing import Any, Final
 from cryptography.hazmat.primitives.asymmetric import ec
 from pathspec import GitIgnoreSpec
 
+from chaos_tests.service_faults import faulty_supervise
 from cluster.api.network.time_slices import TimeSlices
 from cluster.client import http_exchange
 from cluster.client.tracker_pool import TrackerPool
 from cluster.service.periodic_tasks import PeriodicTasks
 from cluster.service.watch.hub import Watcher
 from peer.download.download import Download
+from peer.supervision.supervisor import Supervisor
 from peer.sync.status.rollout import Rollout
 from peer.tracker.swarm_listeners import Listener
 
@@ -28,6 +30,7 @@ _TRACKER_TASKS: Final = ("heartbeat", "catch up", "renewal", "expiry", "sweep", 
 def install() -> None:
     _remove_randomness()
     _remove_unrelated_work()
+    patch(Supervisor, supervise=faulty_supervise())
 
 
 def _remove_randomness() -> None:
@@ -57,13 +60,10 @@ def _remove_unrelated_work() -> None:
     def run_at_once(_slices: TimeSlices, _caller: object, handler: Awaitable[Any]) -> Awaitable[Any]:
         return handler
 
-    async def report_nothing(_: Rollout) -> None:
-        pass
-
     patch(PeriodicTasks, add=add_needed_task)
     patch(TrackerPool, _start_discovery=lambda *_: None)
     patch(TimeSlices, run=run_at_once)
-    patch(Rollout, run=report_nothing)
+    patch(Rollout, start=lambda _: None)
     patch(
         GitIgnoreSpec,
         from_lines=lambda lines, factory, backend: compile_patterns(tuple(lines), factory, backend=backend),

@@ -5,6 +5,8 @@ from __future__ import annotations
 import logging
 from collections import Counter
 
+from chaos_tests.service_faults import InjectedError
+
 from .loop import LOOP, current_process
 
 
@@ -16,6 +18,7 @@ class Trace(logging.Handler):
         self.lines: list[str] = []
         self.counts: Counter[str] = Counter()  # How often each kind of event has occurred.
         self.violation = LOOP.create_future()  # Its result is "RULE: DETAIL".
+        self.expects_hangs = False  # Whether a hang has been injected.
         self._started_at = LOOP.now
 
     def note(self, actor: str, *details: object) -> None:
@@ -35,5 +38,10 @@ class Trace(logging.Handler):
         process = current_process.get()
         if process is None or process.is_alive:
             self.note(process.name if process else "", "  log:", self.format(record))
-            if record.levelno >= logging.ERROR:
+            if record.levelno >= logging.ERROR and not self._is_injected(record):
                 self.fail("unexpected error", repr(record.exc_info[1]) if record.exc_info else record.msg)
+
+    def _is_injected(self, record: logging.LogRecord) -> bool:
+        if record.exc_info:
+            return isinstance(record.exc_info[1], InjectedError)
+        return self.expects_hangs and "has hung" in record.msg

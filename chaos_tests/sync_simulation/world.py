@@ -21,6 +21,7 @@ from .loop import LOOP, patch
 from .network import NETWORK
 from .observer import Observer
 from .oracle import Oracle
+from .stalls import Stalls
 from .trace import Trace
 from .tracker import Tracker
 from .users import Users
@@ -85,12 +86,17 @@ class World:
         # Each run has only some kinds of fault, which finds more bugs than an even mix ("swarm testing").
         weights = {fault: weight for fault, weight in faults.items() if self._random.random() < 0.5}
         weights |= {self._edit: 10, self._work: 2, self._recover: 2, self._save_snapshot: 1}
+        stalls = Stalls(seed, self._tracker, self._users, self._trace)
         for event in self._random.choices(list(weights), list(weights.values()), k=events):
             await event(self._random.choice(self._devices + self._writers))
+            stalls.maybe_raise(self._devices)
             await asyncio.sleep(self._random.random() * self._random.choice((0.1, 1.0, 3.0)))
             for device in self._devices:
                 await self._observer.check_status(device)
         await self._heal()
+        if stalls.is_enabled and events:
+            await stalls.check_health(self._writers)
+            await self._observer.expect_convergence()
 
     async def set_up(self, homes: Path) -> None:
         """Start the devices with copies of the logged-in `homes`, and wait until they are idle."""
