@@ -7,6 +7,7 @@ import contextlib
 import os
 import signal
 import subprocess
+import sys
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
@@ -183,6 +184,18 @@ def wait_until(
             raise TimeoutError(f"{what}: not within {seconds:.0f} s")
         time.sleep(0.01)
     return time.monotonic() - started_at
+
+
+def is_watching(pid: int, directory: Path) -> bool:
+    """Return whether a process has an inotify watch on a directory. Other systems cannot tell, and return True."""
+    if sys.platform != "linux":
+        return True
+    watch = f" ino:{directory.stat().st_ino:x} "
+    for descriptor in Path(f"/proc/{pid}/fdinfo").iterdir():
+        with contextlib.suppress(FileNotFoundError):  # The descriptor has been closed.
+            if watch in descriptor.read_text():
+                return True
+    return False
 
 
 def wait_until_blocked(pid: int) -> None:

@@ -27,7 +27,8 @@ from pathlib import Path
 import orjson
 
 from testkit.network.ports import free_ports
-from testkit.processes import ROOT, kill_daemons_below, wait_until
+from testkit.processes import ROOT, is_watching, kill_daemons_below, wait_until
+from trimaran.home import lock_holder
 
 TIMEOUT_SECONDS = 600  # For each command.
 SYNC_SECONDS_MAX = 120  # For each edit.
@@ -143,8 +144,8 @@ def _check_sync(trimaran: Path, folder: Path) -> None:
         return _run(trimaran, "--home", f"{user}-home", *words, cwd=folder, variables=variables)
 
     def edit_arrives(author: str, receiver: str, text: str) -> None:
-        (folder / author / "notes/plan.txt").write_text(text)
-        received = folder / receiver / "notes/plan.txt"
+        (folder / author / "work/notes/plan.txt").write_text(text)
+        received = folder / receiver / "work/notes/plan.txt"
         wait_until(
             lambda: received.exists() and received.read_text() == text,
             SYNC_SECONDS_MAX,
@@ -154,18 +155,26 @@ def _check_sync(trimaran: Path, folder: Path) -> None:
     def edits_flow(period: str) -> None:
         # The scan that follows a start may find the first edits, but only the watcher can find the second ones.
         for number in (1, 2):
-            edit_arrives("ana", "ben", f"Ana's edit {number} {period}")
             edit_arrives("ben", "ana", f"Ben's edit {number} {period}")
+            edit_arrives("ana", "ben", f"Ana's edit {number} {period}")
 
-    (folder / "ana/notes").mkdir(parents=True)
-    (folder / "ana/notes/plan.txt").write_text("the first plan")
+    (folder / "ana/work/notes").mkdir(parents=True)
+    (folder / "ana/work/notes/plan.txt").write_text("the first plan")
     run("ana", "start", "--name", "ana", "--base-port", str(free_ports(1)[0]))
     run("ana", "group", "create", "crew")
-    run("ana", "sync", "add", "crew/work", "ana", "--yes")
+    run("ana", "sync", "add", "crew/work", "ana/work", "--yes")
     invite = orjson.loads(run("ana", "invite", "create", "crew", "--json", "--quiet"))["link"]
     run("ben", "join", "--name", "ben", invite=invite)
-    # Ben's directory does not exist yet, so his watches have to be replaced when it appears.
-    run("ben", "sync", "add", "crew/work", "ben", "--yes")
+    # Ben's directory does not exist yet, so his watches have to be replaced when it appears. Its parent is
+    # quiet, because any event there would wake a watcher that hangs.
+    (folder / "ben").mkdir()
+    run("ben", "sync", "add", "crew/work", "ben/work", "--yes")
+    wait_until((folder / "ben/work/notes/plan.txt").exists, SYNC_SECONDS_MAX, "ben receives the folder")
+    daemon = lock_holder(folder / "ben-home")
+    assert daemon is not None
+    wait_until(
+        lambda: is_watching(daemon.pid, folder / "ben/work/notes"), SYNC_SECONDS_MAX, "ben watches the folder"
+    )
     edits_flow("before the restart")
     for user in ("ben", "ana"):
         run(user, "stop")

@@ -17,6 +17,7 @@ from peer.sync.scan.comparison import Comparison
 from peer.sync.state.local_state import Observation
 from testkit.files import arrives, write
 from testkit.peers.devices import Device, Devices, fast
+from testkit.processes import is_watching
 from testkit.waiting import eventually, until
 from trimaran.reports import SyncFolder, SyncState
 
@@ -138,15 +139,6 @@ async def test_status_and_other_folders_do_not_wait_for_a_hung_disk(
 async def test_notifications_return_after_a_name_that_is_not_utf8(
     devices: Devices, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    def watches() -> int:
-        count = 0
-        for info in Path("/proc/self/fdinfo").iterdir():
-            try:
-                count += info.read_text().count(f" ino:{(folder / 'sub').stat().st_ino:x} ")
-            except FileNotFoundError:  # The descriptor has been closed.
-                continue
-        return count
-
     ana = await devices.add("ana", timings=WATCHFUL)
     await add_folders(ana, tmp_path, "archive")
     folder = tmp_path / "archive/folder"
@@ -155,17 +147,18 @@ async def test_notifications_return_after_a_name_that_is_not_utf8(
     await until(lambda: "notifications are unavailable" in caplog.text)
     latin1.rename(folder / "resume.txt")
     await until_published(ana, "boats/archive", "resume.txt")
-    await until(watches, what="the folder is watched again")
+    await until(lambda: is_watching(os.getpid(), folder / "sub"), what="the folder is watched again")
 
 
 async def test_a_new_members_folder_is_watched(devices: Devices, tmp_path: Path) -> None:
     ana, ben = await devices.add("ana", timings=WATCHFUL), await devices.add("ben", timings=WATCHFUL)
     await add_folders(ana, tmp_path, "work")
-    await ben.sync.add("boats/work", bens := tmp_path / "bens")
+    (tmp_path / "quiet").mkdir()  # Any event in the parent directory would wake a watcher that hangs.
+    await ben.sync.add("boats/work", bens := tmp_path / "quiet/bens")
     await arrives(bens / "sub/first", "work")
-    for text in ("found by any scan", "found only by the watcher"):
-        write(bens, {"sub/first": text})
-        await arrives(tmp_path / "work/folder/sub/first", text)
+    await until(lambda: is_watching(os.getpid(), bens / "sub"), what="the folder is watched")
+    write(bens, {"sub/first": "edited"})
+    await arrives(tmp_path / "work/folder/sub/first", "edited")
 
 
 async def test_another_tracker_address_does_not_restart_the_engine(devices: Devices) -> None:
