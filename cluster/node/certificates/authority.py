@@ -17,7 +17,7 @@ from __future__ import annotations
 import ipaddress
 import ssl
 from collections.abc import Sequence
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 from itertools import pairwise
 from pathlib import Path
 
@@ -27,7 +27,6 @@ from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cluster.api import certificates
 from cluster.api.certificate_authority import (
     CLIENT,
-    CLOCK_SKEW,
     NODE_DAYS,
     SERVER,
     CertificateAuthority,
@@ -41,6 +40,8 @@ from cluster.api.logins import PUBLIC_CA
 from cluster.node.data_folder import DataFolder
 from cluster.service.authority import AuthorityError, Operator
 
+CA_BEGIN = datetime(1970, 1, 1, tzinfo=UTC)
+"""The start of a cluster's first CA. With a real date, a clock that was ahead would make the cluster unusable."""
 CA_DAYS = 20 * 365
 OPERATOR_DAYS = 5 * 365
 PEER_AUTHORITY_DAYS = 365
@@ -61,10 +62,8 @@ class ClusterAuthority(CertificateAuthority):
     @classmethod
     def make(cls, cluster_id: str, *, now: datetime | None = None) -> ClusterAuthority:
         key = certificates.new_key()
-        begin = now or utc_now()
-        root = root_certificate(
-            CA_NAME + cluster_id, key, begin - CLOCK_SKEW, begin + timedelta(days=CA_DAYS)
-        )
+        end = (now or utc_now()) + timedelta(days=CA_DAYS)
+        root = root_certificate(CA_NAME + cluster_id, key, CA_BEGIN, end)
         return cls(root, key)
 
     def successor(self) -> ClusterAuthority:

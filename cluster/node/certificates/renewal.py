@@ -25,6 +25,7 @@ from cluster.service.authority import AuthorityError
 _log = logging.getLogger("trimaran.renewal")
 
 CHECK_SECONDS = 3600.0
+CLOCK_POLL_SECONDS = 5.0
 WARN_SECONDS = 86_400.0
 
 
@@ -80,9 +81,12 @@ class CertificateRenewal:
         self._warned_at: datetime | None = None
 
     async def run(self) -> None:
+        """Check every `CHECK_SECONDS` on the wall clock, and so also soon after sleep or a corrected clock."""
         while True:
+            checked_at = self.now()
             await self.check()
-            await asyncio.sleep(CHECK_SECONDS)
+            while abs((self.now() - checked_at).total_seconds()) < CHECK_SECONDS:  # noqa: ASYNC110 - no event exists
+                await asyncio.sleep(CLOCK_POLL_SECONDS)
 
     async def reconfigure(self, config: NodeConfig) -> None:
         """Adopt a new configuration, and reissue the certificate if it lacks one of the new hosts."""

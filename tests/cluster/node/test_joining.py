@@ -6,7 +6,7 @@ import asyncio
 import ssl
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
-from datetime import timedelta
+from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Any
 
@@ -16,6 +16,7 @@ from cluster.api import certificates as certs
 from cluster.api import types as t
 from cluster.api.certificate_authority import NODE_DAYS, PEER_DAYS, utc_now
 from cluster.api.invite_links import InviteLink, hash_secret, new_secret, parse_invite_link
+from cluster.api.tasks import cancel_and_wait
 from cluster.client.client import TrackerClient
 from cluster.client.errors import ApiProblem
 from cluster.consensus import (
@@ -306,6 +307,32 @@ async def test_certificates_are_renewed_automatically_with_the_same_key(first: N
     assert certs.key_fingerprint(after.public_key()) == certs.key_fingerprint(before.public_key())
     assert told == [1]
     assert not await renewal.check()
+
+
+async def test_certificates_are_renewed_when_a_clock_that_was_behind_is_corrected(
+    first: NodeConfig, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("cluster.node.certificates.renewal.CLOCK_POLL_SECONDS", 0.01)
+    readings: list[datetime] = []
+    error = timedelta(0)
+
+    def now() -> datetime:
+        readings.append(utc_now() + error)
+        return readings[-1]
+
+    renewals: list[int] = []
+    task = asyncio.create_task(CertificateRenewal(first, [], lambda: renewals.append(1), now=now).run())
+    try:
+        await until(lambda: readings)
+        error = timedelta(days=2 * NODE_DAYS)
+        await until(lambda: renewals)
+    finally:
+        await cancel_and_wait(task)
+
+
+def test_a_ca_that_was_created_while_the_clock_was_ahead_is_valid_now() -> None:
+    authority = tls.ClusterAuthority.make("early", now=utc_now() + timedelta(days=31))
+    assert authority.certificate.not_valid_before_utc < utc_now()
 
 
 async def test_node_that_cannot_renew_logs_a_warning_and_continues(
