@@ -28,6 +28,8 @@ from peer.swarm.connection_errors import describe_connection_failure
 
 CONNECT_SECONDS: Final = 5.0
 SILENCE_SECONDS_MAX: Final = 15.0  # A busy peer responds with 429 sooner than this.
+# If a request is cancelled after this long without a byte, its connection may have been dead.
+SUSPECT_SECONDS: Final = 2.0
 REMEMBERED_SECONDS: Final = 60.0  # After this long, all addresses are probed again for a better one.
 # These limits apply to all peers together, because a member can register ever new peers.
 IDLE_CONNECTIONS_MAX: Final = 256
@@ -109,6 +111,7 @@ class PieceConnection(asyncio.BufferedProtocol):
         self._unfilled = self._head  # The unfilled part of the current buffer.
         self._request: Request | None = None  # Set until the response is complete.
         self._response: Response | None = None  # Set once the headers are parsed.
+        self._stalled_at = self._loop.time() + SILENCE_SECONDS_MAX
 
     async def request(self, request: Request) -> Response:
         """Send a request, and return the complete response. Raises FetchError.
@@ -138,6 +141,11 @@ class PieceConnection(asyncio.BufferedProtocol):
         if len(self._idle) > IDLE_CONNECTIONS_MAX:
             abort(self._idle.pop(0).transport)
         return response
+
+    @property
+    def silent_seconds(self) -> float:
+        """How long the latest request has waited for its next byte."""
+        return self._loop.time() - (self._stalled_at - SILENCE_SECONDS_MAX)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
@@ -245,11 +253,42 @@ class PeerClient:
         # Maps a peer id to its working address and when that was found.
         self._last_address: dict[str, tuple[str, float]] = {}
         self._idle: list[PieceConnection] = []  # The least recently used connection is first.
+        self._busy: list[PieceConnection] = []
 
     async def request(self, endpoint: Endpoint, request: Request) -> Response:
         """Send a request to a peer, and return its response. Raises FetchError."""
         connection = self._take_idle(endpoint) or await self._connect(endpoint)
-        return await connection.request(request)
+        self._busy.append(connection)
+        try:
+            return await connection.request(request)
+        except (FetchError, asyncio.CancelledError) as error:
+            is_lost = isinstance(error, FetchError) and error.failure in (
+                Failure.STALLED,
+                Failure.DISCONNECTED,
+            )
+            if is_lost or connection.silent_seconds >= SUSPECT_SECONDS:
+                # Connections to one peer die together, and each idle one would cost another timeout.
+                self._abort(self._idle, endpoint.peer_id)
+            raise
+        finally:
+            self._busy.remove(connection)
+
+    def abort_connections(self, peer_id: str | None = None) -> None:
+        """Abort the connections to one peer or to all, and forget which addresses worked. Open requests fail."""
+        self._abort(self._idle, peer_id)
+        self._abort(list(self._busy), peer_id)
+        if peer_id is None:
+            self._last_address.clear()
+        else:
+            self._last_address.pop(peer_id, None)
+
+    @staticmethod
+    def _abort(connections: list[PieceConnection], peer_id: str | None) -> None:
+        """Abort the connections to one peer or to all, and remove them from the list."""
+        for connection in list(connections):
+            if peer_id in (None, connection.peer_id):
+                connections.remove(connection)
+                abort(connection.transport)
 
     def _take_idle(self, endpoint: Endpoint) -> PieceConnection | None:
         for connection in [idle for idle in reversed(self._idle) if idle.peer_id == endpoint.peer_id]:
@@ -299,5 +338,4 @@ class PeerClient:
         return connection
 
     async def close(self) -> None:
-        for connection in list(self._idle):
-            abort(connection.transport)
+        self._abort(self._idle, None)

@@ -12,10 +12,12 @@ from contextlib import closing, suppress
 
 import pytest
 
+from cluster.api.tasks import cancel_and_wait
 from peer.strategy.bandwidth import RateLimiter
 from peer.swarm.address_order import answering_first
-from peer.swarm.client import Endpoint, PeerClient, Request, Response
+from peer.swarm.client import Endpoint, FetchError, PeerClient, Request, Response
 from testkit.logins import peer_key
+from testkit.network.forgetful_proxy import forgetful_proxy
 from testkit.tls import peer_client_tls, peer_server_tls
 from testkit.waiting import until
 
@@ -185,3 +187,31 @@ async def test_the_oldest_idle_connections_are_closed(
             await client.request(target, request_into(bytearray(len(BODY))))
     assert server.opened == 11, "the connection that is in regular use stays open"
     await until(lambda: server.closed == 8)
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True])
+async def test_one_silent_connection_discards_the_idle_ones(
+    peer: tuple[Peer, PeerClient, Endpoint], monkeypatch: pytest.MonkeyPatch, is_cancelled: bool
+) -> None:
+    _, client, direct = peer
+    async with forgetful_proxy(direct.addresses[0]) as proxy:
+        endpoint = Endpoint(direct.peer_id, (proxy.url,))
+
+        async def fetch() -> None:
+            await client.request(endpoint, request_into(bytearray(len(BODY))))
+
+        await asyncio.gather(*(fetch() for _ in range(5)))
+        proxy.drop_connections()
+        assert len(proxy.dropped) == 5
+        with monkeypatch.context() as patch:
+            if is_cancelled:  # The scheduler gives up on a request before the client does.
+                patch.setattr("peer.swarm.client.SUSPECT_SECONDS", 0.0)
+                request = asyncio.create_task(fetch())
+                await until(lambda: proxy.tried)
+                await cancel_and_wait(request)
+            else:
+                patch.setattr("peer.swarm.client.SILENCE_SECONDS_MAX", 0.05)
+                with pytest.raises(FetchError):
+                    await fetch()
+        await fetch()
+        assert len(proxy.tried) == 1
