@@ -12,10 +12,13 @@ from contextlib import aclosing, suppress
 from pathlib import Path
 from typing import Any, BinaryIO
 from urllib.parse import urlsplit
+from weakref import WeakSet
 
 import aiohttp
+from aiohttp.connector import Connection
 
 from cluster.api.logins import Login
+from cluster.api.network.abort import abort
 from cluster.api.tasks import cancel_and_wait
 from cluster.api.types import Status, StatusResponse, WatchMessage
 from cluster.client.candidates import Candidates
@@ -62,6 +65,21 @@ class LifoConnector(aiohttp.TCPConnector):
     public setting for the order. If its internals change, FIFO order applies again and a unit test fails.
     """
 
+    def __init__(self, **options: Any) -> None:
+        super().__init__(**options)
+        self._transports: WeakSet[asyncio.Transport] = WeakSet()
+
+    async def connect(self, *arguments: Any, **options: Any) -> Connection:
+        connection = await super().connect(*arguments, **options)
+        if connection.transport is not None:
+            self._transports.add(connection.transport)
+        return connection
+
+    def abort_connections(self) -> None:
+        """Abort all connections, whether idle or in use. Unlike after `close`, the connector stays usable."""
+        for transport in list(self._transports):
+            abort(transport)
+
     def _get(self, *arguments: Any, **options: Any) -> Any:
         with suppress(AttributeError, LookupError, TypeError):
             if idle := self._conns.get(arguments[0]):
@@ -103,11 +121,9 @@ class TrackerPool:
         self.candidates = Candidates(urls, jitter)
         self._set_discovered(discovered)
         self.trusted_ca = TrustedCa(ca, client_certificate)
+        self.connector = LifoConnector(limit=0, keepalive_timeout=30.0)
         self._http = aiohttp.ClientSession(
-            connector=LifoConnector(
-                limit=0,
-                keepalive_timeout=30.0,
-            ),
+            connector=self.connector,
             cookie_jar=aiohttp.DummyCookieJar(),
             auto_decompress=True,
             read_bufsize=1 << 20,

@@ -361,6 +361,19 @@ class Engine:
         for driver in self._drivers(group, manifest_id):
             self.peer_discovery.add_peers(driver, [peer])
 
+    def peer_moved(self, peer: t.SwarmPeer) -> None:
+        for driver in self.drivers:
+            driver.feed(ev.PeerMoved(peer.peer_id, tuple(peer.addresses)))
+        self.peer_client.abort_connections(peer.peer_id)
+        self.connections.reopen_all(peer.peer_id)
+
+    def network_changed(self) -> None:
+        for driver in self.drivers:
+            driver.feed(ev.NetworkChanged())
+        self.peer_client.abort_connections()
+        self.connections.reopen_all()
+        self.sync.reconciler.retry_waiting()
+
     def swarms_changed(self, group: str) -> None:
         self.sync.reconciler.swarms_changed(group)
         if replica := self.replicas.by_group.get(group):

@@ -158,6 +158,17 @@ class Wanted(_Message):
     pieces: tuple[int, ...]
 
 
+class NetworkChanged(_Message):
+    """This device has slept or changed its network, so no open request is likely to get a response."""
+
+
+class PeerMoved(_Message):
+    """A peer has left the address at which it was known, so its open requests are unlikely to get a response."""
+
+    peer_id: str
+    addresses: tuple[str, ...]
+
+
 class TrackersUnreachable(_Message):
     """No tracker is reachable."""
 
@@ -188,6 +199,8 @@ Event: TypeAlias = (
     | PieceFailed
     | BudgetChanged
     | Wanted
+    | NetworkChanged
+    | PeerMoved
     | TrackersUnreachable
     | TrackersReachable
     | TokenExpired

@@ -130,6 +130,13 @@ class PeerList:
             source.is_listed = False
             self._remove_if_unused(source)
 
+    def end_backoffs(self, source: SourcePeer, now: float) -> None:
+        """Allow connections and requests to a peer at once, because the cause of its failures may be gone."""
+        source.connect_failures = 0
+        source.connect_at = source.available_at = now
+        self._schedule_connect(now)
+        self.candidates.add(source.peer_id)
+
     def on_connected(self, event: ev.Connected) -> None:
         """Register a new connection. Its bitfield replaces that of any earlier connection."""
         if event.peer_id == self._own_peer_id:

@@ -157,6 +157,15 @@ class PieceScheduler:
                 self._planner.set_budget(event.pieces, event.bytes_per_second)
             case ev.Wanted():
                 self._on_wanted(event, now)
+            case ev.NetworkChanged():
+                for source in self.peers.sources.values():
+                    self._start_over(source, now)
+                self._find_peers_at = now
+                self._find_peers_seconds = FIND_PEERS_SECONDS
+            case ev.PeerMoved():
+                if (moved := self.peers.get(event.peer_id)) is not None:
+                    moved.addresses = event.addresses
+                    self._start_over(moved, now)
             case ev.TrackersUnreachable():
                 self._has_tracker = False
             case ev.TrackersReachable():
@@ -169,6 +178,13 @@ class PieceScheduler:
                 self._on_token_renewed(now)
             case _:
                 assert_never(event)
+
+    def _start_over(self, source: SourcePeer, now: float) -> None:
+        """Cancel a peer's open requests without counting them as failures, and end its backoffs."""
+        for request in list(source.requests.values()):
+            if request.stage is not Stage.CHECKING:
+                self.requests.cancel(request, now)
+        self.peers.end_backoffs(source, now)
 
     def _on_disconnected(self, event: ev.Disconnected, now: float) -> None:
         source = self.peers.get(event.peer_id)

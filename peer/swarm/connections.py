@@ -374,6 +374,13 @@ class SwarmConnections:
         for connection in list(swarm.connections.values()):
             connection.close()
 
+    def reopen_all(self, peer_id: str | None = None) -> None:
+        """Close the connections to one peer or to all, because they may be dead. Downloads then reconnect."""
+        for swarm in self._connected_swarms():
+            for connection in list(swarm.connections.values()):
+                if peer_id in (None, connection.peer_id):
+                    connection.close()
+
     def drop_peer(self, swarm: Swarm, peer_id: str) -> None:
         connection = swarm.connections.get(peer_id)
         if connection is not None:

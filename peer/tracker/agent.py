@@ -7,6 +7,7 @@ confirmed. `join_group` and `leave_group` change only what this peer tracks, not
 from __future__ import annotations
 
 import asyncio
+import logging
 import time
 from collections.abc import Awaitable
 from functools import partial
@@ -31,10 +32,13 @@ from peer.tracker.credentials import Credentials
 from peer.tracker.events import TrackerEvents
 from peer.tracker.group_view import GroupViews
 from peer.tracker.group_watch import GroupWatch
+from peer.tracker.network_monitor import NetworkMonitor
 from peer.tracker.reachability import Reachability
 from peer.tracker.relay_client import RelayClient
 from peer.tracker.saved_permissions import SavedPermissions
 from peer.tracker.swarm_listeners import SwarmListeners
+
+log = logging.getLogger("trimaran.peer.trackers")
 
 T = TypeVar("T")
 
@@ -79,6 +83,7 @@ class TrackerAgent:
         self.is_outage_confirmed = False
         self.permissions = rights = SavedPermissions(database, user, authorizer)
         self.cache = TrackerCache(database, user)
+        self.cache.on_moved = events.peer_moved
         self.views = GroupViews(client, database, user, self._tasks)
         self.swarm_listeners = SwarmListeners()
         self.credentials = Credentials(
@@ -109,6 +114,7 @@ class TrackerAgent:
             "the tracker cache": self.cache.setting,
             "the lists of shares": self.views.setting,
         }
+        self._network_monitor = NetworkMonitor()
         for group in rights.tokens:
             self._identify_by_token(group)
 
@@ -185,13 +191,27 @@ class TrackerAgent:
         self._last_contact, self._last_contact_ms = time.monotonic(), self.clock.now_ms()
         if self.trackers_unreachable:
             self.trackers_unreachable = self.is_outage_confirmed = False
+            self.reachability.retry_failed_check()
             self._events.trackers_reachable()
 
+    def _on_network_change(self, change: str) -> None:
+        """Replace all connections, and tell the trackers where this peer is now."""
+        log.info("%s; reconnecting", change)
+        self.client.abort_connections()
+        self.announcer.announce_liveness()
+        self.reachability.check_again()
+        self._events.network_changed()
+
     async def _run_checks(self) -> None:
-        """Renew credentials and detect outages. They share a timer, because wakeups dominate an idle daemon's cost."""
+        """Renew credentials, and detect outages and network changes.
+
+        These share a timer, because wakeups dominate an idle daemon's cost.
+        """
         started_at, pause_seconds = time.monotonic(), self.timings.tracker_check_seconds
         while True:
             await asyncio.sleep(min(pause_seconds, self.credentials.seconds_to_next_expiry()))
+            if (change := self._network_monitor.poll()) is not None:
+                self._on_network_change(change)
             self.credentials.renew_due(list(self._watch.groups))
             self._events.permissions_changed()  # Other peers' tokens may have expired too.
             if time.monotonic() - self._last_contact <= SILENCE_SECONDS_MAX:

@@ -18,6 +18,12 @@ class TrackerEvents(Protocol):
     def peer_joined(self, group: str, manifest_id: str, peer: t.SwarmPeer) -> None:
         """A peer joined the swarm of `manifest_id` or became a seeder. Only the first few peers are reported."""
 
+    def peer_moved(self, peer: t.SwarmPeer) -> None:
+        """A peer has left its address, so the connections to it may be dead. Only recently seen peers are reported."""
+
+    def network_changed(self) -> None:
+        """This device has slept or changed its network, so all connections to peers may be dead."""
+
     def swarms_changed(self, group: str) -> None:
         """Any of the group's swarms may have new peers. Any member can trigger this frequently."""
 

@@ -16,7 +16,7 @@ from typing import Final, TypeAlias
 from urllib.parse import urlsplit
 
 from cluster.api.network.addresses import is_loopback, join_host_port
-from cluster.api.network.own_addresses import source_address_for
+from cluster.api.network.own_addresses import DEFAULT_ROUTE_PROBES, source_address_for
 from state_machine import limits
 
 IpAddress: TypeAlias = ipaddress.IPv4Address | ipaddress.IPv6Address
@@ -25,8 +25,7 @@ IpAddress: TypeAlias = ipaddress.IPv4Address | ipaddress.IPv6Address
 _VERSIONS: Final = {"0.0.0.0": {4}, "::": {6}, "": {4, 6}}  # noqa: S104
 _FAMILIES: Final = {4: socket.AF_INET, 6: socket.AF_INET6}
 _LOOPBACK: Final = (ipaddress.ip_address("127.0.0.1"), ipaddress.ip_address("::1"))
-# Documentation addresses (RFC 5737, RFC 3849), which only the default route matches.
-_DEFAULT_ROUTE_PROBES: Final = (ipaddress.ip_address("192.0.2.1"), ipaddress.ip_address("2001:db8::1"))
+_DEFAULT_ROUTE_PROBES: Final = tuple(map(ipaddress.ip_address, DEFAULT_ROUTE_PROBES))
 
 
 class LocalAddresses:

@@ -50,6 +50,16 @@ class Reachability:
     def __post_init__(self) -> None:
         self._checks: list[t.AddressCheck] | None = None  # The result for each address in the latest check.
         self._error: str | None = None  # Why the latest check could not be run.
+        self._is_check_wanted = False
+
+    def check_again(self) -> None:
+        """Check soon even if the addresses are the same, because two networks can assign the same address."""
+        self._is_check_wanted = True
+
+    def retry_failed_check(self) -> None:
+        """Check soon if no tracker could run the latest check."""
+        if self._error:
+            self.check_again()
 
     @property
     def is_reachable(self) -> bool | None:
@@ -85,8 +95,9 @@ class Reachability:
         while True:
             await asyncio.sleep(timings.reachability_check_seconds * random.uniform(0.7, 1.3))  # noqa: S311 - jitter
             addresses = self._announcer.direct_addresses
-            if addresses == checked and time.monotonic() < next_at:
+            if addresses == checked and time.monotonic() < next_at and not self._is_check_wanted:
                 continue
+            self._is_check_wanted = False
             is_reached = await self._check(addresses)
             pause_seconds = RECHECK_SECONDS if is_reached else timings.reachability_retry_seconds
             checked, next_at = addresses, time.monotonic() + pause_seconds

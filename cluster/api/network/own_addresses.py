@@ -11,7 +11,8 @@ import ifaddr
 
 LOOPBACK: Final = "127.0.0.1"
 HOSTS_MAX: Final = 4
-_DEFAULT_ROUTE_PROBE: Final = "192.0.2.1"  # Only the default route matches it (RFC 5737).
+# An IPv4 and an IPv6 documentation address (RFC 5737, RFC 3849), which only the default route matches.
+DEFAULT_ROUTE_PROBES: Final = ("192.0.2.1", "2001:db8::1")
 # Name prefixes of bridges to local containers and virtual machines.
 _VIRTUAL_INTERFACES: Final = ("docker", "br-", "virbr", "veth", "lxcbr", "lxdbr", "podman", "cni", "vmnet")
 
@@ -22,7 +23,7 @@ def local_ip_addresses(towards: Iterable[str] = ()) -> list[str]:
     The source addresses for the hosts in `towards` come first, then the source address of the default route,
     then the addresses of other interfaces. The list is empty if the device has no network.
     """
-    routed = [source_address_for(host) for host in (*towards, _DEFAULT_ROUTE_PROBE)]
+    routed = [source_address_for(host) for host in (*towards, DEFAULT_ROUTE_PROBES[0])]
     assigned = [
         address.ip
         for adapter in ifaddr.get_adapters()

@@ -156,6 +156,8 @@ def test_after_any_events_no_piece_is_lost_or_counted_twice_and_the_download_com
                 download.feed(ev.TokenExpired() if value & 1 else ev.TokenRenewed(), now)
             case 21:
                 download.feed(ev.TrackersUnreachable() if value & 1 else ev.TrackersReachable(), now)
+            case 22:
+                download.feed(ev.NetworkChanged() if value & 1 else ev.PeerMoved(peer, ("moved",)), now)
             case 23 if pieces:
                 download.feed(ev.PieceStarted(number, value % pieces), now)
             case _:
@@ -626,3 +628,33 @@ def test_download_opens_fewer_connections_until_it_has_its_first_pieces() -> Non
         requests += of(ev.RequestNext, actions)
         opened.append(len(of(ev.Connect, actions)))
     assert opened == [4, 0, 0, 0, 4, 0]
+
+
+@pytest.mark.parametrize("event", [ev.NetworkChanged(), ev.PeerMoved("a", ("new",))])
+def test_a_move_repeats_the_open_requests_without_blaming_the_peer(event: ev.Event) -> None:
+    download = scheduler()
+    download.feed(ev.Connected("a", full_mask(16), ("old",)), 0.0)
+    download.actions(0.0)
+    lost = {request.number for request in download.requests}
+    assert lost
+    download.feed(event, 1.0)
+    for number in lost:  # The connections are aborted too.
+        download.feed(ev.PieceFailed(number, Failure.DISCONNECTED), 1.0)
+    actions = download.actions(1.0)
+    assert {action.request for action in of(ev.CancelRequest, actions)} == lost
+    assert len(download.requests) == len(lost)
+    assert not of(ev.ReportPeer, actions)
+
+
+@pytest.mark.parametrize(
+    ("event", "address"), [(ev.NetworkChanged(), "old"), (ev.PeerMoved("a", ("new",)), "new")]
+)
+def test_a_move_ends_the_connection_backoff(event: ev.Event, address: str) -> None:
+    download = scheduler()
+    download.feed(ev.PeerJoined("a", ("old",), complete=True), 0.0)
+    for now in range(0, 600, 60):
+        assert of(ev.Connect, download.actions(now))
+        download.feed(ev.Disconnected("a"), now)
+    assert not of(ev.Connect, download.actions(now + 1))
+    download.feed(event, now + 1)
+    assert of(ev.Connect, download.actions(now + 1)) == [ev.Connect("a", (address,))]

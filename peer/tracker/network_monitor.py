@@ -1,0 +1,47 @@
+"""Detects that this device has woken from sleep or joined another network.
+
+Either event can leave TCP connections dead without an error, and each would cost a timeout before it is replaced.
+Timers do not help, because the monotonic clock stands still during sleep on Linux and macOS. Like Tailscale's
+`netmon`, the monitor therefore watches for jumps of the wall clock, as well as for new addresses.
+"""
+
+from __future__ import annotations
+
+import socket
+import time
+from typing import Final
+
+from cluster.api.network.own_addresses import DEFAULT_ROUTE_PROBES, source_address_for
+
+# NTP slews the clock by far less than this between two polls, and connections survive a shorter sleep.
+JUMP_SECONDS_MIN: Final = 5.0
+
+
+class NetworkMonitor:
+    """Compares the clocks and the default routes with those of the previous poll. It has no timer of its own."""
+
+    def __init__(self) -> None:
+        self._clock_offset_seconds = _clock_offset_seconds()
+        self._addresses = _default_route_addresses()
+
+    def poll(self) -> str | None:
+        """Return a description of what has changed since the last call, or None. Sends nothing, and never blocks.
+
+        A clock that was set cannot be told from sleep, and is reported too.
+        """
+        offset_seconds, addresses = _clock_offset_seconds(), _default_route_addresses()
+        jump_seconds = offset_seconds - self._clock_offset_seconds
+        has_moved = addresses != self._addresses
+        self._clock_offset_seconds, self._addresses = offset_seconds, addresses
+        if abs(jump_seconds) >= JUMP_SECONDS_MIN:
+            return f"this device has slept, or its clock was set ({jump_seconds:+.0f} s)"
+        return "this device's network has changed" if has_moved else None
+
+
+def _clock_offset_seconds() -> float:
+    return time.time() - time.monotonic()
+
+
+def _default_route_addresses() -> tuple[str, str]:
+    ipv4, ipv6 = DEFAULT_ROUTE_PROBES
+    return source_address_for(ipv4), source_address_for(ipv6, socket.AF_INET6)
