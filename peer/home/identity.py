@@ -19,7 +19,6 @@ from trimaran.errors import DeniedError, UsageError
 from trimaran.hints import command_line
 
 ContextMaker: TypeAlias = Callable[[Path, Path, Path], ssl.SSLContext]
-NOT_YET_VALID_SECONDS = 60.0  # The renewal delay for a certificate that is not valid yet.
 RENEW_AT_FRACTION: Final = 0.5  # A certificate is renewed at this fraction of its lifetime.
 
 
@@ -114,8 +113,8 @@ class Identity:
         if certificate is None:
             return 0.0
         life = (certificate.not_valid_after_utc - certificate.not_valid_before_utc).total_seconds()
-        if _seconds_left(certificate) > life:  # The issuer's clock was wrong, or this device's clock is.
-            return NOT_YET_VALID_SECONDS
+        if _seconds_left(certificate) > life:
+            return 0.0  # It is not valid yet: the issuer's clock was wrong, or this device's clock is.
         return max(0.0, _seconds_left(certificate) - life * (1 - RENEW_AT_FRACTION))
 
     async def set_certificate(self, certificate_pem: str) -> None:

@@ -35,6 +35,8 @@ class ClusterClock:
         self._wall_ms = wall_ms
         self.ahead_ms = 0  # Local time minus tracker time, or 0 while the skew is small.
         self._offset_seconds: float | None = None  # Tracker time minus the local monotonic time.
+        # Called when the trackers' time has jumped, because their clock was set or this device has slept.
+        self.on_jump: Callable[[], None] = lambda: None
 
     def now_ms(self) -> int:
         """Return the local Unix time in milliseconds, corrected for skew."""
@@ -49,6 +51,7 @@ class ClusterClock:
 
     def update_skew(self, tracker_ms: int) -> None:
         """Update the skew from a timestamp that a tracker has just sent, and warn if the skew is new."""
+        expected_seconds = self.tracker_time_seconds()
         self._offset_seconds = tracker_ms / 1000 - time.monotonic()
         ahead_ms = self._wall_ms() - tracker_ms
         if abs(ahead_ms) < SKEW_MS // 2:
@@ -57,6 +60,8 @@ class ClusterClock:
         self.ahead_ms = ahead_ms
         if self.error and not is_known:
             log.warning("%s; correct the system time", self.error)
+        if expected_seconds is not None and abs(tracker_ms - expected_seconds * 1000) >= SKEW_MS // 2:
+            self.on_jump()
 
     @property
     def error(self) -> str:

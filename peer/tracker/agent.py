@@ -90,7 +90,7 @@ class TrackerAgent:
             client, identity, rights, clock, events, self._tasks, timings.certify_seconds
         )
         self.announcer = Announcer(
-            client, identity.peer_id, self.credentials, events, self._on_tracker_response
+            client, identity.peer_id, self.credentials, clock, events, self._on_tracker_response
         )
         self._relay = RelayClient(client, identity.peer_id, self.announcer, events, self._tasks)
         self.reachability = Reachability(client, identity.peer_id, self.announcer, clock, self._relay)
@@ -115,6 +115,7 @@ class TrackerAgent:
             "the lists of shares": self.views.setting,
         }
         self._network_monitor = NetworkMonitor()
+        clock.on_jump = self._on_tracker_clock_jump
         for group in rights.tokens:
             self._identify_by_token(group)
 
@@ -201,6 +202,12 @@ class TrackerAgent:
         self.announcer.announce_liveness()
         self.reachability.check_again()
         self._events.network_changed()
+
+    def _on_tracker_clock_jump(self) -> None:
+        """Renew the credentials, because a tracker may have dated them by a wrong clock."""
+        self.credentials.renew_after_clock_jump()
+        self.credentials.renew_due(list(self._watch.groups))
+        self.reachability.check_again()
 
     async def _run_checks(self) -> None:
         """Renew credentials, and detect outages and network changes.

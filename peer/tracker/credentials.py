@@ -202,6 +202,11 @@ class Credentials:
         self._up_to_date.clear()
         self._generations.clear()
 
+    def renew_after_clock_jump(self) -> None:
+        """Mark all tokens for renewal, and let a certificate that is due be requested without the usual pause."""
+        self.renew_all_tokens()
+        self._certify_at = 0.0
+
     def forget_group(self, group: str) -> None:
         self._rights.remove_token(group)
         self._generations.pop(group, None)
