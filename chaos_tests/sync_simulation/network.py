@@ -8,13 +8,14 @@ import os
 import random
 import socket
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from types import SimpleNamespace
 from typing import Any, Final
 
 import aiohappyeyeballs
 
 from peer.sharing.listener import LimitedServer
+from peer.tracker import network_monitor
 
 from . import tls
 from .loop import LOOP, Process, current_process, patch
@@ -177,6 +178,15 @@ class Network:
             for endpoint in self._involving(address):
                 endpoint.close()
 
+    def drop_silently(self, address: str, remote_addresses: Collection[str]) -> None:
+        """Cut a host's open connections to these hosts and never reset them, like a NAT that has forgotten them.
+
+        New connections work.
+        """
+        for endpoint in self.endpoints:
+            if endpoint.process.address == address and endpoint.remote.process.address in remote_addresses:
+                endpoint.is_cut = endpoint.remote.is_cut = True
+
     def kill(self, process: Process) -> None:
         """End a process, and close its connections as the kernel would."""
         process.is_alive = False
@@ -206,6 +216,9 @@ def install() -> None:
 
     tls.install()
     patch(socket, getaddrinfo=resolve)
+    patch(
+        network_monitor, source_address_for=lambda *_: ""
+    )  # The real device's routes must not affect a run.
     patch(LOOP, create_connection=NETWORK.connect)
     patch(aiohappyeyeballs, start_connection=choose_address)
     patch(LimitedServer, listen=listen)

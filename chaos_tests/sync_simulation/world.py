@@ -23,6 +23,7 @@ from .observer import Observer
 from .oracle import Oracle
 from .stalls import Stalls
 from .trace import Trace
+from .tracker import ADDRESS as TRACKER_ADDRESS
 from .tracker import Tracker
 from .users import Users
 
@@ -79,6 +80,7 @@ class World:
             self._race: 4,
             self._strand_version: 3,
             self._interrupt_transfer: 2,
+            self._drop_connections: 3,
             self._revert: 2,
             self._withdraw: 2,
             self._restore: 2,
@@ -261,6 +263,17 @@ class World:
         await asyncio.sleep(self._random.random())
         victim = self._random.choice((device, self._random.choice(self._devices)))
         self._random.choice((self._disconnect, self._kill))(victim)
+
+    async def _drop_connections(self, device: Device) -> None:
+        """Silently drop a device's connections to its peers, to the tracker or to both, often during a transfer."""
+        if self._random.random() < 0.5:
+            await self._work(self._random.choice(self._writers), is_large=True)
+            await asyncio.sleep(self._random.random())
+        peers, tracker = [other.address for other in self._devices], [TRACKER_ADDRESS]
+        targets = {"its peers": peers, "the tracker": tracker, "all hosts": peers + tracker}
+        target = self._random.choice(list(targets))
+        self._trace.event(device.name, f"silently loses its connections to {target}")
+        NETWORK.drop_silently(device.address, targets[target])
 
     # --- Faults of the tracker ---
 
