@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -20,7 +21,7 @@ def simulate(*arguments: str) -> str:
 
 
 def traces(*seeds: int) -> list[str]:
-    return simulate("--seed", *map(str, seeds)).split("\n\n")[: len(seeds)]
+    return re.split(r"\nSeed \d+ passed\.\n\n", simulate("--seed", *map(str, seeds)))[: len(seeds)]
 
 
 def test_devices_converge_and_a_seed_always_gives_the_same_run() -> None:
