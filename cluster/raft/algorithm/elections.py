@@ -5,6 +5,9 @@ increments its term only if a majority would, so a node that rejoins after a par
 leader.
 
 A node with a full disk cannot persist a vote, and so neither votes nor stands.
+
+A node that is still syncing its term or vote neither stands nor grants a pre-vote. Otherwise, with disks that are
+slower than the election timeout, each election would be replaced by the next before its votes were durable.
 """
 
 from __future__ import annotations
@@ -49,11 +52,13 @@ class Elections:
         self._deadline = min(self._deadline, soon)
 
     def tick(self, now: float) -> None:
+        state = self._state
+        if not state.journal.is_term_synced:
+            state.journal.flush()  # A term that no message depends on would stay buffered for up to a second.
         if now < self._deadline:
             return
         self.reset_timer()
-        state = self._state
-        if not state.is_voter or state.disk_full:
+        if not state.is_voter or state.disk_full or not state.journal.is_term_synced:
             return
         self._pre_vote_round += 1
         self._pre_votes = set()
@@ -75,7 +80,8 @@ class Elections:
             and self._runtime.now() - self._leader_contact_at < self._settings.election_seconds_min
         )
         # `m.term` is the term in which the sender would stand. A pre-vote changes no state on this node.
-        granted = m.term > state.term and up_to_date and not has_leader and not state.disk_full
+        can_vote = not state.disk_full and state.journal.is_term_synced
+        granted = m.term > state.term and up_to_date and not has_leader and can_vote
         state.host.send(node_id, PreVote(state.term, m.round, granted))
 
     def on_pre_vote(self, node_id: str, m: PreVote) -> None:

@@ -217,6 +217,11 @@ class Journal(pysyncobj.journal.Journal):
         return min(self.writer.synced_index, self.last_index)
 
     @property
+    def is_term_synced(self) -> bool:
+        """Whether the current term and vote are durable."""
+        return self.writer.synced_position >= self.writer.term_position
+
+    @property
     def size_bytes(self) -> int:
         """The total size of all segments, including buffered records."""
         return self.writer.size_bytes

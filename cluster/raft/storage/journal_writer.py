@@ -111,6 +111,7 @@ class JournalWriter:
         self.voted_for = replay.voted_for
         self.commit_hint = replay.commit_hint
         self.last_position = replay.position
+        self.term_position = replay.position  # Once this position is durable, so are the term and the vote.
         # The last durable record and entry. A truncation lowers the index, but never the position.
         self.synced_position = replay.position
         self.synced_index = self._last_index
@@ -157,6 +158,7 @@ class JournalWriter:
         assert term >= self.term, f"term {term} cannot follow term {self.term}"
         self.term, self.voted_for = term, voted_for
         self._record(encode_term(term, voted_for, self._checksum))
+        self.term_position = self.last_position
 
     def record_truncate(self, index: int) -> None:
         """Record a truncation from `index` onwards. With 0, the log is cleared and may continue at any index."""

@@ -353,6 +353,7 @@ def test_20_pre_vote_precedes_a_term_increment() -> None:
 def test_20_pre_vote_is_denied_while_the_leader_is_alive() -> None:
     node = LoneNode()
     node.append([])
+    node.advance()  # The leader's term becomes durable.
     node.receive("n3", RequestPreVote(2, 100, 1, 1))
     assert not node.sent[-1][1].granted  # type: ignore[union-attr]
     node.core.on_disconnected("n2")
