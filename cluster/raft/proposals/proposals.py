@@ -140,8 +140,10 @@ class Proposals:
         while (self._queue or self._forwarded) and not self._is_paused():
             if state.disk_full:
                 return
-            if self._last_position > journal.synced_position:
-                # Group commit: collect commands until the previous entry is durable. `_on_synced` resumes.
+            if self._last_position > journal.synced_position and state.commit_index < state.last_index:
+                # Group commit: collect commands until the previous entry is durable here, or the followers have
+                # committed it without this node's disk (Raft thesis, 10.2.1). `_on_synced` or
+                # `report_results` resumes.
                 return
             if state.last_index - state.commit_index >= settings.unacknowledged_entries_max:
                 return  # Backpressure: the followers are far behind, so commands wait in the queue.
@@ -258,7 +260,7 @@ class Proposals:
         for on_outcome, outcome in results:
             with suppress(Exception):  # An exception in one callback must not interrupt applying the log.
                 on_outcome(outcome)
-        if self._queue:
+        if self._queue or self._forwarded:
             self.propose_soon()
 
     def tick(self, now: float) -> None:
