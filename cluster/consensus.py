@@ -83,16 +83,30 @@ class Role(StrEnum):
     REMOVED = "removed"
 
 
+class DiskState(StrEnum):
+    """Whether a node's disk completes its writes in time."""
+
+    OK = "ok"
+    SLOW = "slow"  # Writes take several seconds. The node keeps serving, because no majority is much faster.
+    STALLED = "stalled"  # Writes hang, or are much slower than a majority's. The node counts as failed.
+
+
 @dataclass(frozen=True, slots=True)
 class NodeStatus:
     """One member's status, as seen by the reporting node."""
 
     info: NodeInfo
     role: Role
-    reachable: bool  # Whether the reporting node is connected to this member.
+    reachable: bool  # Whether the reporting node is connected to this member, and has recently heard from it.
     applied: int  # The last applied log index; 0 if unknown.
     committed: int  # The last committed log index that the member has; 0 if unknown.
     cluster_version: int = 0  # The highest cluster version that the member supports; 0 if unknown.
+    disk: DiskState = DiskState.OK  # Also `OK` if unknown.
+
+    @property
+    def is_working(self) -> bool:
+        """Whether the member can help to commit a write."""
+        return self.reachable and self.disk is not DiskState.STALLED
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,6 +125,8 @@ class ConsensusStatus:
     has_clone: bool = False  # Another process is running with this node's data, or with a clone of it.
     # This node's state differs from the majority's, and it is waiting for a snapshot.
     is_diverged: bool = False
+    disk: DiskState = DiskState.OK
+    disk_write_age_seconds: float = 0.0  # The age of the oldest unfinished disk write; 0 if there is none.
 
 
 class FrozenState(Protocol):

@@ -261,9 +261,11 @@ class SimulatedSyncer:
         self._rng = rng
         self._on_crash = on_crash
         self._queue: list[tuple[Callable[[], None], Callable[[OSError | None], None]]] = []
-        self._busy = False
+        self.current_operation: object | None = None
         self.alive = True
         self.slow_until = 0.0
+        # The least duration of each operation. Lowering it also releases the operation in progress.
+        self.delay_seconds = 0.0
         self.deliver: Callable[[Callable[[], None]], object] = lambda callback: callback()
 
     def submit(self, work: Callable[[], None], done: Callable[[OSError | None], None]) -> None:
@@ -271,16 +273,22 @@ class SimulatedSyncer:
         self._next()
 
     def _next(self) -> None:
-        if self._busy or not self._queue or not self.alive:
+        if self.current_operation is not None or not self._queue or not self.alive:
             return
-        self._busy = True
+        self.current_operation = object()
         work, done = self._queue.pop(0)
         slow = self._clock.now < self.slow_until
         seconds = self._rng.uniform(0.05, 0.4) if slow else self._rng.expovariate(1 / 0.002)
-        self._clock.later(seconds, lambda: self._work(work, done))
+        started_at = self._clock.now
+        self._clock.later(seconds, lambda: self._work(work, done, started_at))
 
-    def _work(self, work: Callable[[], None], done: Callable[[OSError | None], None]) -> None:
+    def _work(
+        self, work: Callable[[], None], done: Callable[[OSError | None], None], started_at: float
+    ) -> None:
         if not self.alive:
+            return
+        if self._clock.now < started_at + self.delay_seconds:
+            self._clock.later(self._rng.uniform(0.02, 0.1), lambda: self._work(work, done, started_at))
             return
         outcome: OSError | None = None
         try:
@@ -290,7 +298,7 @@ class SimulatedSyncer:
         except ProcessCrash:
             self._on_crash()
             return
-        self._busy = False
+        self.current_operation = None
         self.deliver(lambda: done(outcome))
         self._next()
 

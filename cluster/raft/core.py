@@ -11,7 +11,8 @@ The components are:
 * `ReadBarriers`: linearizable reads.
 * `Membership`, `MembershipChanges`, `LeadershipTransfer` and `OperatorRequests`: cluster administration.
 * `SnapshotCreation`, `SnapshotSending` and `SnapshotInstallation`: log compaction.
-* `DivergenceCheck`, `RunningProcesses` and `WallClocks`: detection of failures outside Raft's fault model.
+* `DiskHealth`, `DivergenceCheck`, `RunningProcesses` and `WallClocks`: detection of failures outside Raft's
+  fault model.
 
 A node that does not support the active cluster version gets no entries, and its other messages are dropped,
 so `is_connected` is true only for compatible nodes. Vote requests are ignored while a clone is known, because
@@ -29,6 +30,7 @@ from cluster.consensus import ConsensusStatus, ProposalOutcome, ReplicatedStateM
 from cluster.raft import messages
 from cluster.raft.algorithm.raft import Raft
 from cluster.raft.disk import Disk
+from cluster.raft.disk_health import DiskHealth
 from cluster.raft.divergence import DivergenceCheck
 from cluster.raft.entries import COMMANDS, Configuration, decode_batches
 from cluster.raft.membership.changes import MembershipChanges
@@ -49,10 +51,14 @@ from cluster.raft.snapshots.sending import SnapshotSending
 from cluster.raft.status import cluster_status
 from cluster.raft.storage.journal import Journal
 from cluster.raft.transport.interface import ConnectionEvents, Connections
-from cluster.raft.wall_clocks import WallClocks
+from cluster.raft.wall_clocks import SEND_SECONDS, WallClocks
 from trimaran.hints import command_line
 
 log = logging.getLogger("cluster.raft")
+
+# The kernel keeps a connection open while the other node's event loop is blocked, for example by its disk. The
+# status therefore shows a node as unreachable once it has missed two of its periodic introductions.
+_SILENCE_SECONDS = 3 * SEND_SECONDS
 
 
 class RaftCore:
@@ -79,6 +85,7 @@ class RaftCore:
         # When each current connection was established, by node id. This includes outdated nodes, which still
         # exchange introductions.
         self._connected: dict[str, float] = {}
+        self._heard_at: dict[str, float] = {}  # When each node last connected or introduced itself.
         # The highest cluster version that each node supports, from its latest introduction. An entry outlives
         # the connection, so that replication resumes immediately after a reconnect.
         self._cluster_versions: dict[str, int] = {}
@@ -128,6 +135,7 @@ class RaftCore:
         self.divergence = DivergenceCheck(
             self.raft, state_machine, self.store, self.snapshot_creation, self.snapshot_sending, self.transfer
         )
+        self.disk_health = DiskHealth(self.state, self.transfer)
         self._handlers: dict[type, Callable[[str, Any], None]] = {
             messages.AppendEntries: self.raft.receive,
             messages.Ack: self.raft.receive,
@@ -149,6 +157,7 @@ class RaftCore:
             messages.Removed: self.membership.on_removed,
             messages.Introduction: self._on_introduction,
             messages.ErrorReport: self.divergence.on_report,
+            messages.DiskReport: self.disk_health.on_report,
         }
         self.membership.recover()
 
@@ -212,6 +221,7 @@ class RaftCore:
         now = self.runtime.now()
         if self.processes.may_be_clone:
             self.processes.check_for_clone(self._connected.values(), is_alone=not self.state.other_voters)
+        self.disk_health.tick(now)
         self.raft.tick(now)
         self.proposals.tick(now)
         self.reads.tick(now)
@@ -243,10 +253,15 @@ class RaftCore:
         self.operator_requests.submit(action, argument, deadline, on_outcome)
 
     def status(self) -> ConsensusStatus:
+        now = self.runtime.now()
         return cluster_status(
             self.raft,
             self.membership,
+            self.disk_health,
             self._cluster_versions | {self.state.node_id: self.state_machine.cluster_version_max},
+            silent_nodes={
+                node_id for node_id, heard_at in self._heard_at.items() if now - heard_at > _SILENCE_SECONDS
+            },
             has_clone=self.processes.is_duplicated(),
         )
 
@@ -255,7 +270,7 @@ class RaftCore:
     def on_connected(self, node_id: str) -> None:
         if self.state.stopped:
             return
-        self._connected[node_id] = self.runtime.now()
+        self._connected[node_id] = self._heard_at[node_id] = self.runtime.now()
         if self.membership.notify_if_removed(node_id):
             return  # That node is no longer a member, and has just been told so.
         self._introduce(node_id)
@@ -272,6 +287,7 @@ class RaftCore:
 
     def _on_introduction(self, node_id: str, m: messages.Introduction) -> None:
         self.membership.on_introduction(node_id, m)
+        self._heard_at[node_id] = self.runtime.now()
         self._cluster_versions[node_id] = m.cluster_version
         self.wall_clocks.record(node_id, m.wall_ms)
         # The incarnation is a random number per process. `m.has_clone` is the sender's verdict on this node.

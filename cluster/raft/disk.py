@@ -68,6 +68,10 @@ class Disk(Protocol):
 class Syncer(Protocol):
     """Runs blocking disk operations off the event loop, in FIFO order."""
 
+    @property
+    def current_operation(self) -> object | None:
+        """An object whose identity stands for the operation in progress, or None if there is none."""
+
     def submit(self, work: Callable[[], None], done: Callable[[OSError | None], None]) -> None:
         """Run `work`, then call `done` on the event loop with the error that `work` raised, or with None."""
 
@@ -206,6 +210,7 @@ class ThreadSyncer:
 
     def __init__(self, report: Callable[..., object]) -> None:
         self._report = report
+        self.current_operation: object | None = None  # Only the sync thread sets this.
         self._queue: queue.SimpleQueue[tuple[Callable[[], None], Callable[[OSError | None], None]] | None]
         self._queue = queue.SimpleQueue()
         self._thread = threading.Thread(target=self._run, name="raft-sync", daemon=True)
@@ -222,6 +227,7 @@ class ThreadSyncer:
     def _run(self) -> None:
         while (item := self._queue.get()) is not None:
             work, done = item
+            self.current_operation = item
             outcome: OSError | None = None
             try:
                 work()
@@ -229,5 +235,6 @@ class ThreadSyncer:
                 outcome = error
             except Exception as error:  # Report bugs too, so that callers do not wait forever.
                 outcome = OSError(errno.EIO, f"{type(error).__name__}: {error}")
+            self.current_operation = None
             with suppress(RuntimeError):  # Raised if the event loop is closed.
                 self._report(done, outcome)

@@ -14,6 +14,8 @@ from typing import TypeAlias
 
 import msgspec
 
+from cluster.consensus import DiskState
+
 Entry: TypeAlias = tuple[bytes, int, int]
 """A log entry as (command, index, term), the layout that PySyncObj uses.
 
@@ -222,6 +224,13 @@ class ErrorReport(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=20
     is_diverged: bool
 
 
+class DiskReport(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=21):
+    """The health of the sender's disk. Repeated while its operations take long, and not sent otherwise."""
+
+    state: DiskState
+    longest_seconds: float  # The duration of the longest recent operation, which may be unfinished.
+
+
 Message: TypeAlias = (
     AppendEntries
     | Ack
@@ -243,4 +252,5 @@ Message: TypeAlias = (
     | Removed
     | Introduction
     | ErrorReport
+    | DiskReport
 )

@@ -2,22 +2,39 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from dataclasses import replace
 
 from cluster.consensus import ConsensusStatus, NodeInfo, NodeStatus, Role
 from cluster.raft.algorithm.raft import Raft
 from cluster.raft.algorithm.syncobj_adapter import CANDIDATE
+from cluster.raft.disk_health import DiskHealth
 from cluster.raft.membership.membership import Membership
 
 
 def cluster_status(
-    raft: Raft, membership: Membership, cluster_versions: Mapping[str, int], *, has_clone: bool
+    raft: Raft,
+    membership: Membership,
+    disk_health: DiskHealth,
+    cluster_versions: Mapping[str, int],
+    *,
+    silent_nodes: Container[str],
+    has_clone: bool,
 ) -> ConsensusStatus:
-    """Return the cluster status. `cluster_versions` has the highest version that each node supports."""
+    """Return the cluster status.
+
+    `cluster_versions` has the highest version that each node supports. `silent_nodes` count as unreachable even
+    if they are connected.
+    """
     state, configuration = raft.state, membership.current
-    voters = [_node_status(raft, node, is_voter=True) for node in configuration.voters]
-    learners = [_node_status(raft, node, is_voter=False) for node in configuration.learners]
+    nodes = []
+    for info in (*configuration.voters, *configuration.learners):
+        node = _node_status(raft, info, is_voter=info in configuration.voters)
+        if node.reachable and info.node_id not in silent_nodes:
+            version = cluster_versions.get(info.node_id, 0)
+            nodes.append(replace(node, cluster_version=version, disk=disk_health.state_of(info.node_id)))
+        else:
+            nodes.append(replace(node, reachable=False))
     return ConsensusStatus(
         node_id=state.node_id,
         role=_role(raft, membership),
@@ -29,10 +46,9 @@ def cluster_status(
         disk_full=state.disk_full,
         has_clone=has_clone,
         is_diverged=state.is_diverged,
-        nodes=tuple(
-            replace(node, cluster_version=cluster_versions.get(node.info.node_id, 0) if node.reachable else 0)
-            for node in (*voters, *learners)
-        ),
+        disk=disk_health.state_of(state.node_id),
+        disk_write_age_seconds=disk_health.operation_age_seconds,
+        nodes=tuple(nodes),
     )
 
 

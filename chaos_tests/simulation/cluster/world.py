@@ -240,9 +240,8 @@ class World:
         current = leader.core.membership.current
         members = {node.node_id for node in (*current.voters, *current.learners)}
         for process in list(self.processes.values()):
-            if not process.awake or any(
-                process.knows(member_id) for member_id in members if member_id != process.node_id
-            ):
+            others = members - {process.node_id}
+            if not process.awake or not others or any(process.knows(member_id) for member_id in others):
                 process.orphaned_seconds = 0
                 continue
             process.orphaned_seconds += 1

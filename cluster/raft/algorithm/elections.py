@@ -4,7 +4,8 @@ When its election timeout expires, a node first asks the other voters whether th
 increments its term only if a majority would, so a node that rejoins after a partition cannot depose a healthy
 leader.
 
-A node with a full disk cannot persist a vote, and so neither votes nor stands.
+A node with a full disk cannot persist a vote, and so neither votes nor stands. A node with a stalled disk votes,
+but does not stand.
 
 A node that is still syncing its term or vote neither stands nor grants a pre-vote. Otherwise, with disks that are
 slower than the election timeout, each election would be replaced by the next before its votes were durable.
@@ -58,7 +59,7 @@ class Elections:
         if now < self._deadline:
             return
         self.reset_timer()
-        if not state.is_voter or state.disk_full or not state.journal.is_term_synced:
+        if not state.may_stand or not state.journal.is_term_synced:
             return
         self._pre_vote_round += 1
         self._pre_votes = set()
@@ -108,7 +109,7 @@ class Elections:
     def on_timeout_now(self, node_id: str, m: TimeoutNow) -> None:
         """Start an election without a pre-vote, because the leader is transferring leadership (Raft thesis, 3.10)."""
         state = self._state
-        if m.term == state.term and node_id == state.leader_id and state.is_voter and not state.disk_full:
+        if m.term == state.term and node_id == state.leader_id and state.may_stand:
             self.reset_timer()
             self._start_election()
 

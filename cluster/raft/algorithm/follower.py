@@ -42,8 +42,11 @@ class Follower:
             self.reject(node_id, m.sent_at)  # The response tells a deposed leader about the newer term.
             return
         self._elections.on_leader_contact()
+        # The leader stops sending entries to a node that acknowledges none. Such a node must not report a quorum,
+        # which its clients take as proof that it is up to date.
+        is_lagging = state.is_stalled and m.commit_index > m.previous_index + len(m.entries)
         # A negative age means that the leader has not reached a majority yet.
-        if m.quorum_age_seconds >= 0:
+        if m.quorum_age_seconds >= 0 and not is_lagging:
             self.quorum_contact_at = max(self.quorum_contact_at, self._runtime.now() - m.quorum_age_seconds)
         if state.disk_full:
             state.recognize_leader(node_id, m.term)
@@ -144,6 +147,8 @@ class Follower:
         if not m.entries:
             # Respond to the heartbeat now, without acknowledging anything yet.
             self.reject(node_id, m.sent_at)
+            if state.is_stalled:
+                return  # Waiting callbacks would accumulate without limit. A later heartbeat gets the response.
         state.when_durable(lambda: self.acknowledge(node_id, verified, m.sent_at))
 
     def acknowledge(self, node_id: str, index: int, sent_at: float) -> None:

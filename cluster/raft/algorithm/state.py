@@ -71,6 +71,7 @@ class RaftState(SyncObjAdapter):
         self.replay_seconds = 0.0
         self.stopped = False
         self.disk_full = False
+        self.stalled_nodes: set[str] = set()  # The members with a stalled disk, which may include this node.
         # While the state machine differs from the majority's, no entries are applied.
         self.is_diverged = False
         self.is_voter = False
@@ -79,6 +80,16 @@ class RaftState(SyncObjAdapter):
         self.progress: dict[str, Progress] = {}  # Has a record for every id in `others`.
         # The role, term and leader last reported to the host.
         self._notified: tuple[int, int, str | None] | None = None
+
+    @property
+    def is_stalled(self) -> bool:
+        """Whether this node's disk is stalled, as `DiskHealth` defines it."""
+        return self.node_id in self.stalled_nodes
+
+    @property
+    def may_stand(self) -> bool:
+        """Whether this node may stand for election."""
+        return self.is_voter and not self.disk_full and not self.is_stalled
 
     @property
     def has_committed_in_term(self) -> bool:

@@ -160,6 +160,7 @@ class SteppedSyncer:
 
     def __init__(self) -> None:
         self.queue: deque[tuple[Callable[[], None], Callable[[OSError | None], None]]] = deque()
+        self.current_operation = None  # `step` finishes each operation before it returns.
 
     def submit(self, work: Callable[[], None], done: Callable[[OSError | None], None]) -> None:
         self.queue.append((work, done))
