@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import shutil
 import stat
+import threading
 import time
 from collections.abc import Iterator
 from contextlib import suppress
@@ -15,7 +16,7 @@ from datetime import datetime
 from enum import StrEnum
 from pathlib import Path
 from statistics import median
-from tempfile import NamedTemporaryFile
+from tempfile import TemporaryFile
 from typing import Final
 
 from cluster.api import certificates
@@ -29,7 +30,8 @@ from trimaran.hints import command_line, shell_line
 _LOG_BYTES: Final = 64 << 20  # The least space that is assumed for the Raft log.
 _SYNCS: Final = 5  # The number of fsync samples.
 _SLOW_SYNC_SECONDS: Final = 0.05  # Every write waits for an fsync on a majority of the nodes.
-_BROKEN_SYNC_SECONDS: Final = 0.5  # At this latency, the other nodes elect a new leader during an fsync.
+_BROKEN_SYNC_SECONDS: Final = 0.5  # At this latency, each change takes seconds under load.
+_SYNCS_SECONDS_MAX: Final = 10.0  # The time allowed for all samples.
 # Renewal is due 121 days before expiry, so fewer days left means that it has failed.
 _RENEWAL_DAYS: Final = 110
 # The days before expiry at which an operator's certificate and the CA certificate cause a warning.
@@ -150,9 +152,21 @@ def _check_free_space(folder: DataFolder) -> Finding:
 
 
 def _check_fsync_latency(folder: Path) -> Finding:
+    """Measure the latency in a thread that may be abandoned, because an fsync on a stalled disk never returns."""
+    findings: list[Finding] = []
+    thread = threading.Thread(target=lambda: findings.append(_measure_fsync_latency(folder)), daemon=True)
+    thread.start()
+    thread.join(_SYNCS_SECONDS_MAX)
+    if findings:
+        return findings[0]
+    detail = f"the disk is stalled: {_SYNCS} small writes did not finish within {_SYNCS_SECONDS_MAX:g} s"
+    return Finding("sync", Severity.BROKEN, detail, "Check the disk.")
+
+
+def _measure_fsync_latency(folder: Path) -> Finding:
     seconds = []
     try:
-        with NamedTemporaryFile(buffering=0, prefix=".doctor.", dir=folder) as file:
+        with TemporaryFile(buffering=0, prefix=".doctor.", dir=folder) as file:
             for _ in range(_SYNCS):
                 file.write(bytes(4096))
                 begin = time.perf_counter()

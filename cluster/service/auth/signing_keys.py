@@ -14,6 +14,7 @@ its newest active key at once.
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import secrets
 from collections.abc import Awaitable, Callable
@@ -73,7 +74,7 @@ class NodeKeys:
         for path in sorted(self._folder.glob("*.key")):
             self._private[path.stem] = Ed25519PrivateKey.from_private_bytes(path.read_bytes())
         if not self._private:
-            self._create()
+            self._add(*self._generate())
 
     async def update(self) -> None:
         """Advance the rotation: publish new keys, select the signing key, and retire or create keys.
@@ -96,7 +97,7 @@ class NodeKeys:
         if not active:
             # All keys of this node are retired, for example because the node was removed and has joined again.
             self._current = None
-            self._create()
+            self._add(*await asyncio.to_thread(self._generate))
             return
         newest = max(active, key=lambda key_id: (active[key_id].added_ms, key_id))
         newest_age_ms = now_ms - active[newest].added_ms
@@ -110,7 +111,7 @@ class NodeKeys:
         self._current = newest
         await self._retire_others(now_ms)
         if newest_age_ms >= rotation_ms:
-            self._create()
+            self._add(*await asyncio.to_thread(self._generate))
 
     async def _retire_others(self, now_ms: int) -> None:
         """Retire this node's other keys, and delete their files. Stops at the first failed proposal."""
@@ -124,13 +125,17 @@ class NodeKeys:
             if row.valid_until_ms is None and not await self._propose(RetireSigningKey(key_id, until_ms)):
                 return
             if self._private.pop(key_id, None) is not None:
-                self._path(key_id).unlink(missing_ok=True)
+                await asyncio.to_thread(self._path(key_id).unlink, missing_ok=True)
 
-    def _create(self) -> None:
+    def _generate(self) -> tuple[str, Ed25519PrivateKey]:
+        """Generate and save a key, and return it with its id. Blocks for as long as the disk takes."""
         key_id = f"{self._node_id}-{secrets.token_hex(6)}"
         private = Ed25519PrivateKey.generate()
         raw = private.private_bytes_raw()
         write_durably(self._path(key_id), raw, mode=0o600)
+        return key_id, private
+
+    def _add(self, key_id: str, private: Ed25519PrivateKey) -> None:
         self._private[key_id] = private
         log.info("created a signing key: %s", key_id)
 
