@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Sequence
+from typing import NamedTuple
 
+from cluster.api.types import NodeView
 from trimaran.formatting import format_count
 from trimaran.hints import command_line
 
@@ -12,21 +14,44 @@ NO_QUORUM = "no_quorum"  # The `reason` of a problem from a node that cannot rea
 FORMER_CA = "its certificate is from a former CA, so users reject it"  # A reason why a node is not ready.
 
 
-def describe_tracker_health(
-    online: Mapping[str, bool], *, may_invite: bool = True, with_details: bool = True
-) -> str:
-    """Say how many trackers are online, and how many more failures the cluster tolerates.
+class TrackerHealth(NamedTuple):
+    """The fields of a `NodeView` that the summary needs."""
 
-    `online` maps each tracker's id to whether it responds. The command that adds a tracker is suggested only if
+    id: str
+    reachable: bool
+    disk: str = "ok"
+
+
+def describe_tracker_health(
+    trackers: Sequence[TrackerHealth | NodeView], *, may_invite: bool = True, with_details: bool = True
+) -> str:
+    """Say how many trackers are online, which have trouble, and how many more failures the cluster tolerates.
+
+    A tracker with a stalled disk counts as failed. The command that adds a tracker is suggested only if
     `may_invite` is true, and the command that explains a lost quorum only with `with_details`.
     """
-    total, online_count = len(online), sum(online.values())
-    tolerated = online_count - (total // 2 + 1)
+    offline = [tracker.id for tracker in trackers if not tracker.reachable]
+    stalled = [tracker.id for tracker in trackers if tracker.disk == "stalled"]
+    slow = [tracker.id for tracker in trackers if tracker.disk == "slow"]
+    total, online_count = len(trackers), len(trackers) - len(offline)
+    tolerated = online_count - len(stalled) - (total // 2 + 1)
     summary = f"{online_count} of {total} online"
-    if offline := [tracker for tracker, is_online in online.items() if not is_online]:
-        summary += f" ({', '.join(offline)} offline)"
+    troubles = []
+    if offline:
+        troubles.append(f"{', '.join(offline)} offline")
+    if stalled:
+        troubles.append(f"stalled disk on {', '.join(stalled)}")
+    if slow:
+        troubles.append(f"slow disk on {', '.join(slow)}")
+    if troubles:
+        summary += f" ({'; '.join(troubles)})"
     if tolerated < 0:
-        summary += f": no quorum, so changes wait until {-tolerated} more can be reached."
+        if online_count > total // 2:
+            summary += ": changes wait until a majority can write to disk."
+        else:
+            summary += (
+                f": no quorum, so changes wait until {total // 2 + 1 - online_count} more can be reached."
+            )
         return f"{summary} Details: {command_line('cluster status')}" if with_details else summary
     if total < 3:
         advice = f"Add one: {INVITE}" if may_invite else "An operator can add one."

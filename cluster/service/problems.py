@@ -12,7 +12,7 @@ from typing import Any
 from cluster import consensus
 from cluster.api import problems as kinds
 from cluster.api.problems import ProblemType
-from cluster.api.tracker_health import NO_QUORUM, describe_tracker_health
+from cluster.api.tracker_health import NO_QUORUM, TrackerHealth, describe_tracker_health
 from cluster.api.types import Problem
 from state_machine.errors import Code
 from state_machine.outcomes import RuleRejection
@@ -116,10 +116,9 @@ def barrier_failed() -> ProblemError:
 
 
 def require_reachable_majority(status: consensus.ConsensusStatus) -> None:
-    """Raise a `ProblemError` that names the offline nodes, if this node cannot reach a majority of the voters."""
-    online = {
-        node.info.node_id: node.reachable for node in status.nodes if node.role is not consensus.Role.LEARNER
-    }
-    if online and sum(online.values()) <= len(online) // 2:
-        detail = f"Trackers: {describe_tracker_health(online, with_details=False)}"
+    """Raise a `ProblemError` that names the failed nodes, unless a majority of the voters is reachable and can write."""
+    voters = [node for node in status.nodes if node.role is not consensus.Role.LEARNER]
+    if voters and sum(node.is_working for node in voters) <= len(voters) // 2:
+        trackers = [TrackerHealth(node.info.node_id, node.reachable, node.disk) for node in voters]
+        detail = f"Trackers: {describe_tracker_health(trackers, with_details=False)}"
         raise ProblemError(kinds.UNAVAILABLE, detail, reason=NO_QUORUM, retry_after_seconds=0.2)

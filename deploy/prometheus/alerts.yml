@@ -41,6 +41,12 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: The disk of {{ $labels.instance }} is full. The node rejects writes.
+      - alert: TrimaranDiskStalled
+        expr: trimaran_disk_stalled == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: The disk of {{ $labels.instance }} is stalled. The node counts as failed.
       - alert: TrimaranDiskFillsUp
         expr: >-
           predict_linear(trimaran_disk_free_bytes[6h], 2 * 86400) < 0

@@ -89,6 +89,19 @@ tests:
           - exp_labels: {severity: warning, job: trimaran, instance: n1}
             exp_annotations: {summary: 'The node at n1 is running but not ready.'}
 
+  - name: A disk that stalls briefly, and then permanently
+    interval: 5m
+    input_series:
+      - {series: 'trimaran_disk_stalled{job="trimaran",instance="n1"}', values: '0 1 0 0 1x10'}
+      - {series: 'trimaran_disk_stalled{job="trimaran",instance="n2"}', values: '0x14'}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: TrimaranDiskStalled, exp_alerts: []}
+      - eval_time: 25m
+        alertname: TrimaranDiskStalled
+        exp_alerts:
+          - exp_labels: {severity: critical, job: trimaran, instance: n1}
+            exp_annotations: {summary: The disk of n1 is stalled. The node counts as failed.}
+
   - name: Elections, a wrong clock, errors and too many connections
     interval: 5m
     input_series:

@@ -107,6 +107,7 @@ async def test_each_node_reports_its_version_and_readiness(capsys: pytest.Captur
         "is_voter": True,
         "clock_ahead_ms": 0,
         "cut_off_from": (),
+        "disk": None,
     }
 
 

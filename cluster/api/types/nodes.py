@@ -22,6 +22,9 @@ class NodeView(FrozenStruct):
     applied: int  # The index of the last applied Raft entry.
     committed: int  # The index of the last committed Raft entry.
     key_fingerprint: str = ""  # Lets peers recognize the node after its address has changed.
+    # A slow disk takes seconds for a write. A stalled disk hangs or is much slower than a majority's, and its
+    # node counts as failed.
+    disk: Literal["ok", "slow", "stalled"] = "ok"
 
 
 class StatusResponse(ApiResponse):

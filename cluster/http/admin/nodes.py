@@ -55,6 +55,7 @@ async def status(service: Service, request: Request, args: t.Status | t.ListNode
                 applied=node.applied,
                 committed=node.committed,
                 key_fingerprint=node.info.key_fingerprint,
+                disk=node.disk.value,
             )
             for node in consensus.nodes
         ],

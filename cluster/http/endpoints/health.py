@@ -18,7 +18,7 @@ from prometheus_client.registry import Collector
 
 from cluster.api import types as t
 from cluster.api.openapi import openapi_document
-from cluster.consensus import ConsensusStatus, Role
+from cluster.consensus import ConsensusStatus, DiskState, Role
 from cluster.http.handlers import handler
 from cluster.service.metrics import gauge, gauge_by
 from cluster.service.replica_counts import replication_metrics
@@ -81,6 +81,14 @@ class _ServiceMetrics(Collector):
         yield gauge("trimaran_raft_quorum", "1 while the node has a quorum", int(status.quorum))
         yield gauge("trimaran_disk_full", "1 while the disk is full", int(status.disk_full))
         yield gauge(
+            "trimaran_disk_stalled", "1 while the disk is stalled", int(status.disk is DiskState.STALLED)
+        )
+        yield gauge(
+            "trimaran_disk_write_age_seconds",
+            "Age of the oldest unfinished write to the Raft log or a snapshot; 0 if there is none",
+            status.disk_write_age_seconds,
+        )
+        yield gauge(
             "trimaran_ready", "1 while the node is ready to serve requests", int(not service.unready_reason())
         )
         roles = {role.value: int(role is status.role) for role in Role}
@@ -93,7 +101,7 @@ class _ServiceMetrics(Collector):
         )
         yield gauge(
             "trimaran_failure_tolerance",
-            "Number of reachable voters that can fail without losing the quorum",
+            "Number of working voters that can fail without losing the quorum",
             _failure_tolerance(status),
         )
         yield gauge(
@@ -153,5 +161,5 @@ def _operating_metrics(service: Service) -> Iterable[Metric]:
 
 def _failure_tolerance(status: ConsensusStatus) -> int:
     voters = [node for node in status.nodes if node.role is not Role.LEARNER]
-    reachable = sum(node.reachable for node in voters)
-    return max(0, reachable - (len(voters) // 2 + 1)) if status.quorum else 0
+    working = sum(node.is_working for node in voters)
+    return max(0, working - (len(voters) // 2 + 1)) if status.quorum else 0

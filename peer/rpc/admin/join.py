@@ -185,5 +185,5 @@ async def _wait_for_new_tracker(options: HomeOptions) -> NewTracker:
         address=config.http,
         raft=str(config.raft),
         admitted=status is not None and status.ready,
-        health=describe_tracker_health({node.id: node.reachable for node in status.nodes}) if status else "",
+        health=describe_tracker_health(status.nodes) if status else "",
     )

@@ -43,7 +43,7 @@ class _Fault(NamedTuple):
 async def tracker_redundancy_problem(host: Host, nodes: list[t.NodeView]) -> _Fault | None:
     """Return why the trackers would lose their majority if one device failed, or None if they would keep it."""
     voters = [node for node in nodes if node.role not in ("learner", "removed")]
-    running = [node for node in voters if node.reachable]
+    running = [node for node in voters if node.reachable and node.disk != "stalled"]
     devices = await _devices_of(host, running)
     busiest = max(devices, key=devices.count, default="")
     colocated = [node for node, device in zip(running, devices, strict=True) if device == busiest]
@@ -62,6 +62,10 @@ async def tracker_redundancy_problem(host: Host, nodes: list[t.NodeView]) -> _Fa
         return _Fault(
             reason,
             f"Start it. If it is permanently lost, run `{command_line('cluster remove', offline.id)}`{where} and invite a new one: {invite}",
+        )
+    if stalled := next((node for node in voters if node.disk == "stalled"), None):
+        return _Fault(
+            f"the disk of tracker {stalled.id} at {_host_of(stalled)} is stalled", "Check that disk."
         )
     if len(voters) < 3:
         return _Fault(f"{len(voters)} of 3 trackers", f"Add one{where}: {invite}", is_on_devices)

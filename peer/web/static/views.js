@@ -88,6 +88,9 @@ function nodeStatus(node, leader) {
   if (!node.reachable) {
     return "Offline";
   }
+  if (node.disk === "stalled") {
+    return "Disk stalled";
+  }
   if (node === leader) {
     return "Leader";
   }
@@ -118,7 +121,7 @@ export function Trackers({ trackers }) {
       <table class="list"><thead><tr><th>Tracker</th><th class="wide-only">Address</th><th>Status</th><th class="number" title="Committed log entries that the tracker has yet to apply">Lag</th></tr></thead>
         <tbody>${nodes.map((node) => {
           return html`<tr key=${node.id}><td>${node.id}</td><td class="quiet wide-only">${node.address}</td>
-          <td class=${`state ${node.reachable ? "" : "bad"}`}>${nodeStatus(node, leader)}</td>
+          <td class=${`state ${node.reachable && node.disk !== "stalled" ? "" : "bad"}`}>${nodeStatus(node, leader)}</td>
           <td class="number">${replicationLag(node, leader)}</td></tr>`;
         })}</tbody></table></section>`
     }`;

@@ -9,7 +9,7 @@ from collections.abc import Callable
 import pytest
 
 from cluster.api.invite_links import parse_invite_link
-from cluster.api.tracker_health import describe_tracker_health
+from cluster.api.tracker_health import TrackerHealth, describe_tracker_health
 from testkit.cli_users import Person
 from testkit.network.ports import free_base_port, free_ports
 from testkit.processes import wait_until
@@ -80,4 +80,19 @@ def test_three_machines_get_a_tracker_each(ana: Person, person: Callable[[str], 
     ],
 )
 def test_tracker_health_summary(answers: list[bool], says: str) -> None:
-    assert says in describe_tracker_health({f"n{number}": answer for number, answer in enumerate(answers, 1)})
+    trackers = [TrackerHealth(f"n{number}", answer) for number, answer in enumerate(answers, 1)]
+    assert says in describe_tracker_health(trackers)
+
+
+@pytest.mark.parametrize(
+    ("disks", "says"),
+    [
+        (["slow"], "1 of 1 online (slow disk on n1); failover needs 3."),
+        (["stalled"], "1 of 1 online (stalled disk on n1): changes wait until a majority can write to disk."),
+        (["slow"] * 3, "3 of 3 online (slow disk on n1, n2, n3); tolerates 1 failure"),
+        (["ok", "stalled", "ok"], "3 of 3 online (stalled disk on n2); another failure would block changes"),
+    ],
+)
+def test_tracker_health_summary_names_disks(disks: list[str], says: str) -> None:
+    trackers = [TrackerHealth(f"n{number}", True, disk) for number, disk in enumerate(disks, 1)]
+    assert says in describe_tracker_health(trackers)

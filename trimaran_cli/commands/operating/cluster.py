@@ -87,7 +87,7 @@ async def _poll_status(common: CommonOptions, *, watch: bool, count: int) -> int
                     out.note(f"No node is reachable: {error.message}")
                 last_seen = error.code
             else:
-                nodes = [(node.id, node.role, node.reason) for node in current.nodes]
+                nodes = [(node.id, node.role, node.reason, node.disk) for node in current.nodes]
                 seen = current.quorum, current.leader, current.term, nodes
                 # A terminal is redrawn in place, so it can also follow the log indexes.
                 if seen != last_seen or out.is_terminal:

@@ -20,6 +20,7 @@ from trimaran.structs import FrozenStruct, convert_struct
 from trimaran_cli.output import Output
 
 FIRST_RESPONSE_SECONDS_MIN = 5.0
+SLOW_DISK = "its disk is slow: writes take several seconds, so changes may time out"
 REPLACE = f"Replace it: `{command_line('cluster remove', 'NODE')}`, then `{command_line('invite create', tracker=True)}`"
 
 
@@ -40,6 +41,7 @@ class NodeStatus(FrozenStruct):
     lag: int | None = None  # The number of committed log entries that the node has yet to apply.
     clock_ahead_ms: int = 0  # Negative if its clock is behind.
     cut_off_from: tuple[str, ...] = ()  # The nodes to which this node has no connection.
+    disk: str | None = None  # "ok", "slow" or "stalled". A node with a stalled disk is not ready.
 
 
 class ClusterStatus(FrozenStruct):
@@ -151,11 +153,14 @@ def _node_status(
 
 
 def print_status(out: Output, status: ClusterStatus) -> None:
-    quorum = (
-        "has a quorum"
-        if status.quorum
-        else "has NO quorum: nothing can be changed until more nodes are ready"
-    )
+    voters = [node for node in status.nodes if node.is_voter]
+    stalled_count = sum(node.disk == "stalled" for node in voters)
+    if not status.quorum:
+        quorum = "has NO quorum: nothing can be changed until more nodes are ready"
+    elif len(voters) - stalled_count <= len(voters) // 2:
+        quorum = "has a quorum, but changes wait until a majority can write to disk"
+    else:
+        quorum = "has a quorum"
     out.lines(
         f"The cluster {quorum}. Leader {status.leader or '-'}, term {status.term}, revision {status.revision}.",
         f"One more node may fail: {'yes' if status.tolerates_one_failure else 'NO'}.{_advice(status)}",
@@ -170,6 +175,7 @@ def print_status(out: Output, status: ClusterStatus) -> None:
     )
     # The reasons are too long for a column on an 80-column terminal.
     out.lines(*(f"{node.id}: {node.reason}" for node in status.nodes if node.reason))
+    out.lines(*(f"{node.id}: {SLOW_DISK}" for node in status.nodes if node.disk == "slow"))
 
 
 def _node_row(node: NodeStatus) -> tuple[object, ...]:
@@ -185,6 +191,8 @@ def _advice(status: ClusterStatus) -> str:
             " Start the other nodes. If a majority is permanently lost, not just offline, read: "
             f"{command_line('tracker restore', help=True)}"
         )
+    if any(node.disk == "stalled" for node in status.nodes):
+        return " Check the stalled disk. Its node recovers automatically when the disk does."
     if len({node.version for node in status.nodes if node.reachable}) > 1:
         return " The nodes run different versions. Upgrade the older ones."
     if sum(node.is_voter for node in status.nodes) == 2:

@@ -35,7 +35,7 @@ from trimaran.home import expand_path
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.operator_access import with_cluster_of
 
-from .cluster_status import REPLACE, ClusterStatus, fetch_status
+from .cluster_status import REPLACE, SLOW_DISK, ClusterStatus, fetch_status
 
 _SNAPSHOT_DAYS: Final = 2  # An older last snapshot causes a warning.
 _CLOCK_MS: Final = 5_000  # The largest tolerated clock skew.
@@ -147,16 +147,17 @@ async def _check_cluster(common: CommonOptions, config: NodeConfig, now: datetim
 
 
 def _check_status(status: ClusterStatus) -> Iterator[Finding]:
-    unready = [f"{node.id}: {node.reason}" for node in status.nodes if node.reason]
+    troubles = [f"{node.id}: {node.reason}" for node in status.nodes if node.reason]
+    troubles += [f"{node.id}: {SLOW_DISK}" for node in status.nodes if node.disk == "slow"]
     if not status.quorum:
         state = Severity.BROKEN
     else:
-        state = Severity.WARNING if unready or not status.tolerates_one_failure else Severity.OK
+        state = Severity.WARNING if troubles or not status.tolerates_one_failure else Severity.OK
     all_ready = "the only node is ready" if len(status.nodes) == 1 else f"all {len(status.nodes)} are ready"
-    found = "; ".join(unready) or all_ready
+    found = "; ".join(troubles) or all_ready
     if status.tolerates_one_failure:
         found += "; one more may fail"
-    advice = "Repair or replace the failed nodes." if unready or not status.quorum else ""
+    advice = "Repair or replace the failed nodes." if troubles or not status.quorum else ""
     if len(status.nodes) < 3:
         advice = f"{advice} Run three or five nodes, so that one may fail.".strip()
     if any(node.reason == FORMER_CA for node in status.nodes):
