@@ -77,6 +77,8 @@ class Sample(msgspec.Struct, kw_only=True, gc=False):
     idempotency_hash: str = ""
     digest: str = ""
     leader: str | None = None
+    is_ready: bool | None = None  # None for a sample from the log.
+    disk: str = ""  # "ok", "slow" or "stalled", as the tracker sees its own disk. Empty if unknown.
 
 
 class WatchRecord(msgspec.Struct, kw_only=True):

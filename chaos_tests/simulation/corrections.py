@@ -2,7 +2,8 @@
 
 A simulated run must fail without any one correction, which shows that the checks can detect that defect. The
 number in each name is the defect's number in the manual's page on Raft. Defects 7, 17 and 18 concern sockets
-and encodings, which the simulation replaces, so unit tests cover them instead.
+and encodings, which the simulation replaces, so unit tests cover them instead. The entry `stall-give_way`
+disables the handling of stalled disks, which is not a correction of PySyncObj.
 
 Most mutations patch the source text of a Raft method. Each pattern must occur exactly once in its method,
 including the docstring and comments, so editing these methods may require updating the pattern.
@@ -26,6 +27,7 @@ from cluster.raft.algorithm.replication import Replication
 from cluster.raft.algorithm.state import RaftState
 from cluster.raft.core import RaftCore
 from cluster.raft.disk import Disk
+from cluster.raft.disk_health import DiskHealth
 from cluster.raft.membership.changes import MembershipChanges
 from cluster.raft.membership.membership import Membership
 from cluster.raft.proposals.proposals import Proposals
@@ -264,6 +266,12 @@ WITHOUT: dict[str, Corrections] = {
     "22-removed_is_told": Corrections(
         patches=(
             (Membership, "notify_if_removed", "self.current_index <= self._state.commit_index", "False"),
+        )
+    ),
+    "stall-give_way": Corrections(
+        patches=(
+            (DiskHealth, "tick", "self._measure(now)", "return"),
+            (Proposals, "_append_batches", "state.commit_index < state.last_index", "True"),
         )
     ),
     "3-compaction_is_one_step": Corrections(open_journal=_clears_then_adds),

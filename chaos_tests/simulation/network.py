@@ -49,6 +49,7 @@ class Endpoint(Protocol):
 class _Connection:
     def __init__(self) -> None:
         self.alive = True
+        self.is_dropped = False  # Whether all further messages vanish, although both nodes can still send.
         self.last: dict[str, float] = {}  # The arrival time of each sender's latest message.
         # (sender, receiver, data) by message number.
         self.in_flight: dict[int, tuple[str, str, bytes]] = {}
@@ -150,6 +151,9 @@ class Network:
         return True
 
     def _transmit(self, connection: _Connection, sender: str, receiver: str, data: bytes) -> None:
+        if connection.is_dropped:
+            self._fault_counts["message_dropped_silently"] += 1
+            return
         if (sender, receiver) in self.cut:
             self._fault_counts["message_stalled"] += 1
             connection.stalled.append((sender, receiver, data))
@@ -193,6 +197,20 @@ class Network:
     def cut_one_way(self, a: str, b: str) -> None:
         """Block messages from `a` to `b`. The connection stays open, as a TCP connection would for a while."""
         self.cut.add((a, b))
+
+    def drop_silently(self, a: str, b: str, timeout_seconds: float) -> None:
+        """Discard the messages on the current connection, and break it after a timeout. A new connection works."""
+        pair = (min(a, b), max(a, b))
+        connection = self._connections.get(pair)
+        if connection is None:
+            return
+        connection.is_dropped = True
+
+        def time_out() -> None:
+            if connection.alive:
+                self._break(pair, "timed_out")
+
+        self._clock.later(timeout_seconds, time_out)
 
     def heal(self) -> None:
         """Remove all network faults. Each stalled connection is either reset or delivers its messages late."""

@@ -9,6 +9,7 @@ The seed determines everything that happens in a run.
 from __future__ import annotations
 
 import argparse
+import logging
 import random
 import sys
 import time
@@ -18,11 +19,14 @@ from concurrent.futures import ProcessPoolExecutor
 
 from chaos_tests.simulation import scenarios
 from chaos_tests.simulation.cluster import final_checks
+from chaos_tests.simulation.cluster.health import HealthCheck
 from chaos_tests.simulation.cluster.world import World
 from chaos_tests.simulation.corrections import WITHOUT, Corrections
 from chaos_tests.simulation.result import Result, ViolationError
 
 SETTLE_SECONDS = 20.0
+# Without a handler, the simulated nodes' warnings about the injected faults would go to standard error.
+_DISCARD = logging.NullHandler()
 
 
 def kind_of(seed: int) -> str:
@@ -43,11 +47,13 @@ def _run_world(seed: int, seconds: float, corrections: Corrections) -> Result:
     five_node_probability = 0.6 if kind == "members" else 0.3
     size = 5 if rng.random() < five_node_probability else 3
     world = World(seed, kind, corrections, size, scenarios.tuning(kind))
+    health = HealthCheck(world)
     try:
         scenarios.begin(world, kind, rng.choice(scenarios.PACES.get(kind, (0.15, 0.4, 1.0))))
         while world.clock.now < seconds:
             world.clock.run_until(world.clock.now + 0.5)
             world.clients.check()
+            health.check()
         scenarios.stop_faults(world)
         healed = world.clock.now
         while world.clock.now < healed + SETTLE_SECONDS and not final_checks.agreed(world):
@@ -71,6 +77,7 @@ def first_failure(name: str, seeds: Iterable[int], seconds: float) -> Result | N
 
 def _run(arguments: tuple[int, float, str]) -> Result:
     seed, seconds, without = arguments
+    logging.getLogger("cluster.raft").addHandler(_DISCARD)
     return run(seed, seconds, WITHOUT[without] if without else None)
 
 

@@ -1,8 +1,8 @@
 """The simulation's scenarios: which faults occur, how often, and which extra invariants must hold.
 
 The scenarios in `FAULTS` draw faults at random, by weight. The scenarios in `SCRIPTED` repeat one fault, and
-some check a stricter invariant: a partitioned follower must not depose the leader (`lonely`), and a short
-absence must not require a snapshot (`absence`).
+some check a stricter invariant: a partitioned follower must not depose the leader (`lonely`), a short
+absence must not require a snapshot (`absence`), and equally slow disks must not cause an election (`stall`).
 
 A scenario's name seeds the random generator, and its position in `KINDS` selects its seeds. Changing either
 changes the runs.
@@ -13,20 +13,26 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from chaos_tests.simulation.cluster.health import READY_SECONDS
+from chaos_tests.simulation.cluster.process import Process
 from chaos_tests.simulation.cluster.world import World
-from chaos_tests.simulation.faults.choice import any_follower
+from chaos_tests.simulation.faults.choice import any_follower, any_process
 from chaos_tests.simulation.faults.disks import (
     crash_at_snapshot,
     crash_at_step,
     crash_while_receiving,
     damaged,
+    delay_disk,
     disk_full,
     failed_sync,
     slow_disk,
+    stall_disk,
+    stalled_disk,
 )
 from chaos_tests.simulation.faults.links import (
     cut_one_way,
     cut_pair,
+    drop_silently,
     isolate,
     lossy,
     reset_connection,
@@ -60,10 +66,11 @@ Fault = Callable[[World], None]
 FAULTS: Mapping[str, Mapping[Fault, int]] = {
     "storm": {
         cut_pair: 6, cut_one_way: 3, isolate: 4, slow_links: 4, lossy: 2, reset_connection: 3, kill: 4, power: 3,
-        crash_at_step: 4, crash_at_snapshot: 2, pause: 3, slow_disk: 2, transfer: 1, disk_full: 1,
+        crash_at_step: 4, crash_at_snapshot: 2, pause: 3, slow_disk: 2, transfer: 1, disk_full: 1, stalled_disk: 1,
+        drop_silently: 2,
     },
     "power": {power: 6, crash_at_step: 6, crash_at_snapshot: 8, kill_after_vote: 3, kill: 3, power_everywhere: 1, slow_disk: 4, reset_connection: 1, cut_pair: 1},
-    "disk": {disk_full: 5, failed_sync: 3, slow_disk: 3, crash_at_step: 3, crash_while_receiving: 2, damaged: 4, kill: 1, power: 1},
+    "disk": {disk_full: 5, failed_sync: 3, slow_disk: 3, crash_at_step: 3, crash_while_receiving: 2, damaged: 4, kill: 1, power: 1, stalled_disk: 1},
     "members": {
         change_members: 6, two_changes_at_once: 5, change_then_restart: 2, transfer: 4, transfer_then_cut: 3, kill: 3, power: 1, cut_pair: 2, isolate: 2, pause: 1,
         crash_at_step: 1,
@@ -73,7 +80,7 @@ FAULTS: Mapping[str, Mapping[Fault, int]] = {
 }  # fmt: skip
 PACES: Mapping[str, tuple[float, ...]] = {"isolation": (0.8, 3.0)}
 """Choices for the mean seconds between faults, for scenarios that need time to make progress in between."""
-SCRIPTED = ("lonely", "absence", "handover", "receiving")
+SCRIPTED = ("lonely", "absence", "handover", "receiving", "stall")
 ABSENCE: dict[str, Any] = dict(
     SMALL, segment_bytes=1_000, log_bytes_before_snapshot=6_000, keep_tail_bytes=120_000
 )
@@ -94,6 +101,8 @@ def begin(world: World, kind: str, pace_seconds: float) -> None:
         _handover(world)
     elif kind == "receiving":
         _receiving(world)
+    elif kind == "stall":
+        _stall(world)
     elif kind == "absence":
         world.no_snapshot_needed = True
         _absence(world)
@@ -194,6 +203,37 @@ def _receiving(world: World) -> None:
     world.clock.later(2.0, inject)
 
 
+def _stall(world: World) -> None:
+    """Alternately stall one disk for longer than the health check allows, and make all disks equally slow."""
+
+    def stall_one(process: Process | None) -> None:
+        if world.faults_over:
+            return
+        seconds = READY_SECONDS + world.rng.uniform(2.0, 5.0)
+        if process is not None:
+            stall_disk(world, process, seconds)
+        world.clock.later(world.rng.uniform(0.0, 20.0), lambda: drop_silently(world))
+        world.clock.later(seconds + world.rng.uniform(2.0, 4.0), slow_down_all)
+
+    def slow_down_all() -> None:
+        if world.faults_over:
+            return
+        # Disks this slow make writes time out although the nodes stay ready, by design. The fault therefore ends
+        # before the health check would object.
+        seconds, delay_seconds = world.rng.uniform(10.0, 25.0), world.rng.uniform(1.0, 9.0)
+        world.fault_counts["all_disks_slow"] += 1
+        world.steady_term = max(world.leaders)
+        for process in world.processes.values():
+            delay_disk(world, process, delay_seconds, seconds)
+        world.clock.later(seconds + 3.0, start_over)
+
+    def start_over() -> None:
+        world.steady_term = None
+        stall_one(world.leader() if world.rng.random() < 0.5 else any_process(world))
+
+    world.clock.later(2.5, lambda: stall_one(world.leader()))
+
+
 def stop_faults(world: World) -> None:
     """Stop all faults: heal the network, restore the disks, and restart the nodes that are down."""
     world.faults_over = True
@@ -205,6 +245,6 @@ def stop_faults(world: World) -> None:
         process.disk.disarm()
         process.disk.fail_next_sync = False
         if process.syncer is not None:
-            process.syncer.slow_until = 0.0
+            process.syncer.slow_until = process.syncer.delay_seconds = 0.0
         if not process.up:
             world.clock.later(world.rng.uniform(0.05, 0.5), lambda process=process: world.restart(process))  # type: ignore[misc]

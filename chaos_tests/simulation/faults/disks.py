@@ -1,6 +1,8 @@
-"""Disk faults: full, slow, failing and corrupt disks, and crashes in the middle of disk operations."""
+"""Disk faults: full, slow, stalled, failing and corrupt disks, and crashes in the middle of disk operations."""
 
 from __future__ import annotations
+
+import math
 
 from chaos_tests.simulation.cluster.process import Process
 from chaos_tests.simulation.cluster.world import World
@@ -34,6 +36,28 @@ def slow_disk(world: World) -> None:
     if process is not None and process.syncer is not None:
         process.syncer.slow_until = world.clock.now + world.rng.uniform(0.2, 2.0)
         world.fault_counts["slow_disk"] += 1
+
+
+def stalled_disk(world: World) -> None:
+    """Make one disk hang or crawl for just about long enough that its node gives way."""
+    process = world.leader() if world.rng.random() < 0.7 else any_process(world)
+    if process is not None:
+        stall_disk(world, process, world.rng.uniform(4.0, 9.0))
+
+
+def stall_disk(world: World, process: Process, seconds: float) -> None:
+    """Make a node's disk hang or crawl for `seconds`, or until the node restarts."""
+    is_frozen = world.rng.random() < 0.5
+    world.fault_counts["disk_frozen" if is_frozen else "disk_crawling"] += 1
+    delay_disk(world, process, math.inf if is_frozen else world.rng.uniform(3.0, 12.0), seconds)
+
+
+def delay_disk(world: World, process: Process, delay_seconds: float, seconds: float) -> None:
+    """Make each disk operation of a node take `delay_seconds`, for the next `seconds`."""
+    syncer = process.syncer
+    if syncer is not None:
+        syncer.delay_seconds = delay_seconds
+        world.clock.later(seconds, lambda: setattr(syncer, "delay_seconds", 0.0))
 
 
 def damaged(world: World) -> None:

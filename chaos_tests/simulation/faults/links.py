@@ -1,4 +1,4 @@
-"""Network faults: partitions, latency, packet loss and connection resets."""
+"""Network faults: partitions, latency, packet loss, and connections that are reset or silently dropped."""
 
 from __future__ import annotations
 
@@ -48,6 +48,12 @@ def slow_links(world: World) -> None:
 def lossy(world: World) -> None:
     world.network.loss = world.rng.uniform(0.01, 0.2)
     world.clock.later(world.rng.uniform(0.5, 3.0), lambda: setattr(world.network, "loss", 0.0))
+
+
+def drop_silently(world: World) -> None:
+    """Drop a connection as a firewall does that has forgotten it. Only a TCP timeout tells the two nodes."""
+    a, b = any_pair(world)
+    world.network.drop_silently(a, b, timeout_seconds=world.rng.uniform(2.0, 4.0))
 
 
 def reset_connection(world: World) -> None:

@@ -18,6 +18,7 @@ from chaos_tests.simulation.run import kind_of, run, run_many, summarise
 from cluster.raft.messages import Ack
 
 SECONDS = 8.0
+STALL = "stall-give_way"
 
 # For each correction, a seed that is known to fail without it. The other seeds are tried as a fallback.
 KNOWN_FAILING_SEEDS = {
@@ -52,6 +53,8 @@ REQUIRED_FAULTS = (
     "connection_cut",
     "connection_reset",
     "cut_one_way",
+    "disk_crawling",
+    "disk_frozen",
     "disk_full",
     "cut_at_handover",
     "ended_while_receiving",
@@ -62,6 +65,7 @@ REQUIRED_FAULTS = (
     "folder_vanished",
     "killed",
     "message_after_reconnect",
+    "message_dropped_silently",
     "message_late",
     "message_lost",
     "message_retransmitted",
@@ -106,7 +110,7 @@ def test_sixty_seeds_pass_and_every_fault_occurs() -> None:
     assert [kind for kind, count in fault_counts.items() if not count] == []
 
 
-@pytest.mark.parametrize("name", sorted(WITHOUT))
+@pytest.mark.parametrize("name", sorted(WITHOUT.keys() - {STALL}))
 @pytest.mark.slow
 @pytest.mark.ci_cases(
     "1-snapshot_never_commits",
@@ -120,6 +124,14 @@ def test_run_fails_without_one_correction(name: str) -> None:
     first = KNOWN_FAILING_SEEDS[name]
     seeds = [first, *(seed for seed in range(60) if kind_of(seed) == kind_of(first)), *range(60)]
     assert any(run(seed, 12.0, WITHOUT[name]).violations for seed in seeds), f"no seed fails without {name}"
+
+
+def test_the_health_check_fails_unless_a_node_with_a_stalled_disk_gives_way() -> None:
+    seed = scenarios.KINDS.index("stall")
+    result = run(seed, 60.0)
+    assert not result.violations and result.fault_counts["all_disks_slow"]
+    (violation,) = run(seed, 60.0, WITHOUT[STALL]).violations
+    assert violation.startswith("a ready majority accepts no write")
 
 
 def test_summary_reports_totals_faults_and_replay_command() -> None:

@@ -1,0 +1,48 @@
+"""Checks that nodes which report health can do their job: while a majority stays ready, writes succeed."""
+
+from __future__ import annotations
+
+from chaos_tests.simulation.cluster.process import Process
+from chaos_tests.simulation.cluster.world import World
+from cluster.consensus import Role
+from cluster.service.readiness import node_fault
+
+READY_SECONDS = 30.0
+
+
+class HealthCheck:
+    def __init__(self, world: World) -> None:
+        self._world = world
+        self._acknowledged = 0  # The number of acknowledged writes at the previous check.
+        # Since when each node has been ready without any write being acknowledged, by node id.
+        self._ready_since: dict[str, float] = {}
+
+    def check(self) -> None:
+        """Report a violation if a majority has been ready for `READY_SECONDS`, and no write has succeeded.
+
+        Call this at least once per second, while the clients are writing.
+        """
+        world, now = self._world, self._world.clock.now
+        if world.result.acknowledged != self._acknowledged:
+            self._acknowledged = world.result.acknowledged
+            self._ready_since.clear()
+        self._ready_since = {
+            node_id: self._ready_since.get(node_id, now)
+            for node_id, process in world.processes.items()
+            if _is_ready(process)
+        }
+        overdue = {node_id for node_id, since in self._ready_since.items() if now - since >= READY_SECONDS}
+        for node_id in sorted(overdue):
+            core = world.processes[node_id].core
+            assert core is not None
+            voters = core.membership.current.voter_ids()
+            if len(overdue & voters) > len(voters) / 2:
+                world.violation("a ready majority accepts no write", ", ".join(sorted(overdue)))
+
+
+def _is_ready(process: Process) -> bool:
+    """Whether the node would pass `/readyz`, apart from the conditions that do not depend on Raft."""
+    if process.core is None or not process.awake:
+        return False
+    status = process.core.status()
+    return status.quorum and status.role is not Role.LEARNER and node_fault(status) is None
