@@ -60,7 +60,7 @@ test-wheel: setup ## Run the wheel with the newest and the oldest dependencies. 
 test-deploy: $(VENV)/hosts/.root $(VENV)/hosts/.wheels ## Run the deployment guides under real systemd, Docker and Podman (needs root).
 	testkit/hosts/sandbox $(BIN)/python -m pytest tests/deploy/hosts $(ARGS)
 
-chaos: setup ## Inject faults into a real cluster and check its history (2 minutes). SEED=n repeats a run.
+chaos: setup ## Inject faults into a real cluster and check its history (3 minutes). SEED=n repeats a run.
 	$(BIN)/python -m chaos_tests.run smoke $(if $(SEED),--seed $(SEED))
 
 test-all: lint lint-web docs test test-slow test-wheel chaos ## Run everything that CI runs.

@@ -44,7 +44,7 @@ class Profile:
 
 
 SMOKE = Profile(
-    seconds=75, nodes=3, groups=3, users_per_group=4, peers=4, files=1, file_bytes=24 << 20, upload_rate="1M",
+    seconds=105, nodes=3, groups=3, users_per_group=4, peers=4, files=1, file_bytes=24 << 20, upload_rate="1M",
     kinds=tracker_faults.SMOKE, operations_per_second_min=5, linearizability_seconds=30,
 )  # fmt: skip
 CANARY = Profile(

@@ -27,7 +27,15 @@ from functools import partial
 from pathlib import Path
 
 from chaos_tests import machine_load, shutdown
-from chaos_tests.checkers import agreement, availability, linearizability, product, revisions, watches
+from chaos_tests.checkers import (
+    agreement,
+    availability,
+    linearizability,
+    product,
+    revisions,
+    tracker_health,
+    watches,
+)
 from chaos_tests.checkers.verdict import Verdict, held, violated
 from chaos_tests.faults import fault, peer_faults, tracker_faults
 from chaos_tests.faults.schedule import Schedule
@@ -302,6 +310,7 @@ def check(history: History, profile: Profile, nodes: set[str], kinds: set[str]) 
             profile.peer_kinds,
             must_see_downloads=profile.is_full_length,
         ),
+        tracker_health.check_ready_majority(history, nodes),
         product.check_nodes(history.faults),
     ]
     verdicts += watches.check(history.watched, log)

@@ -171,6 +171,25 @@ async def resets(cluster: TrackerCluster, rng: random.Random, effect: FaultEffec
     effect.had_effect, effect.detail = count > 0, f"{count} connections"
 
 
+async def silent_drops(cluster: TrackerCluster, rng: random.Random, effect: FaultEffect) -> None:
+    """Silently drop the leader's open connections to trackers and users. New connections work.
+
+    The proxy's kernel keeps acknowledging the data, so a reset at the end stands in for the TCP timeout.
+    """
+    leader = await cluster.leader() or rng.choice(cluster.node_ids)
+    links = [link for pair, link in cluster.links.raft.items() if leader in pair]
+    links.append(cluster.links.users[leader])
+    before = sum(link.forward.fault_hits + link.backward.fault_hits for link in links)
+    try:
+        count = sum(link.drop_silently() for link in links)
+        effect.target, effect.detail = leader, f"{count} connections"
+        await asyncio.sleep(rng.uniform(2, 4))
+        effect.had_effect = sum(link.forward.fault_hits + link.backward.fault_hits for link in links) > before
+    finally:
+        for link in links:
+            link.reset()
+
+
 async def users_cut_off(cluster: TrackerCluster, rng: random.Random, effect: FaultEffect) -> None:
     """Partition one tracker from users and peers, but not from the other trackers."""
     node = rng.choice(cluster.node_ids)

@@ -19,6 +19,7 @@ from chaos_tests.faults.link_faults import (
     isolate_leader,
     majorities_ring,
     resets,
+    silent_drops,
     slow_links,
     users_cut_off,
 )
@@ -42,9 +43,11 @@ from chaos_tests.faults.process_faults import (
     pause,
     restart_storm,
 )
+from chaos_tests.faults.slow_disk_faults import CRAWL_SECONDS, all_disks_slow, stalled_disk
 from chaos_tests.faults.slowloris_faults import slowloris
 from chaos_tests.trackers import disk_damage
 from chaos_tests.trackers.tracker_cluster import TrackerCluster
+from testkit.trackers.slow_disk import FROZEN
 
 MINORITY_OUTAGE = "kill a minority"  # The availability checker examines the history during these two faults.
 MAJORITY_OUTAGE = "a majority gone"
@@ -100,10 +103,15 @@ KINDS: dict[str, Kind] = {
         Kind("lossy links", degrade_all_links(reset_chance=0.02), _needs_proxies),
         Kind("lost packets", degrade_all_links(loss_chance=0.2), _needs_namespaces),
         Kind("connection resets", resets, _needs_proxies),
+        Kind("silently dropped connections", silent_drops, _needs_proxies),
         Kind("users cut off", users_cut_off),
         Kind("clock step", clock_step, _needs_clock),
         Kind("clock strobe", clock_strobe, _needs_clock),
         Kind("disk full", disk_full, _needs_small_disk),
+        Kind("freeze the leader's disk", stalled_disk(FROZEN, of_leader=True)),
+        Kind("freeze a disk", stalled_disk(FROZEN, of_leader=False)),
+        Kind("the leader's disk crawls", stalled_disk(CRAWL_SECONDS, of_leader=True)),
+        Kind("all disks slow", all_disks_slow),
         Kind("torn tail", torn_tail),
         Kind("corrupt segment", damaged("a flipped bit", disk_damage.flip_bit), _needs_snapshots),
         Kind("missing segment", damaged("a missing segment", disk_damage.lose_segment), _needs_snapshots),
@@ -128,5 +136,6 @@ KINDS: dict[str, Kind] = {
 }
 SMOKE = (
     "kill the leader", "pause 2 s", "isolate the leader", "isolate the leader, incoming", "kill all", "slow links",
-    "connection resets", "torn tail", "clock step", "slowloris",
+    "connection resets", "torn tail", "clock step", "slowloris", "freeze the leader's disk",
+    "the leader's disk crawls", "all disks slow", "silently dropped connections",
 )  # fmt: skip

@@ -10,6 +10,7 @@ other patches:
 - `TRIMARAN_RIG_IDEMPOTENCY_CACHE_SIZE`: the size of the idempotency cache.
 - `TRIMARAN_RIG_DESCRIPTORS`, `TRIMARAN_RIG_MEMORY_BYTES`: resource limits.
 - `TRIMARAN_KILL_POINT`: the disk operation at which the process crashes.
+- `SLOW_DISK_FILE`: the file that says how long each sync takes.
 """
 
 from __future__ import annotations
@@ -40,6 +41,7 @@ from cluster.service.service import Service
 from state_machine import limits
 from state_machine.machine import StateMachine
 from testkit.state_digest import state_digest
+from testkit.trackers import slow_disk
 
 DIGEST_EVERY_REVISIONS = 25
 QUIET_SECONDS = 0.4
@@ -145,6 +147,8 @@ def main() -> int:
         resource.setrlimit(resource.RLIMIT_AS, (int(memory), int(memory)))
     if point := os.environ.get(VARIABLE):
         arm_kill_point(KillPoint.parse(point))
+    if control_file := os.environ.get(slow_disk.VARIABLE):
+        slow_disk.SlowDisk(Path(control_file)).install()
     log_digests()
     log_leadership()
     environment = {name: value for name, value in os.environ.items() if not name.startswith("TRIMARAN_RIG_")}

@@ -1,4 +1,4 @@
-"""Records the trackers' roles, terms and state digests in the history, from their status endpoints and logs."""
+"""Records the trackers' roles, terms, readiness and state digests in the history, from their status endpoints and logs."""
 
 from __future__ import annotations
 
@@ -26,6 +26,7 @@ async def ask(recorder: Recorder, api: Api, node_id: str) -> None:
                     Sample(
                         at_ns=recorder.now_ns(), node=node_id, role=own_entry["role"] if own_entry else "removed",
                         term=reply.body["term"], revision=reply.body["revision"], leader=reply.body["leader"],
+                        is_ready=reply.body["ready"], disk=own_entry["disk"] if own_entry else "",
                     )
                 )  # fmt: skip
             await asyncio.sleep(POLL_SECONDS)
@@ -60,6 +61,12 @@ async def leader(recorder: Recorder) -> str | None:
             return max(leaders, key=lambda sample: sample.term).node
         await asyncio.sleep(0.05)
     return None
+
+
+def latest(recorder: Recorder, node_id: str) -> Sample | None:
+    """Return a tracker's latest status, or None if it has not responded within the last two seconds."""
+    statuses = (sample for sample in _recent(recorder, 2.0) if sample.is_ready is not None)
+    return next((sample for sample in statuses if sample.node == node_id), None)
 
 
 def _recent(recorder: Recorder, seconds: float) -> Iterator[Sample]:

@@ -23,6 +23,7 @@ from chaos_tests.trackers.links import DirectedLink, NetworkLinks
 from testkit.files import paths_below
 from testkit.network.ports import free_ports
 from testkit.trackers.processes import Tracker, create_trackers
+from testkit.trackers.slow_disk import SlowDisk
 from testkit.waiting import until
 
 PROGRAM = ("-m", "chaos_tests.trackers.node_entry", "--data-dir")
@@ -53,6 +54,7 @@ class TrackerCluster:
         self.nodes: dict[str, Tracker] = {}
         self.links = NetworkLinks(seed)
         self.clocks: dict[str, wall_clock.WallClock] = {}
+        self.slow_disks = {node_id: SlowDisk(folder / f"{node_id}.delay") for node_id in self.node_ids}
         self.small_disks = SmallDisks(SMALL_DISK_BYTES)
         self.makes_snapshots = "log_bytes_before_snapshot" in (raft_settings or {})
         # Held during each peer fault, and by tracker faults that must not overlap one.
@@ -171,6 +173,7 @@ class TrackerCluster:
             "TRIMARAN_RIG_DIAL": ",".join(f"{other}={address}" for other, address in dialled.items()),
             **self._variables,
             **(self.clocks[node_id].environment if node_id in self.clocks else {}),
+            **self.slow_disks[node_id].environment,
             **(environment or {}),
         }
         node.program = self.program
@@ -252,9 +255,10 @@ class TrackerCluster:
         return f"it exited with {process.exit_code}, and wrote {output[-300:]!r}"
 
     def heal(self) -> None:
-        """Heal all links, resume paused trackers, and reset the clocks."""
+        """Heal all links and disks, resume paused trackers, and reset the clocks."""
         self.links.heal()
         for node_id in self.node_ids:
+            self.slow_disks[node_id].delay(0)
             self.resume(node_id)
         for clock in self.clocks.values():
             clock.step(0)

@@ -73,6 +73,7 @@ class NetworkLink:
         self._random = random.Random(f"{name}/{seed}")
         self._server: asyncio.Server | None = None
         self._open: set[tuple[asyncio.StreamWriter, asyncio.StreamWriter]] = set()
+        self._dropped: set[asyncio.StreamWriter] = set()  # The ends of connections that discard their data.
         self._tasks: set[asyncio.Task[None]] = set()
         self.port = 0
 
@@ -109,6 +110,12 @@ class NetworkLink:
                 _reset(writer)
         return len(pairs)
 
+    def drop_silently(self) -> int:
+        """Discard all further data of the open connections, and return their number. New connections work."""
+        for pair in self._open:
+            self._dropped.update(pair)
+        return len(self._open)
+
     async def _accepted(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
             # A partitioned link also stalls new connections, until the client gives up or the link heals.
@@ -133,6 +140,7 @@ class NetworkLink:
             await asyncio.gather(*tasks, return_exceptions=True)
             self._tasks.difference_update(tasks)
             self._open.discard(pair)
+            self._dropped.difference_update(pair)
             for end in pair:
                 end.close()
 
@@ -169,6 +177,9 @@ class NetworkLink:
                 if writer.can_write_eof():
                     writer.write_eof()
                 return
+            if writer in self._dropped:
+                direction.fault_hits += 1
+                continue
             if direction.reset_chance and self._random.random() < direction.reset_chance:
                 direction.fault_hits += 1
                 _reset(writer)

@@ -1,4 +1,4 @@
-"""An aborted chaos run reports the abort promptly, and reports no false violations."""
+"""A chaos run reports an abort promptly and without false violations, and detects a stall that trackers hide."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from chaos_tests import run
+from chaos_tests.checkers import tracker_health
 from chaos_tests.faults import fault, peer_faults
 from chaos_tests.history import Recorder
 from chaos_tests.profiles import SMOKE
@@ -41,6 +42,21 @@ async def test_an_aborted_run_reports_no_lost_write(tmp_path: Path, monkeypatch:
     assert found["the run completed"].result == "violated"
     assert found["acknowledged writes kept"].result == "held", found["acknowledged writes kept"].message
     assert sum(operation.end == "ok" for operation in history.operations) > 20
+
+
+@pytest.mark.timeout(300)
+@pytest.mark.parametrize(
+    ("corrections_off", "expected"), [("give_way", "violated"), ("", "held")], ids=["off", "on"]
+)
+@pytest.mark.ci_cases("off")
+async def test_the_health_checker_fails_unless_a_tracker_with_a_frozen_disk_gives_way(
+    tmp_path: Path, corrections_off: str, expected: str
+) -> None:
+    profile = replace(SMOKE, seconds=3, groups=1, peers=0, files=0, kinds=("freeze the leader's disk",))
+    history, verdicts, _ = await run.run(profile, 1, tmp_path, corrections_off)
+    found = {verdict.name: verdict.result for verdict in verdicts}
+    assert [injected.had_effect for injected in history.faults] == [not corrections_off]
+    assert (found["the run completed"], found[tracker_health.NAME]) == ("held", expected)
 
 
 async def test_a_run_aborts_when_the_peer_fault_loop_crashes(monkeypatch: pytest.MonkeyPatch) -> None:

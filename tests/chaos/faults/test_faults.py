@@ -64,6 +64,8 @@ def test_all_documented_faults_are_registered() -> None:
         "clock strobe", "disk full", "torn tail", "corrupt segment", "missing segment", "missing data folder",
         "out of descriptors", "slowloris", "killed at the journal", "killed at the snapshot", "killed receiving a snapshot",
         "isolate the leader with writes pending, compact", "kill a majority at the snapshot's rename",
+        "freeze the leader's disk", "freeze a disk", "the leader's disk crawls", "all disks slow",
+        "silently dropped connections",
         "kill the leader in a membership change", tracker_faults.MINORITY_OUTAGE, tracker_faults.MAJORITY_OUTAGE,
     }  # fmt: skip
     assert promised <= set(tracker_faults.KINDS)
